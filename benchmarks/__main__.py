@@ -115,7 +115,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         complete = False
         workloads: dict[str, Callable[[Plan, Workload, Path], list[Cell]]] = {
             STORAGE: measure_storage,
-            ARCHIVE: partial(measure_archive, until_copied=not arguments.quick),
+            ARCHIVE: partial(measure_archive, until_base_backup=not arguments.quick),
         }
         try:
             for work, run in workloads.items():

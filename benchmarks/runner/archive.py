@@ -21,18 +21,19 @@ ARCHIVE = "archive"
 BASELINE, RESULT = "updates without an archive", "result"
 TARGETS = {"sustained updates with an archive": 0.8, "updates that `export` replays": 2.0}
 KEYS_DIVISOR = 25
-"""The store has this fraction of the keys of the storage workload, because a full copy is due later in a larger one."""
+"""The store has this fraction of the keys of the storage workload, because a base backup is due later in a larger
+one."""
 ROUNDS = 2
 """Minimum number of rounds of updates, which together last for the workload's duration."""
 UPDATE_SECONDS_MAX = 160.0
-"""Duration of updates after which a run without a full copy fails."""
+"""Duration of updates after which a run without a base backup fails."""
 
 
-def measure_archive(plan: Plan, workload: Workload, directory: Path, *, until_copied: bool) -> list[Cell]:
+def measure_archive(plan: Plan, workload: Workload, directory: Path, *, until_base_backup: bool) -> list[Cell]:
     """Return a cell for each target, or none if the plan has no raftkv.
 
-    The last form of raftkv is measured, in a cluster of the first size and without TLS. With `until_copied`, the
-    updates continue until a full copy has been taken during them.
+    The last form of raftkv is measured, in a cluster of the first size and without TLS. With `until_base_backup`, the
+    updates continue until a base backup has been taken during them.
 
     Raises:
         EngineError: a cluster did not start, or lost a member.
@@ -48,7 +49,7 @@ def measure_archive(plan: Plan, workload: Workload, directory: Path, *, until_co
     try:
         for _ in range(workload.runs):
             run = _Run(contender, size, keys, workload.seconds / ROUNDS, directory)
-            rounds, *results = run.with_archive(until_copied=until_copied)
+            rounds, *results = run.with_archive(until_base_backup=until_base_backup)
             baseline = run.without_archive(rounds)
             for cell, result in zip(cells, results, strict=True):
                 cell.add_figure(BASELINE, baseline)
@@ -68,7 +69,7 @@ class _Run:
         self._round_seconds = round_seconds
         self._directory = directory
 
-    def with_archive(self, *, until_copied: bool) -> tuple[int, float, float]:
+    def with_archive(self, *, until_base_backup: bool) -> tuple[int, float, float]:
         """Return the number of rounds, and the updates per second that were served and that were replayed."""
         say(f"{self._contender.name}: updates of {self._keys:,} keys with an archive")
         with tempfile.TemporaryDirectory(dir=self._directory) as place:
@@ -76,17 +77,19 @@ class _Run:
             url = Path(place, "archive").as_uri()
             with self._filled(f"--backup-url={url}") as (engine, client):
                 archive.await_archive(engine)
-                first, before = _revision(engine), archive.metric(engine, "full_copies_total")
+                first, before = _revision(engine), archive.metric(engine, "base_backups_total")
                 rates: list[float] = []
-                copies = 0.0
-                while len(rates) < ROUNDS or (until_copied and not copies):
+                base_backups = 0.0
+                while len(rates) < ROUNDS or (until_base_backup and not base_backups):
                     if len(rates) >= ROUNDS and len(rates) * self._round_seconds >= UPDATE_SECONDS_MAX:
-                        raise CheckFailed(f"no full copy was taken in {UPDATE_SECONDS_MAX:g} s of updates")
+                        raise CheckFailed(f"no base backup was taken in {UPDATE_SECONDS_MAX:g} s of updates")
                     rates.append(self._round(engine, client))
-                    copies = archive.metric(engine, "full_copies_total") - before
-                say(f"  {copies:g} full copies; {archive.metric(engine, 'age_seconds'):.1f} s are not archived yet")
+                    base_backups = archive.metric(engine, "base_backups_total") - before
+                say(
+                    f"  {base_backups:g} base backups; {archive.metric(engine, 'age_seconds'):.1f} s are not archived yet"
+                )
                 archive.await_archive(engine)
-                # The newest revision may be right after a full copy, with little to replay.
+                # The newest revision may be right after a base backup, with little to replay.
                 middle = (first + _revision(engine)) // 2
             exported = archive.export(self._contender, url, middle, self._keys, Path(place, "snapshot"))
         _show("export", exported)

@@ -13,7 +13,7 @@ from benchmarks.servers.contenders import Contender
 from benchmarks.servers.engines import Engine
 
 COMPACT_SECONDS = 2.5
-"""Time between compactions. A short history keeps the store small, so that a full copy is due soon."""
+"""Time between compactions. A short history keeps the store small, so that a base backup is due soon."""
 CATCH_UP_SECONDS = 30.0
 """Maximum time that the archive may need to cover all writes after they have ended."""
 REPLAY = ROOT / "benchmarks" / "generators" / "replay.py"
@@ -54,7 +54,7 @@ def await_archive(engine: Engine) -> None:
         CheckFailed: that takes too long, an upload has failed, or the archive has a gap.
     """
     deadline = time.monotonic() + CATCH_UP_SECONDS
-    while metric(engine, "age_seconds") or not metric(engine, "full_copies_total"):
+    while metric(engine, "age_seconds") or not metric(engine, "base_backups_total"):
         if time.monotonic() > deadline:
             raise CheckFailed(f"the archive has not caught up within {CATCH_UP_SECONDS:g} s")
         time.sleep(0.1)

@@ -21,7 +21,7 @@ from raftkv.tools.doctor.wording import plural
 
 # The archive is imported in the functions, because the help and each completion by the shell do not need it.
 if TYPE_CHECKING:
-    from raftkv.backup.archive import Bucket, Exported, Moment, Opener, Span
+    from raftkv.backup.archive import BlockDecoder, Bucket, Exported, RestorePoint, Span
 
 _RESTORE_ADVICE = """\
 To restore it, stop the old cluster. Then run this for each member, adding its --name, --data-dir, --initial-cluster
@@ -88,7 +88,7 @@ def list_spans(url: str) -> None:
             f"{span.first.revision} to {span.last.revision}",
             format_time(span.first.time_us),
             format_time(span.last.time_us),
-            str(span.copies),
+            str(span.base_backups),
             golang.humanize(span.size_bytes),
         )
         for span in catalog.spans
@@ -99,7 +99,7 @@ def list_spans(url: str) -> None:
         "foreign": catalog.foreign,
         "totalSize": catalog.size_bytes,
     }
-    printer.table(("TIMELINE", "REVISIONS", "FROM", "TO", "FULL COPIES", "SIZE"), rows, record)
+    printer.table(("TIMELINE", "REVISIONS", "FROM", "TO", "BASE BACKUPS", "SIZE"), rows, record)
 
 
 @backup.command("verify", arguments="URL")
@@ -120,7 +120,7 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> N
 
     printer = session().printer("json", "simple")
     with opened_archive(url) as bucket, _working() as progress:
-        done = verify(bucket, make_opener(identity), timeline=timeline, progress=progress)
+        done = verify(bucket, make_decoder(identity), timeline=timeline, progress=progress)
     _print_notes(done.notes)
     if session().form == "json":
         spans = [_span_record(span) for span in done.spans]
@@ -167,17 +167,17 @@ def export_snapshot(
         raise Failure(f"{path} exists: choose another name, or replace it with --force")
     target = Target(revision=rev, time_us=time, timeline=timeline)
     with opened_archive(url) as bucket, _working() as progress:
-        done = export(bucket, make_opener(identity), target, path, progress=progress)
+        done = export(bucket, make_decoder(identity), target, path, progress=progress)
     _print_notes(done.notes)
     advice = _RESTORE_ADVICE.format(command=_restore_command(path, done))
     if session().form == "json":
-        record = {"file": path, "timeline": done.timeline, **_moment_record(done.moment)}
+        record = {"file": path, "timeline": done.timeline, **_point_record(done.point)}
         sizes = {"totalKey": done.keys, "totalSize": done.size_bytes}
         restoring = {"bumpRevision": done.bump_revision, "restoreCommand": _restore_command(path, done)}
         printer.table((), (), record | sizes | restoring)
         print(advice, file=sys.stderr)
         return
-    print(f"Exported {done.moment} of timeline {done.timeline}")
+    print(f"Exported {done.point} of timeline {done.timeline}")
     print(f"Snapshot saved at {path}: {plural(done.keys, 'key')}, {golang.humanize(done.size_bytes)}")
     print(f"\n{advice}")
 
@@ -185,7 +185,7 @@ def export_snapshot(
 def _restore_command(path: str, done: "Exported") -> str:
     file = os.path.join(os.curdir, path) if path.startswith("-") else path
     # A token of its own gives the new cluster other IDs, so that members of the old one cannot join it.
-    token = f"restored-{done.moment.revision + done.bump_revision}"
+    token = f"restored-{done.point.revision + done.bump_revision}"
     flags = f"--bump-revision {done.bump_revision} --mark-compacted --initial-cluster-token {token}"
     return f"raftctl snapshot restore {shlex.quote(file)} {flags}"
 
@@ -201,15 +201,15 @@ def opened_archive(url: str) -> Iterator["Bucket"]:
         raise Failure(str(error)) from error
 
 
-def make_opener(identity: str | None) -> "Opener":
-    """Return an opener with the keys in the file of --identity.
+def make_decoder(identity: str | None) -> "BlockDecoder":
+    """Return a decoder with the keys in the file of --identity.
 
     Raises:
         ArchiveError: the file cannot be read, or holds no valid key.
     """
-    from raftkv.backup.archive import Opener, read_identities
+    from raftkv.backup.archive import BlockDecoder, read_identities
 
-    return Opener(() if identity is None else read_identities(identity))
+    return BlockDecoder(() if identity is None else read_identities(identity))
 
 
 @contextlib.contextmanager
@@ -226,17 +226,17 @@ def _print_notes(notes: Sequence[str]) -> None:
 
 def _print_spans(spans: Sequence["Span"]) -> None:
     for span in spans:
-        copies = plural(span.copies, "full copy", "full copies")
-        print(f"Timeline {span.timeline}: {copies}, {golang.humanize(span.size_bytes)}")
+        base_backups = plural(span.base_backups, "base backup", "base backups")
+        print(f"Timeline {span.timeline}: {base_backups}, {golang.humanize(span.size_bytes)}")
         print(f"  from {span.first}\n  to   {span.last}")
 
 
-def _moment_record(moment: "Moment") -> dict[str, object]:
+def _point_record(point: "RestorePoint") -> dict[str, object]:
     from raftkv.backup.archive import format_time
 
-    return {"revision": moment.revision, "time": format_time(moment.time_us)}
+    return {"revision": point.revision, "time": format_time(point.time_us)}
 
 
 def _span_record(span: "Span") -> dict[str, object]:
-    ends = {"first": _moment_record(span.first), "last": _moment_record(span.last)}
-    return {"timeline": span.timeline, **ends, "fullCopies": span.copies, "size": span.size_bytes}
+    ends = {"first": _point_record(span.first), "last": _point_record(span.last)}
+    return {"timeline": span.timeline, **ends, "baseBackups": span.base_backups, "size": span.size_bytes}

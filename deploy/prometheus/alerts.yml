@@ -102,7 +102,7 @@ groups:
           runbook: docs/guides/runbook.md#members-differ
 
       - alert: RaftkvStoreDiffered
-        expr: raftkv_kept_directories{job=~".*raftkv.*", kind="differed"} > 0
+        expr: raftkv_quarantined_directories{job=~".*raftkv.*", kind="differed"} > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps a store that differed from the majority."

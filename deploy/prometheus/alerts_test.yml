@@ -191,8 +191,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
-      - {series: 'raftkv_kept_directories{job="raftkv", instance="a", kind="damaged"}', values: 1x9}
-      - {series: 'raftkv_kept_directories{job="raftkv", instance="a", kind="differed"}', values: 0 1 0x5}
+      - {series: 'raftkv_quarantined_directories{job="raftkv", instance="a", kind="damaged"}', values: 1x9}
+      - {series: 'raftkv_quarantined_directories{job="raftkv", instance="a", kind="differed"}', values: 0 1 0x5}
     promql_expr_test:
       - expr: *firing
         eval_time: 1m

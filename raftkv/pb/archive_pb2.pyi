@@ -55,11 +55,11 @@ class ArchivedHash(_message.Message):
     def __init__(self, index: _Optional[int] = ..., version: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
 
 class ArchivedChunk(_message.Message):
-    __slots__ = ("copy", "offset", "data")
-    COPY_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("base", "offset", "data")
+    BASE_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
-    copy: str
+    base: str
     offset: int
     data: bytes
-    def __init__(self, copy: _Optional[str] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, base: _Optional[str] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...

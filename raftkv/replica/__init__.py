@@ -54,7 +54,7 @@ The disk:
     disk_monitor        detects a stalled disk; `stalled_leader` then transfers leadership
 
 Damage:
-    scan                reads the whole store in the background
+    scrub                reads the whole store in the background
     corruption          compares the state with other members; `state_hashes` computes the hash
     repairs             leaves for a repair, and sends the store to members that have left
     borrowing           fetches damaged values from other members, for a snapshot

@@ -22,7 +22,7 @@ def is_mark(table: bytes, key: bytes) -> bool:
     return table == META and key == ARCHIVE_MARK
 
 
-class Feed:
+class ArchiveSource:
     """Nothing here can delay the replica. The methods that wait raise the errors of a request, such as `Stopped`."""
 
     def __init__(
@@ -70,7 +70,7 @@ class Feed:
         """Replicate a mark. It has no effect unless the leader of its term appends it."""
         await self._propose("archive_mark", mark.SerializeToString(), MEMBER)
 
-    async def copy(self) -> Packer:
+    async def pack_store(self) -> Packer:
         """Return a copy of the store with every entry applied so far. It holds its files until it is dropped."""
         await self._flushed()
         return Packer(self._state.store.backend)

@@ -82,4 +82,4 @@ class Replica:
         self.components.reads.fail_all(errors.Stopped())
         self.api.scheduler.fail_all(errors.Stopped)
         self.api.leases.close()
-        self.components.shortage.close()
+        self.components.low_space.close()

@@ -14,7 +14,7 @@ from functools import partial
 
 from raftkv.raft import InstallSnapshot, RaftNode
 from raftkv.replica.api import ReplicaApi
-from raftkv.replica.archive_source import Feed
+from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.driver.applier import Applier
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.driver.consensus import Consensus
@@ -33,16 +33,16 @@ from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.driver.ticker import Ticker
 from raftkv.replica.driver.watches import Watches
 from raftkv.replica.environment import Environment, ReplicaOptions
-from raftkv.replica.integrity.consistency import Comparisons
+from raftkv.replica.integrity.consistency import ConsistencyChecker
 from raftkv.replica.integrity.repairs import Repairs
-from raftkv.replica.integrity.scrubber import Scanner
+from raftkv.replica.integrity.scrubber import Scrubber
 from raftkv.replica.integrity.state_hashes import StateHashes
-from raftkv.replica.integrity.value_fetcher import Borrower
+from raftkv.replica.integrity.value_fetcher import ValueFetcher
 from raftkv.replica.integrity.vote_exchange import VoteExchange
 from raftkv.replica.persistence.alarm_owners import AlarmOwners
 from raftkv.replica.persistence.compaction import CompactionTask
 from raftkv.replica.persistence.flush import Flusher
-from raftkv.replica.persistence.low_space import Shortage
+from raftkv.replica.persistence.low_space import LowSpaceHandler
 from raftkv.replica.persistence.maintenance import Maintenance
 from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.persistence.reclaimer import Reclaimer
@@ -80,7 +80,7 @@ class Components:
 
     api: ReplicaApi
     """The components that the services see."""
-    feed: Feed
+    archive_source: ArchiveSource
     """What the continuous backup sees."""
     node: RaftNode
     state: ReplicatedState
@@ -90,7 +90,7 @@ class Components:
     timings: Timings
     slow_requests: SlowRequestLog
     disk: DiskMonitor
-    shortage: Shortage
+    low_space: LowSpaceHandler
     availability: Availability
     proposals: Proposals
     reads: LinearizableReads
@@ -104,8 +104,8 @@ class Components:
     installer: SnapshotInstaller
     outgoing: OutgoingSnapshots
     incoming: IncomingSnapshots
-    scanner: Scanner
-    comparisons: Comparisons
+    scrubber: Scrubber
+    consistency_checker: ConsistencyChecker
     repairs: Repairs
     votes: VoteExchange
     ticker: Ticker
@@ -156,7 +156,7 @@ def connect(
     )
     return Components(
         api=api,
-        feed=Feed(
+        archive_source=ArchiveSource(
             node,
             core.state,
             propose=core.consensus.propose,
@@ -172,7 +172,7 @@ def connect(
         timings=runtime.timings,
         slow_requests=runtime.slow_requests,
         disk=runtime.disk,
-        shortage=persistence.shortage,
+        low_space=persistence.low_space,
         availability=requests.availability,
         proposals=inputs.proposals,
         reads=inputs.reads,
@@ -186,8 +186,8 @@ def connect(
         installer=appliers.installer,
         outgoing=persistence.outgoing,
         incoming=appliers.incoming,
-        scanner=requests.scanner,
-        comparisons=integrity.comparisons,
+        scrubber=requests.scrubber,
+        consistency_checker=integrity.consistency_checker,
         repairs=integrity.repairs,
         votes=VoteExchange(node, runtime.fail_stop, runtime.wakeup),
         ticker=ticker,
@@ -300,7 +300,7 @@ class _Requests:
     reader: KeyReader
     authenticator: Authenticator
     leases: LeaseManager
-    scanner: Scanner
+    scrubber: Scrubber
     member_changes: MemberChanges
     availability: Availability
 
@@ -340,7 +340,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         election_seconds=options.election_seconds,
         timeout_seconds=options.request_seconds,
     )
-    scanner = Scanner(state.store, jobs=runtime.jobs, thread=environment.background_thread)
+    scrubber = Scrubber(state.store, jobs=runtime.jobs, thread=environment.background_thread)
     member_changes = MemberChanges(
         node,
         state.membership,
@@ -351,21 +351,21 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         call_peer=environment.call_peer,
         is_connected=environment.is_connected,
         is_damaged=lambda: state.store.backend.damage is not None,
-        scan=scanner.scan_now,
+        scrub=scrubber.scrub_now,
         rng=environment.rng,
         timeout_seconds=options.request_seconds,
         strict=options.strict_reconfig_check,
         max_learners=options.max_learners,
     )
     availability = Availability(node, runtime.disk, lambda: state.index)
-    return _Requests(status, reader, authenticator, leases, scanner, member_changes, availability)
+    return _Requests(status, reader, authenticator, leases, scrubber, member_changes, availability)
 
 
 @dataclass(frozen=True, slots=True)
 class _Persistence:
     alarm_owners: AlarmOwners
     quota: Quota
-    shortage: Shortage
+    low_space: LowSpaceHandler
     compaction: CompactionTask
     outgoing: OutgoingSnapshots
     writer: LogWriter
@@ -390,7 +390,7 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         thread=environment.wal_thread,
         fail_stop=runtime.fail_stop,
     )
-    shortage = Shortage(
+    low_space = LowSpaceHandler(
         node,
         state.store,
         quota,
@@ -405,7 +405,7 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         match_indexes=node.match_indexes,
         send=environment.send_snapshot,
         report=inputs.inbox.snapshot_sent,
-        borrow=Borrower(node, environment.call_peer).borrow,
+        fetch_value=ValueFetcher(node, environment.call_peer).fetch_value,
         thread=environment.background_thread,
     )
     retention = LogRetention(node, snapshot_count=options.snapshot_count, catch_up_entries=options.catch_up_entries)
@@ -452,7 +452,7 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         timings=runtime.timings,
         clock=environment.clock,
     )
-    return _Persistence(alarm_owners, quota, shortage, compaction, outgoing, writer, flusher, reclaimer, maintenance)
+    return _Persistence(alarm_owners, quota, low_space, compaction, outgoing, writer, flusher, reclaimer, maintenance)
 
 
 @dataclass(frozen=True, slots=True)
@@ -523,7 +523,7 @@ def _build_appliers(
     incoming = IncomingSnapshots(
         accept=accept,
         install=installer.install,
-        room=persistence.shortage.for_snapshot,
+        space_check=persistence.low_space.for_snapshot,
         thread=environment.background_thread,
         fail=runtime.fail_stop.fail,
     )
@@ -532,7 +532,7 @@ def _build_appliers(
 
 @dataclass(frozen=True, slots=True)
 class _Integrity:
-    comparisons: Comparisons
+    consistency_checker: ConsistencyChecker
     repairs: Repairs
 
 
@@ -542,7 +542,7 @@ def _build_integrity(
     """Build `integrity/`, which compares the state with other members and starts repairs."""
     node, state, environment = runtime.node, core.state, runtime.environment
     hashes = StateHashes(state, persistence.maintenance, core.consensus.propose)
-    comparisons = Comparisons(
+    consistency_checker = ConsistencyChecker(
         node,
         state.alarms,
         hashes,
@@ -556,18 +556,18 @@ def _build_integrity(
         node,
         state,
         hashes,
-        comparisons,
-        lasting_damage=requests.scanner.lasting_damage,
+        consistency_checker,
+        lasting_damage=requests.scrubber.lasting_damage,
         flusher=persistence.flusher,
         outgoing=persistence.outgoing,
-        room=persistence.shortage.for_repair,
+        space_check=persistence.low_space.for_repair,
         prepare_to_leave=partial(requests.availability.leave, inputs.leadership.transfer_leadership, inputs.proposals),
         stay=requests.availability.stay,
         transfer_leadership=inputs.leadership.transfer_leadership,
         in_thread=persistence.maintenance.in_thread,
         fail=runtime.fail_stop.fail,
     )
-    return _Integrity(comparisons, repairs)
+    return _Integrity(consistency_checker, repairs)
 
 
 def _build_loops(
@@ -586,7 +586,7 @@ def _build_loops(
             requests.leases,
             persistence.alarm_owners,
             persistence.quota,
-            persistence.shortage,
+            persistence.low_space,
             persistence.flusher,
             persistence.reclaimer,
             RecoveryLog(node),

@@ -164,12 +164,12 @@ def watch_for_damage(
     """
     components = replica.components
     return [
-        components.comparisons.follow(),
-        components.comparisons.run(
+        components.consistency_checker.follow(),
+        components.consistency_checker.run(
             at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds
         ),
-        components.scanner.run(
-            interval_seconds=config.scan_interval_seconds, bytes_per_second=config.scan_bytes_per_second
+        components.scrubber.run(
+            interval_seconds=config.scrub_interval_seconds, bytes_per_second=config.scrub_bytes_per_second
         ),
         components.repairs.leave_when_damaged(stay_seconds),
     ]

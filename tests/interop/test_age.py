@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive.block_codec import Opener, Sealer, read_identities, zstd
+from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, read_identities, zstd
 from tests.support.blocks import chunks, framed
 
 
@@ -20,8 +20,8 @@ def test_the_age_program_uses_the_same_keys_and_format(tmp_path: Path) -> None:
     key = tmp_path / "key.txt"
     run("age-keygen", "-o", key)
     public = run("age-keygen", "-y", key).decode().strip()
-    decrypted = [run("age", "-d", "-i", key, stdin=file) for file in chunks(Sealer([public]).seal(large))]
+    decrypted = [run("age", "-d", "-i", key, stdin=file) for file in chunks(BlockEncoder([public]).encode(large))]
     assert [len(chunk) for chunk in decrypted[:-1]] == [1 << 20] * 2
     assert zstd.decompress(b"".join(decrypted)) == large
     written = framed(run("age", "-r", public, stdin=zstd.compress(b"x")))
-    assert list(Opener(read_identities(key)).open("object", written)) == [b"x"]
+    assert list(BlockDecoder(read_identities(key)).decode("object", written)) == [b"x"]

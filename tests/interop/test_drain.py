@@ -67,7 +67,7 @@ def test_no_put_fails_because_a_member_is_repaired() -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
     ca, value = certificates() / "ca.pem", b"the value that is damaged on disk"
-    flags = [*tls_flags(PLAIN), "--scan-interval=200ms"]
+    flags = [*tls_flags(PLAIN), "--scrub-interval=200ms"]
     with Cluster(3, flags=flags, tls=ClientTls(ca=ca), peer_tls=True) as cluster:
         victim = cluster.followers()[0]
         cluster.client().put("bad", value.decode())

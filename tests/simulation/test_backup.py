@@ -16,7 +16,7 @@ def test_restores_equal_the_model_after_crashes_and_failures_of_the_archive() ->
     done = sim("--seeds", "6", *FAULTS)
     assert done.returncode == 0, done.stderr
     summary = json.loads(done.stdout)
-    for count in ("elections", "restores", "archived_hashes", "full_copies"):
+    for count in ("elections", "restores", "archived_hashes", "base_backups"):
         assert summary[count] > 6, count
     assert summary["archive_failures"] > 0
     assert summary["archive_gaps"] > 0

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.backup.archive.names import Copy, Moment
+from raftkv.backup.archive.names import BaseBackup, RestorePoint
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntriesResponse, Entry, EntryKind, HeartbeatResponse, RequestVoteResponse, Role
@@ -491,8 +491,8 @@ def unexpected_error(simulation: Simulation) -> None:
 
 
 def changes_never_uploaded(simulation: Simulation) -> None:
-    """The record of all uploads gets a later timeline, which has a full copy but no changes."""
-    archivers(simulation).bucket.stored.update(Copy("f" * 16, Moment(1, 1, 1), parts=1).names)
+    """The record of all uploads gets a later timeline, which has a base backup but no changes."""
+    archivers(simulation).bucket.stored.update(BaseBackup("f" * 16, RestorePoint(1, 1, 1), parts=1).names)
 
 
 @pytest.mark.parametrize(

@@ -13,14 +13,14 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.replica.integrity.consistency import Comparisons
+from raftkv.replica.integrity.consistency import ConsistencyChecker
 from raftkv.replica.integrity.repairs import Repairs
-from raftkv.replica.integrity.scrubber import RESULT_SECONDS, Scanner
-from raftkv.replica.integrity.value_fetcher import Borrower
+from raftkv.replica.integrity.scrubber import RESULT_SECONDS, Scrubber
+from raftkv.replica.integrity.value_fetcher import ValueFetcher
 from raftkv.replica.state.alarms import CORRUPT
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
-from raftkv.server.datadir.quarantine import DIFFERED, Kept
+from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.log_voter import LogVoter
@@ -65,8 +65,8 @@ def cluster() -> Iterator[SimulatedCluster]:
 
 @pytest.fixture
 def quiet() -> Iterator[SimulatedCluster]:
-    """A cluster that neither scans nor compares periodically."""
-    yield from started(corrupt_check_time_seconds=0.0, scan_interval_seconds=0.0)
+    """A cluster that neither scrubs nor compares periodically."""
+    yield from started(corrupt_check_time_seconds=0.0, scrub_interval_seconds=0.0)
 
 
 def running(machine: Machine) -> Process:
@@ -115,11 +115,11 @@ def test_lasting_damage_is_repaired_and_every_check_passes() -> None:
 
 
 @replaces_methods
-def test_damage_that_nobody_reads_is_repaired_only_thanks_to_the_scan(
+def test_damage_that_nobody_reads_is_repaired_only_thanks_to_the_scrub(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Scanner, "_read", Scanner._read)
-    MUTANTS["does-not-scan"]()
+    monkeypatch.setattr(Scrubber, "_read", Scrubber._read)
+    MUTANTS["does-not-scrub"]()
     flip_value(cluster.machines[0])
     cluster.run_for(10.0)
     assert (cluster.unsound(), cluster.stops) == ([0], 0)
@@ -239,8 +239,8 @@ def test_a_member_that_finds_damage_does_not_count_on_one_that_is_leaving(
 def test_a_member_asks_again_before_it_leaves(quiet: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The member with the lower ID finds damage after its answer, and leaves while the other still waits."""
     low, high, _ = (quiet.machines[quiet.members[member]] for member in sorted(quiet.members))
-    comparisons = running(high).replica.components.comparisons
-    compare = comparisons.compare
+    checker = running(high).replica.components.consistency_checker
+    compare = checker.compare
 
     async def slow_compare(*arguments: Any) -> Any:
         found = await compare(*arguments)
@@ -251,7 +251,7 @@ def test_a_member_asks_again_before_it_leaves(quiet: SimulatedCluster, monkeypat
                 await asyncio.sleep(0.001)
         return found
 
-    monkeypatch.setattr(comparisons, "compare", slow_compare)
+    monkeypatch.setattr(checker, "compare", slow_compare)
     report_damage(high)
     await_repairs(quiet, 2)
 
@@ -426,15 +426,15 @@ def check_refused_until_undone(cluster: SimulatedCluster, monkeypatch: pytest.Mo
 
 @replaces_methods
 def test_hashes_of_another_version_are_not_compared(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    old, answer = running(cluster.machines[0]), Comparisons.answer
+    old, answer = running(cluster.machines[0]), ConsistencyChecker.answer
 
-    async def upgraded(self: Comparisons, index: int) -> peer_pb2.StateHash:
+    async def upgraded(self: ConsistencyChecker, index: int) -> peer_pb2.StateHash:
         found = await answer(self, index)
-        if self is not old.replica.components.comparisons:
+        if self is not old.replica.components.consistency_checker:
             found.version, found.digest = found.version + 1, found.digest[::-1]
         return found
 
-    monkeypatch.setattr(Comparisons, "answer", upgraded)
+    monkeypatch.setattr(ConsistencyChecker, "answer", upgraded)
     before = old.replica.state.index
     cluster.run_for(45.0)
     assert cluster.process(0) is old
@@ -447,32 +447,32 @@ def test_a_store_that_differed_is_kept_and_a_second_one_stops_the_member(cluster
     running(machine).replica.state.store.backend.put(META, MARK, b"first")
     cluster.run_for(1.0)
     await_repairs(cluster, 1)
-    assert len(Kept(machine.disk, machine.data_dir.path).directories(DIFFERED)) == 1
+    assert len(Quarantine(machine.disk, machine.data_dir.path).directories(DIFFERED)) == 1
     running(machine).replica.state.store.backend.put(META, MARK, b"second")
     cluster.run_for(1.0)
     # The simulated operator moves the directories away, but only when the member has refused to continue.
     await_repairs(cluster, 2)
-    assert Kept(machine.disk, machine.data_dir.path).directories(DIFFERED) == []
+    assert Quarantine(machine.disk, machine.data_dir.path).directories(DIFFERED) == []
 
 
-def test_the_scan_keeps_to_its_rate_and_renews_the_manifest(quiet: SimulatedCluster) -> None:
+def test_the_scrub_keeps_to_its_rate_and_renews_the_manifest(quiet: SimulatedCluster) -> None:
     machine = quiet.machines[0]
     process = running(machine)
-    scanner = process.replica.components.scanner
+    scrubber = process.replica.components.scrubber
     machine.disk.damage(f"{machine.data_dir.store}/{MANIFEST}", b"damaged")
     machine.needs_repair = True
-    scanning = process.loop.create_task(scanner.run(interval_seconds=1.0, bytes_per_second=len(VALUE) / 10))
+    scrubbing = process.loop.create_task(scrubber.run(interval_seconds=1.0, bytes_per_second=len(VALUE) / 10))
     quiet.run_for(10.9)
-    assert scanner.scans == 0
+    assert scrubber.scrubs == 0
     assert not machine.is_sound()
     quiet.run_for(3.0)
-    assert scanner.scans == 1
+    assert scrubber.scrubs == 1
     assert machine.is_sound()
-    assert not scanning.done()
+    assert not scrubbing.done()
 
 
-@pytest.mark.parametrize(("pause_seconds", "scans"), [(0.0, 1), (RESULT_SECONDS + 10, 2)])
-def test_a_second_voter_is_added_only_after_a_recent_scan_of_the_store(pause_seconds: float, scans: int) -> None:
+@pytest.mark.parametrize(("pause_seconds", "scrubs"), [(0.0, 1), (RESULT_SECONDS + 10, 2)])
+def test_a_second_voter_is_added_only_after_a_recent_scrub_of_the_store(pause_seconds: float, scrubs: int) -> None:
     with contextlib.closing(SimulatedCluster(Options(seed=7, nodes=1))) as cluster:
         cluster.start(0)
         put(cluster, 0, b"key", VALUE)
@@ -483,7 +483,7 @@ def test_a_second_voter_is_added_only_after_a_recent_scan_of_the_store(pause_sec
             call(cluster, 0, "/etcdserverpb.Cluster/MemberAdd", request)
         cluster.run_for(pause_seconds)
         call(cluster, 0, "/etcdserverpb.Cluster/MemberAdd", request)
-        assert running(cluster.machines[0]).replica.components.scanner.scans == scans
+        assert running(cluster.machines[0]).replica.components.scrubber.scrubs == scrubs
 
 
 def move_leader(cluster: SimulatedCluster, number: int) -> None:
@@ -495,11 +495,11 @@ def move_leader(cluster: SimulatedCluster, number: int) -> None:
 
 @pytest.fixture
 def simulation() -> Iterator[Simulation]:
-    """Member 0 leads, and no other compacts its log. No member scans or compares periodically."""
+    """Member 0 leads, and no other compacts its log. No member scrubs or compares periodically."""
     simulation = Simulation(Options(seed=7, faults=REPAIRS, segment_bytes=1 << 17), plan=[])
     cluster = simulation.cluster
     for machine in cluster.machines:
-        machine.config = replace(machine.config, corrupt_check_time_seconds=0.0, scan_interval_seconds=0.0)
+        machine.config = replace(machine.config, corrupt_check_time_seconds=0.0, scrub_interval_seconds=0.0)
         if machine.number == 0:
             machine.config = replace(machine.config, snapshot_count=1, snapshot_catchup_entries=0)
         machine.start()
@@ -539,7 +539,7 @@ def erase_value(machine: Machine, value: bytes = VALUE) -> Callable[[], None]:
 def mutant(request: pytest.FixtureRequest) -> Iterator[str | None]:
     """Installs the mutant that the parameter names, if any. It must precede the cluster among the arguments."""
     name = request.param
-    with restoring(LogVoter, Borrower, Repairs):
+    with restoring(LogVoter, ValueFetcher, Repairs):
         if name is not None:
             MUTANTS[name]()
         yield name
@@ -575,7 +575,7 @@ def check_heals(simulation: Simulation, mutant: str | None, repairs: int = 1) ->
 # A voter needs a snapshot from a damaged store
 
 
-@with_and_without("does-not-borrow-values")
+@with_and_without("does-not-fetch-values")
 def test_entries_that_only_a_damaged_store_holds_reach_the_others(mutant: str | None, simulation: Simulation) -> None:
     """No entry can be committed before member 0 has sent a snapshot, and its repair needs an entry."""
     cluster = simulation.cluster
@@ -631,7 +631,7 @@ def test_a_write_without_any_intact_copy_is_beyond_repair_and_is_not_dropped(sim
     assert [get(cluster, number, b"acknowledged") for number in range(3)] == [LAST_VALUE] * 3
 
 
-@with_and_without("does-not-borrow-values")
+@with_and_without("does-not-fetch-values")
 def test_a_damaged_leader_transfers_leadership_to_an_intact_voter(mutant: str | None, simulation: Simulation) -> None:
     """Member 2 needs a snapshot. The leader could borrow the damaged value, but does not depend on that."""
     cluster = simulation.cluster
@@ -655,7 +655,7 @@ def leave_member_2_behind(cluster: SimulatedCluster) -> None:
     cluster.run_for(5.0)
 
 
-@with_and_without("does-not-borrow-values")
+@with_and_without("does-not-fetch-values")
 def test_two_damaged_members_together_send_a_snapshot_to_the_third(mutant: str | None, simulation: Simulation) -> None:
     """Member 2 has neither of the damaged values, and each of the others has one."""
     cluster = simulation.cluster
@@ -663,14 +663,14 @@ def test_two_damaged_members_together_send_a_snapshot_to_the_third(mutant: str |
     erase_value(cluster.machines[0], LAST_VALUE)
     erase_value(cluster.machines[1], b"another value")
     for machine in cluster.machines[:2]:
-        scan(machine)
+        scrub(machine)
     cluster.start(2)
     check_heals(simulation, mutant, repairs=2)
 
 
-def scan(machine: Machine) -> None:
+def scrub(machine: Machine) -> None:
     process = running(machine)
-    process.loop.create_task(process.replica.components.scanner.run(interval_seconds=0.5, bytes_per_second=1e9))
+    process.loop.create_task(process.replica.components.scrubber.run(interval_seconds=0.5, bytes_per_second=1e9))
 
 
 @with_and_without("damaged-leaders-take-turns")
@@ -680,7 +680,7 @@ def test_two_members_with_the_same_damaged_value_keep_their_leader(mutant: str |
     leave_member_2_behind(cluster)
     for machine in cluster.machines[:2]:
         erase_value(machine, LAST_VALUE)
-        scan(machine)
+        scrub(machine)
     cluster.start(2)
     elections = cluster.invariants.elections
     cluster.run_for(20.0)

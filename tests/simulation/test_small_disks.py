@@ -12,7 +12,7 @@ from raftkv.protocol.status import StatusError
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.server.assembly import known_members
-from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Kept
+from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Quarantine
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import REPAIRS, Options
@@ -28,7 +28,7 @@ def cluster() -> Iterator[SimulatedCluster]:
     options = Options(seed=7, faults=REPAIRS, reserve_bytes=RESERVE, snapshot_count=10, catch_up_entries=1)
     cluster = SimulatedCluster(options)
     for machine in cluster.machines:
-        machine.config = replace(machine.config, corrupt_check_time_seconds=0.0, scan_interval_seconds=0.0)
+        machine.config = replace(machine.config, corrupt_check_time_seconds=0.0, scrub_interval_seconds=0.0)
         machine.start()
     assert cluster.run_until(lambda: cluster.leader() is not None, 20.0)
     put(cluster, 0, b"key", VALUE)
@@ -74,10 +74,10 @@ def damage(machine: Machine) -> None:
 
 
 def keep(machine: Machine, kind: str) -> str:
-    """Give a member a kept file of the size of a store, and return its directory."""
+    """Give a member a quarantined file of the size of a store, and return its directory."""
     path = os.path.join(machine.data_dir.path, "old")
     machine.disk.create(path, len(VALUE)).sync()
-    return Kept(machine.disk, machine.data_dir.path).keep(kind, [path], "a test")
+    return Quarantine(machine.disk, machine.data_dir.path).add(kind, [path], "a test")
 
 
 def add_learner(cluster: SimulatedCluster, leader: Machine) -> tuple[int, Machine]:
@@ -129,7 +129,7 @@ def test_a_learner_that_refuses_its_snapshot_is_not_promoted_and_holds_no_log(cl
     cluster.network.cuts.update([(leader.number, learner.number)])
     compact_log(cluster, leader)
     cluster.network.cuts.clear()
-    assert cluster.run_until(lambda: bool(replica(learner).components.shortage.for_snapshot.problem), 5.0)
+    assert cluster.run_until(lambda: bool(replica(learner).components.low_space.for_snapshot.problem), 5.0)
     with pytest.raises(StatusError, match=errors.LearnerNotReady.TEXT):
         promote(cluster, leader, member)
     compact_log(cluster, leader)
@@ -143,7 +143,7 @@ def test_a_transfer_ends_when_another_program_fills_the_disk(cluster: SimulatedC
     used = follower.disk.used_bytes()
     assert cluster.run_until(lambda: follower.disk.used_bytes() > used + RESERVE, 5.0, step=0.0005)
     follower.disk.leave_free(RESERVE // 2)
-    assert cluster.run_until(lambda: bool(replica(follower).components.shortage.for_snapshot.problem), 0.5)
+    assert cluster.run_until(lambda: bool(replica(follower).components.low_space.for_snapshot.problem), 0.5)
     assert not cluster.run_until(lambda: alarmed(leader), 5.0)
     assert (follower.snapshots, follower.disk.used_bytes() < used + RESERVE) == (0, True)
 
@@ -167,13 +167,15 @@ def test_a_damaged_member_leaves_only_when_a_second_store_fits(cluster: Simulate
     cluster.run_for(10.0)
     assert cluster.stops == 0
     follower.disk.leave_free(
-        follower.disk.free_bytes("") + replica(follower).components.shortage.missing_bytes()["repair"]
+        follower.disk.free_bytes("") + replica(follower).components.low_space.missing_bytes()["repair"]
     )
     assert cluster.run_until(lambda: cluster.repair_checks.repairs == 1, 40.0)
 
 
 @pytest.mark.parametrize("kind", [LOST, DAMAGED, DIFFERED])
-def test_kept_files_are_deleted_instead_of_an_alarm_unless_they_differed(cluster: SimulatedCluster, kind: str) -> None:
+def test_quarantined_files_are_deleted_instead_of_an_alarm_unless_they_differed(
+    cluster: SimulatedCluster, kind: str
+) -> None:
     leader, follower, _ = roles(cluster)
     directory = keep(follower, kind)
     cluster.run_for(3.0)
@@ -181,11 +183,11 @@ def test_kept_files_are_deleted_instead_of_an_alarm_unless_they_differed(cluster
     follower.disk.leave_free(2 * RESERVE)
     cluster.run_for(3.0)
     assert ("old" in follower.disk.list(directory), alarmed(leader)) == (kind == DIFFERED, False)
-    assert Kept(follower.disk, follower.data_dir.path).unfinished(kind) is None
+    assert Quarantine(follower.disk, follower.data_dir.path).unfinished(kind) is None
 
 
 @pytest.mark.parametrize("trouble", ["down", "damaged"])
-def test_kept_files_stay_without_a_healthy_majority(cluster: SimulatedCluster, trouble: str) -> None:
+def test_quarantined_files_stay_without_a_healthy_majority(cluster: SimulatedCluster, trouble: str) -> None:
     leader, follower, other = roles(cluster)
     directory = keep(follower, LOST)
     cluster.kill(other.number, power=False)

@@ -97,7 +97,7 @@ def revert(
       raftctl revert /app/ --prefix --rev 1200 --from backup.db --delete-new --yes
       raftctl revert /app/ --prefix --time "10m ago" --from s3://backups/production --identity backup.key
     """
-    _check_moment(rev, time)
+    _check_restore_point(rev, time)
     url = _archive_url(source, time=time, timeline=timeline, identity=identity)
     if not (dry_run or yes or sys.stdin.isatty()):
         raise Failure("cannot ask, because standard input is not a terminal: use --dry-run or --yes", BAD_ARGUMENTS)
@@ -135,7 +135,7 @@ def revert(
             write_line(f"Reverted {keys} at revision {write(client, batches, repeat=repeat)}.")
 
 
-def _check_moment(revision: int | None, time_us: int | None) -> None:
+def _check_restore_point(revision: int | None, time_us: int | None) -> None:
     if revision is not None and time_us is not None:
         raise Failure("--rev and --time cannot be used together", BAD_ARGUMENTS)
     if time_us is None and (revision is None or revision < 1):

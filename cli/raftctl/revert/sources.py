@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from raftctl import golang
-from raftctl.backup import make_opener, opened_archive
+from raftctl.backup import make_decoder, opened_archive
 from raftctl.failure import Failure
 from raftctl.ranges import fetch
 from raftctl.revert.plan import Selection
@@ -157,9 +157,9 @@ def from_archive(
     # The files are not encrypted, so a signal must not leave them behind.
     with opened_archive(url) as bucket, unwinding_on_signals(), scratch_directory(None) as directory:
         path = os.path.join(directory, "snapshot.db")
-        done = export(bucket, make_opener(identity), Target(revision, time_us, timeline), path, progress=progress)
-        keys = from_file(path, selection, done.moment.revision, bars)
+        done = export(bucket, make_decoder(identity), Target(revision, time_us, timeline), path, progress=progress)
+        keys = from_file(path, selection, done.point.revision, bars)
     for note in done.notes:
         bars.print(f"Note: {note}")
-    bars.print(f"Read {done.moment} of timeline {done.timeline}")
-    return Archived(keys, done.moment.revision, done.timeline)
+    bars.print(f"Read {done.point} of timeline {done.timeline}")
+    return Archived(keys, done.point.revision, done.timeline)

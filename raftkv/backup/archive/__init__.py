@@ -1,10 +1,10 @@
-"""Continuous backup: an archive of full copies and changes, from which any moment can be restored
+"""Continuous backup: an archive of base backups and changes, from which any moment can be restored
 (docs/guides/backup.md).
 
 Writing, in every member, through `raftkv.replica.archive_source`:
     archiver    keeps applied changes, and uploads them while this member leads
     backlog     those changes, within a limit
-    upkeep      takes full copies, merges and deletes; `retention` is its policy
+    maintenance      takes base backups, merges and deletes; `retention` is its policy
     status      counters, and retries
     options     limits, threads and the clock
 
@@ -23,12 +23,12 @@ The archive:
 """
 
 from raftkv.backup.archive.archiver import Archiver
-from raftkv.backup.archive.block_codec import Opener, Sealer, read_identities
+from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, read_identities
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.exporting import Exported, export
-from raftkv.backup.archive.names import Moment, format_time
+from raftkv.backup.archive.names import RestorePoint, format_time
 from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
 from raftkv.backup.archive.targets import Target
 from raftkv.backup.archive.urls import open_bucket
@@ -39,12 +39,12 @@ __all__ = [
     "ArchiveOptions",
     "ArchivePorts",
     "Archiver",
+    "BlockDecoder",
+    "BlockEncoder",
     "Bucket",
     "Catalog",
     "Exported",
-    "Moment",
-    "Opener",
-    "Sealer",
+    "RestorePoint",
     "Span",
     "Target",
     "Verified",

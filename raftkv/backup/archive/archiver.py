@@ -14,17 +14,17 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.backup.archive.backlog import Applied, Backlog
-from raftkv.backup.archive.block_codec import Sealer
+from raftkv.backup.archive.block_codec import BlockEncoder
 from raftkv.backup.archive.blocks import encode_changes
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog
 from raftkv.backup.archive.errors import ArchiveError
-from raftkv.backup.archive.maintenance import Upkeep
-from raftkv.backup.archive.names import CHANGES, MICROSECONDS, Moment, Stretch, changes_from, new_timeline
+from raftkv.backup.archive.maintenance import ArchiveMaintenance
+from raftkv.backup.archive.names import CHANGES, MICROSECONDS, ArchiveSegment, RestorePoint, changes_from, new_timeline
 from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
 from raftkv.backup.archive.status import ArchiveStatus
 from raftkv.pb import log_pb2
-from raftkv.replica.archive_source import Feed, is_mark
+from raftkv.replica.archive_source import ArchiveSource, is_mark
 from raftkv.replica.runtime.background import in_thread
 from raftkv.replica.state.changes import EntryChanges, StateHash
 
@@ -50,49 +50,49 @@ class Archiver:
     """
 
     def __init__(
-        self, feed: Feed, bucket: Bucket, sealer: Sealer, options: ArchiveOptions, ports: ArchivePorts
+        self, source: ArchiveSource, bucket: Bucket, encoder: BlockEncoder, options: ArchiveOptions, ports: ArchivePorts
     ) -> None:
         self.status = ArchiveStatus()
-        self._feed = feed
+        self._source = source
         self._bucket = bucket
-        self._sealer = sealer
+        self._encoder = encoder
         self._options = options
         self._ports = ports
         self._loop = asyncio.get_running_loop()
-        self._backlog = Backlog(feed.index, options.backlog_bytes)
-        self._uploaded = Moment(0, 0, ports.now_us())
+        self._backlog = Backlog(source.index, options.backlog_bytes)
+        self._uploaded = RestorePoint(0, 0, ports.now_us())
         """The last entry that is archived or lost, according to the marks and to this member's uploads."""
         self._time_us = 0
         self._term = 0
         """Term of the last applied entry."""
         self._timeline = ""
         """The timeline that this member has last led."""
-        self._upkeep: Upkeep | None = None
+        self._maintenance: ArchiveMaintenance | None = None
         """Set while it leads."""
         self._leading: asyncio.Task[None] | None = None
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._hashes: list[StateHash] = []
         """Recorded, but not uploaded yet."""
         self._hashed = (-1, 0)
-        """`_writes` and the number of full copies at the last hash."""
+        """`_writes` and the number of base backups at the last hash."""
         self._hash_at = 0.0
         """Loop time before which writes make no hash due."""
         self._writes = 0
         """Number of uploads with a write."""
         self._unmarked_bytes = 0
         """Size of the uploads since the last mark."""
-        self._follow(feed.mark)
+        self._follow(source.mark)
 
     def start(self) -> None:
         """Begin to keep changes, and to archive them whenever this member leads."""
-        self._feed.subscribe(self._applied)
+        self._source.subscribe(self._applied)
         self._spawn(self._warn())
 
     async def close(self, *, upload: bool = True) -> None:
         """Stop. A member that has led first tries to `upload` its backlog, so that a restart leaves no gap."""
         for task in self._tasks:
             task.cancel()
-        if upload and self._timeline and self._timeline == self._feed.mark.timeline:
+        if upload and self._timeline and self._timeline == self._source.mark.timeline:
             try:
                 async with asyncio.timeout(CLOSE_SECONDS):
                     await self._upload()
@@ -109,7 +109,7 @@ class Archiver:
         """Age of the oldest write that this member does not know to be restorable; 0 if there is none."""
         uploaded, now_us = self._uploaded, self._ports.now_us()
         lost_us = uploaded.time_us if self._backlog.start > uploaded.index else now_us
-        exposed_us = (self._upkeep or self._feed.mark).exposed_since_us or now_us
+        exposed_us = (self._maintenance or self._source.mark).exposed_since_us or now_us
         waiting = self._backlog.first_write(uploaded.index)
         waited = 0.0 if waiting is None else self._loop.time() - waiting.applied_at
         return max(waited, (now_us - min(lost_us, exposed_us)) / MICROSECONDS)
@@ -137,13 +137,13 @@ class Archiver:
     def _begin_term(self, term: int, first: int) -> None:
         if self._leading is not None:
             self._leading.cancel()
-        self._upkeep = None
-        self._leading = self._spawn(self._lead(term, first)) if self._feed.leads(term) else None
+        self._maintenance = None
+        self._leading = self._spawn(self._lead(term, first)) if self._source.leads(term) else None
 
     def _follow(self, mark: log_pb2.ArchiveMark) -> None:
         self._time_us = max(self._time_us, mark.time_us)
         if mark.index > self._uploaded.index:
-            self._uploaded = Moment(mark.index, 0, mark.time_us)
+            self._uploaded = RestorePoint(mark.index, 0, mark.time_us)
         self._backlog.trim(mark.index)
 
     def _help(self, mark: log_pb2.ArchiveMark) -> None:
@@ -159,17 +159,17 @@ class Archiver:
             await self._put(timeline, entries, ())
 
     async def _put(self, timeline: str, entries: Sequence[Applied], hashes: Sequence[StateHash]) -> None:
-        name = Stretch(timeline, CHANGES, entries[0].changes.applied_index, entries[-1].moment).name
+        name = ArchiveSegment(timeline, CHANGES, entries[0].changes.applied_index, entries[-1].point).name
         blocks = encode_changes(timeline, entries, hashes, self._options.block_bytes)
         await in_thread(
-            self._ports.upload_thread, lambda: self._bucket.put(name, b"".join(map(self._sealer.seal, blocks)))
+            self._ports.upload_thread, lambda: self._bucket.put(name, b"".join(map(self._encoder.encode, blocks)))
         )
 
     async def _warn(self) -> None:
         while True:
             await asyncio.sleep(LATE_SECONDS / 2)
-            if self._feed.leads(self._term) and (age := self.age_seconds) >= LATE_SECONDS:
-                cause = self.status.problem or "the archive is slow, or a full copy is in progress"
+            if self._source.leads(self._term) and (age := self.age_seconds) >= LATE_SECONDS:
+                cause = self.status.problem or "the archive is slow, or a base backup is in progress"
                 logger.warning("the backup is %d s old: %s", age, cause)
                 await asyncio.sleep(WARNING_SECONDS)
 
@@ -180,33 +180,33 @@ class Archiver:
         mark = await self.status.persist(partial(self._choose_timeline, term, first))
         if mark is None:
             return
-        await self.status.persist(partial(self._feed.put_mark, mark))
-        if self._feed.mark != mark:
+        await self.status.persist(partial(self._source.put_mark, mark))
+        if self._source.mark != mark:
             return
         logger.info("archiving to %s, on timeline %s", self._bucket.url, mark.timeline)
         self._timeline, self._hashes = mark.timeline, []
         if mark.lacks_until > self._uploaded.index:
             self._uploaded = self._uploaded._replace(index=mark.lacks_until)
-        upkeep = self._upkeep = Upkeep(
-            self._feed,
+        maintenance = self._maintenance = ArchiveMaintenance(
+            self._source,
             self._bucket,
-            self._sealer,
+            self._encoder,
             self._options,
             self._ports,
             self.status,
             uploaded=lambda: self._uploaded.index,
         )
-        tasks = self._spawn(self._keep_uploading()), self._spawn(self._keep_marking(term, upkeep))
+        tasks = self._spawn(self._keep_uploading()), self._spawn(self._keep_marking(term, maintenance))
         try:
             await asyncio.sleep(HELP_SECONDS if mark.lacks_until else 0)
-            await upkeep.run()
+            await maintenance.run()
         finally:
             for task in tasks:
                 task.cancel()
 
     async def _choose_timeline(self, term: int, first: int) -> log_pb2.ArchiveMark | None:
         """Return the first mark of a term; None if this member no longer leads."""
-        mark = self._feed.mark
+        mark = self._source.mark
         mark.term = term
         if mark.timeline:
             listing = await in_thread(
@@ -216,7 +216,7 @@ class Archiver:
                 mark.lacks_until = self._backlog.start if self._backlog.start > mark.index else 0
                 return mark
             # Only this leader or a later one can have archived entries from `first` on.
-            if not await self._feed.confirm(term):
+            if not await self._source.confirm(term):
                 return None
             logger.warning(
                 "timeline %s of the backup has entries that this cluster lacks, so its data was rolled back or copied; "
@@ -226,7 +226,7 @@ class Archiver:
         now_us = self._ports.now_us()
         timeline = new_timeline(now_us, self._ports.rng)
         return log_pb2.ArchiveMark(
-            term=term, timeline=timeline, index=self._feed.index, time_us=now_us, exposed_since_us=now_us
+            term=term, timeline=timeline, index=self._source.index, time_us=now_us, exposed_since_us=now_us
         )
 
     async def _keep_uploading(self) -> None:
@@ -239,56 +239,60 @@ class Archiver:
 
     async def _upload(self) -> None:
         """Upload the entries that are applied now, as far as the backlog has them."""
-        end = self._feed.index
+        end = self._source.index
         while self._uploaded.index < end and (entries := self._next_upload()):
             before, hashes = self._uploaded, self._hashes[:]
             await self._put(self._timeline, entries, hashes)
             del self._hashes[: len(hashes)]
-            self._uploaded = max(self._uploaded, entries[-1].moment)
+            self._uploaded = max(self._uploaded, entries[-1].point)
             self._writes += any(entry.is_write for entry in entries)
             self._unmarked_bytes += sum(entry.size_bytes for entry in entries)
-            if self._upkeep is not None and entries[0].changes.applied_index > before.index + 1:
-                self._upkeep.lost_changes(before.time_us)
+            if self._maintenance is not None and entries[0].changes.applied_index > before.index + 1:
+                self._maintenance.lost_changes(before.time_us)
 
     def _next_upload(self) -> list[Applied]:
-        term = self._feed.mark.term
+        term = self._source.mark.term
         entries = self._backlog.after(self._uploaded.index, self._options.object_bytes)
         return [entry for entry in entries if entry.changes.term <= term]
 
-    async def _keep_marking(self, term: int, upkeep: Upkeep) -> None:
-        options, marked_at, marked = self._options, self._loop.time(), (self._writes, upkeep.exposed_since_us)
+    async def _keep_marking(self, term: int, maintenance: ArchiveMaintenance) -> None:
+        options, marked_at, marked = self._options, self._loop.time(), (self._writes, maintenance.exposed_since_us)
         while True:
             await asyncio.sleep(options.upload_seconds)
             # Hashes are uploaded with the next entry, which an idle cluster lacks.
-            changed = bool(self._hashes) or marked != (self._writes, upkeep.exposed_since_us)
+            changed = bool(self._hashes) or marked != (self._writes, maintenance.exposed_since_us)
             due = self._loop.time() - marked_at >= (options.mark_seconds if changed else options.idle_seconds)
-            if self._feed.leads(term) and (due or self._unmarked_bytes > options.backlog_bytes // 8):
-                marked_at, marked, self._unmarked_bytes = self._loop.time(), (self._writes, upkeep.exposed_since_us), 0
+            if self._source.leads(term) and (due or self._unmarked_bytes > options.backlog_bytes // 8):
+                marked_at, marked, self._unmarked_bytes = (
+                    self._loop.time(),
+                    (self._writes, maintenance.exposed_since_us),
+                    0,
+                )
                 mark = log_pb2.ArchiveMark(
                     term=term,
                     timeline=self._timeline,
                     index=self._uploaded.index,
                     time_us=self._uploaded.time_us,
-                    exposed_since_us=upkeep.exposed_since_us,
+                    exposed_since_us=maintenance.exposed_since_us,
                 )
-                await self.status.persist(partial(self._feed.put_mark, mark))
+                await self.status.persist(partial(self._source.put_mark, mark))
 
     def _record_hash(self) -> None:
-        """Hash the state after each full copy, and from time to time while there are writes.
+        """Hash the state after each base backup, and from time to time while there are writes.
 
         The entry announces the hash, so it must not have been uploaded yet. The hash follows when it is ready.
         """
         last, started = self._backlog.last, self._loop.time()
-        writes, copies = self._hashed
+        writes, base_backups = self._hashed
         if last is None or last.hashed or last.changes.applied_index <= self._uploaded.index:
             return
-        if copies == self.status.copies and (writes == self._writes or started < self._hash_at):
+        if base_backups == self.status.base_backups and (writes == self._writes or started < self._hash_at):
             return
 
         def done(hashing: asyncio.Future[StateHash]) -> None:
             self._hashes.append(hashing.result())
             self._hash_at = started + max(self._options.hash_seconds, HASH_PAUSE * (self._loop.time() - started))
 
-        if (hashing := self._feed.hash(self._ports.store_thread)) is not None:
-            last.hashed, self._hashed, self._hash_at = True, (self._writes, self.status.copies), math.inf
+        if (hashing := self._source.hash(self._ports.store_thread)) is not None:
+            last.hashed, self._hashed, self._hash_at = True, (self._writes, self.status.base_backups), math.inf
             hashing.add_done_callback(done)

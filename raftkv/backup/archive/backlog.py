@@ -1,14 +1,14 @@
 """The changes that a member has applied, and does not know to be archived.
 
 Followers keep them too, so that a new leader can continue without a gap. The memory is bounded: when the archive falls
-too far behind, the oldest changes are dropped, and a new full copy makes up for them.
+too far behind, the oldest changes are dropped, and a new base backup makes up for them.
 """
 
 from collections import deque
 from dataclasses import dataclass
 from itertools import islice
 
-from raftkv.backup.archive.names import Moment
+from raftkv.backup.archive.names import RestorePoint
 from raftkv.replica.archive_source import is_mark
 from raftkv.replica.state.changes import EntryChanges
 
@@ -31,9 +31,9 @@ class Applied:
     """Whether the hash of the state after it is recorded."""
 
     @property
-    def moment(self) -> Moment:
+    def point(self) -> RestorePoint:
         """The state after it."""
-        return Moment(self.changes.applied_index, self.changes.revision, self.time_us)
+        return RestorePoint(self.changes.applied_index, self.changes.revision, self.time_us)
 
 
 class Backlog:

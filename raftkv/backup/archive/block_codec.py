@@ -8,9 +8,9 @@ The CRC covers the fields before it and the payload, so blocks can be checked an
 one zstd frame with a checksum. For encryption, that frame is cut into chunks. Each chunk becomes a complete age file,
 preceded by its length (u32).
 
-Encryption keeps the contents secret, but does not prove who wrote them: anyone with the public key can seal a block.
-Refusing unencrypted blocks would therefore stop no attacker. An `Opener` accepts them even if it has identities, so an
-archive stays readable after encryption is turned on.
+Encryption keeps the contents secret, but does not prove who wrote them: anyone with the public key can encode a block.
+Refusing unencrypted blocks would therefore stop no attacker. A `BlockDecoder` accepts them even if it has identities,
+so an archive stays readable after encryption is turned on.
 """
 
 import os
@@ -41,7 +41,7 @@ _ZSTD_OPTIONS: dict[int, int] = {
 _SECRET_KEY = "AGE-SECRET-KEY-"
 
 
-class Sealer:
+class BlockEncoder:
     """Makes blocks. If there are recipients (age public keys), the private key of any of them opens a block.
 
     Raises:
@@ -51,7 +51,7 @@ class Sealer:
     def __init__(self, recipients: Sequence[str] = ()) -> None:
         self._recipients = [_recipient(one) for one in recipients]
 
-    def seal(self, plain: bytes) -> bytes:
+    def encode(self, plain: bytes) -> bytes:
         """Return one block that contains `plain`."""
         payload = zstd.compress(plain, options=_ZSTD_OPTIONS)
         if self._recipients:
@@ -62,7 +62,7 @@ class Sealer:
         return b"".join((fields, _checksum(fields, payload), payload))
 
 
-class Opener:
+class BlockDecoder:
     """Reads blocks, using identities (age private keys) for the encrypted ones.
 
     Raises:
@@ -72,7 +72,7 @@ class Opener:
     def __init__(self, identities: Sequence[str] = ()) -> None:
         self._identities = [_identity(one) for one in identities]
 
-    def open(self, name: str, data: bytes) -> Iterator[bytes]:
+    def decode(self, name: str, data: bytes) -> Iterator[bytes]:
         """Yield the contents of each block of the object `name`.
 
         Raises:

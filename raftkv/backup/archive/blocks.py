@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.backup.archive.backlog import Applied
 from raftkv.backup.archive.errors import ArchiveError
-from raftkv.backup.archive.names import MAX_TIME_US, Copy, Stretch
+from raftkv.backup.archive.names import MAX_TIME_US, ArchiveSegment, BaseBackup
 from raftkv.pb import archive_pb2
 from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.replica.state.changes import StateHash
@@ -51,42 +51,42 @@ def _encode_entry(entry: Applied) -> bytes:
     return b"".join([head.SerializeToString(), *values])
 
 
-def decode_changes(stretch: Stretch, blocks: Iterable[bytes]) -> Iterator[archive_pb2.ArchivedChanges]:
+def decode_changes(segment: ArchiveSegment, blocks: Iterable[bytes]) -> Iterator[archive_pb2.ArchivedChanges]:
     """Decode the blocks of an object.
 
     Raises:
         ArchiveError: they do not hold exactly the entries that its name promises.
     """
-    expected = stretch.first
+    expected = segment.first
     for encoded in blocks:
-        block = _decode(archive_pb2.ArchivedChanges, stretch.name, encoded)
+        block = _decode(archive_pb2.ArchivedChanges, segment.name, encoded)
         end = expected + len(block.entries)
         indexes = [entry.index for entry in block.entries]
-        if block.timeline != stretch.timeline or indexes != [*range(expected, end)] or end > stretch.last.index + 1:
-            raise _foreign(stretch.name)
+        if block.timeline != segment.timeline or indexes != [*range(expected, end)] or end > segment.last.index + 1:
+            raise _foreign(segment.name)
         if not all(0 <= entry.time_us <= MAX_TIME_US for entry in block.entries):
-            raise _foreign(stretch.name)
+            raise _foreign(segment.name)
         expected = end
         yield block
-    if expected <= stretch.last.index:
-        raise ArchiveError(f"{stretch.name} is truncated: it ends before entry {expected}")
+    if expected <= segment.last.index:
+        raise ArchiveError(f"{segment.name} is truncated: it ends before entry {expected}")
 
 
-def encode_chunks(copy: Copy, offset: int, data: bytes, block_bytes: int) -> Iterator[bytes]:
+def encode_chunks(base: BaseBackup, offset: int, data: bytes, block_bytes: int) -> Iterator[bytes]:
     """Yield the blocks for the bytes of a packed store that begin at an offset."""
     for start in range(0, len(data), block_bytes):
-        chunk = archive_pb2.ArchivedChunk(copy=copy.stem, offset=offset + start, data=data[start : start + block_bytes])
+        chunk = archive_pb2.ArchivedChunk(base=base.stem, offset=offset + start, data=data[start : start + block_bytes])
         yield chunk.SerializeToString()
 
 
-def decode_chunk(copy: Copy, name: str, offset: int, encoded: bytes) -> bytes:
+def decode_chunk(base: BaseBackup, name: str, offset: int, encoded: bytes) -> bytes:
     """Return the bytes in a block of the object `name`, which must begin at an offset of the packed store.
 
     Raises:
         ArchiveError: the block belongs elsewhere.
     """
     chunk = _decode(archive_pb2.ArchivedChunk, name, encoded)
-    if (chunk.copy, chunk.offset) != (copy.stem, offset):
+    if (chunk.base, chunk.offset) != (base.stem, offset):
         raise _foreign(name)
     return chunk.data
 

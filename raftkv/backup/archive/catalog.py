@@ -6,17 +6,17 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from raftkv.backup.archive.bucket import Bucket
-from raftkv.backup.archive.names import CHANGES, Copy, Moment, Stretch, parse
+from raftkv.backup.archive.names import CHANGES, ArchiveSegment, BaseBackup, RestorePoint, parse
 
 
 class Span(NamedTuple):
-    """A full copy and all changes that follow it without a gap. Each moment in between can be restored."""
+    """A base backup and all changes that follow it without a gap. Each moment in between can be restored."""
 
     timeline: str
-    first: Moment
-    last: Moment
-    copies: int
-    """Number of its full copies."""
+    first: RestorePoint
+    last: RestorePoint
+    base_backups: int
+    """Number of its base backups."""
     size_bytes: int
 
 
@@ -25,40 +25,40 @@ class Timeline:
     """The objects of one history. Each list is ordered by the last index."""
 
     id: str
-    copies: list[Copy] = field(default_factory=list)
+    base_backups: list[BaseBackup] = field(default_factory=list)
     """The complete ones."""
-    partial: dict[Copy, list[str]] = field(default_factory=dict)
+    partial: dict[BaseBackup, list[str]] = field(default_factory=dict)
     """The others, each with the names of the parts that exist."""
-    changes: list[Stretch] = field(default_factory=list)
+    changes: list[ArchiveSegment] = field(default_factory=list)
     """They may overlap: two leaders, or two attempts, may have uploaded the same entries."""
-    verified: list[Stretch] = field(default_factory=list)
+    verified: list[ArchiveSegment] = field(default_factory=list)
 
     @property
-    def end(self) -> Moment:
+    def end(self) -> RestorePoint:
         """The last moment of which there is a trace, whether or not it can be restored."""
-        moments = [copy.moment for copy in (*self.copies, *self.partial)] + [one.last for one in self.changes]
-        return max(moments, default=Moment(0, 0, 0))
+        points = [base.point for base in (*self.base_backups, *self.partial)] + [one.last for one in self.changes]
+        return max(points, default=RestorePoint(0, 0, 0))
 
     def spans(self) -> list[Span]:
         """Return what can be restored, oldest first."""
         spans: list[Span] = []
         waiting = sorted(self.changes, key=lambda one: one.first, reverse=True)
-        for copy in self.copies:
-            if not spans or spans[-1].last.index < copy.moment.index:
-                spans.append(Span(self.id, copy.moment, copy.moment, 0, 0))
-            _, first, last, copies, size_bytes = spans[-1]
+        for base in self.base_backups:
+            if not spans or spans[-1].last.index < base.point.index:
+                spans.append(Span(self.id, base.point, base.point, 0, 0))
+            _, first, last, base_backups, size_bytes = spans[-1]
             while waiting and waiting[-1].first <= last.index + 1:
                 changes = waiting.pop()
                 last = max(last, changes.last)
                 size_bytes += changes.size_bytes * (changes.last.index > first.index)
             # A copy may have a later time than the entries that follow it.
-            last = last._replace(time_us=max(last.time_us, copy.moment.time_us))
-            spans[-1] = Span(self.id, first, last, copies + 1, size_bytes + copy.size_bytes)
+            last = last._replace(time_us=max(last.time_us, base.point.time_us))
+            spans[-1] = Span(self.id, first, last, base_backups + 1, size_bytes + base.size_bytes)
         return spans
 
-    def copies_of(self, span: Span) -> list[Copy]:
-        """Return the full copies in a span, oldest first."""
-        return [copy for copy in self.copies if span.first.index <= copy.moment.index <= span.last.index]
+    def base_backups_of(self, span: Span) -> list[BaseBackup]:
+        """Return the base backups in a span, oldest first."""
+        return [base for base in self.base_backups if span.first.index <= base.point.index <= span.last.index]
 
 
 class Catalog:
@@ -70,24 +70,24 @@ class Catalog:
         self.foreign: list[str] = []
         """Names that raftkv does not write. It leaves these objects alone."""
         self.timelines: dict[str, Timeline] = {}
-        parts: dict[Copy, list[str]] = defaultdict(list)
+        parts: dict[BaseBackup, list[str]] = defaultdict(list)
         for name in sorted(listing):
             found = parse(name, listing[name])
             if found is None:
                 self.foreign.append(name)
                 continue
             timeline = self.timelines[found.timeline] = self.timeline(found.timeline)
-            if isinstance(found, Copy):
+            if isinstance(found, BaseBackup):
                 parts[found._replace(size_bytes=0)].append(name)
             else:
                 (timeline.changes if found.kind == CHANGES else timeline.verified).append(found)
-        for copy, names in parts.items():
-            if len(names) == copy.parts:
-                self.timelines[copy.timeline].copies.append(
-                    copy._replace(size_bytes=sum(map(listing.__getitem__, names)))
+        for base, names in parts.items():
+            if len(names) == base.parts:
+                self.timelines[base.timeline].base_backups.append(
+                    base._replace(size_bytes=sum(map(listing.__getitem__, names)))
                 )
             else:
-                self.timelines[copy.timeline].partial[copy] = names
+                self.timelines[base.timeline].partial[base] = names
 
     @staticmethod
     def read(bucket: Bucket) -> "Catalog":
@@ -114,11 +114,13 @@ class Catalog:
         notes = []
         for timeline in self.timelines.values():
             notes += [
-                f"the full copy of {copy.moment} has {len(names)} of its {copy.parts} parts: it is still being "
+                f"the base backup of {base.point} has {len(names)} of its {base.parts} parts: it is still being "
                 "written, was interrupted, or has lost some"
-                for copy, names in timeline.partial.items()
+                for base, names in timeline.partial.items()
             ]
             reached = max((span.last.index for span in timeline.spans()), default=0)
             if timeline.changes and (last := timeline.changes[-1].last).index > reached:
-                notes.append(f"no full copy leads to the last changes of timeline {timeline.id}, which end with {last}")
+                notes.append(
+                    f"no base backup leads to the last changes of timeline {timeline.id}, which end with {last}"
+                )
         return notes

@@ -12,11 +12,11 @@ from typing import NamedTuple
 from google.protobuf.message import DecodeError
 
 from raftkv import system
-from raftkv.backup.archive.block_codec import Opener
+from raftkv.backup.archive.block_codec import BlockDecoder
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog
 from raftkv.backup.archive.errors import ArchiveError
-from raftkv.backup.archive.names import Moment
+from raftkv.backup.archive.names import RestorePoint
 from raftkv.backup.archive.replay import Progress, no_progress, restore
 from raftkv.backup.archive.targets import Target
 from raftkv.backup.snapshot.conversion import ALL_KEYS
@@ -34,16 +34,16 @@ class Exported(NamedTuple):
     """The result of an export."""
 
     timeline: str
-    moment: Moment
+    point: RestorePoint
     """What the target has resolved to."""
     keys: int
     size_bytes: int
     entries: int
-    """Number of entries that were replayed after the full copy."""
+    """Number of entries that were replayed after the base backup."""
     revisions: int
     """The same for revisions."""
     replay_seconds: float
-    """Time for unpacking the full copy and replaying."""
+    """Time for unpacking the base backup and replaying."""
     bump_revision: int
     """The `--bump-revision` that raises the revision to the current Unix time in microseconds. No client has seen such
     a revision, even after earlier restores, because no cluster writes a million revisions a second."""
@@ -72,7 +72,9 @@ def scratch_directory(parent: str | None) -> Iterator[str]:
         raise ArchiveError(_INVALID_METADATA) from error
 
 
-def export(bucket: Bucket, opener: Opener, target: Target, path: str, *, progress: Progress = no_progress) -> Exported:
+def export(
+    bucket: Bucket, decoder: BlockDecoder, target: Target, path: str, *, progress: Progress = no_progress
+) -> Exported:
     """Write a snapshot file, replacing any that is there. Blocks, and needs room for a store beside the file.
 
     Raises:
@@ -83,25 +85,25 @@ def export(bucket: Bucket, opener: Opener, target: Target, path: str, *, progres
         directory, unfinished = os.path.join(scratch, "store"), os.path.join(scratch, "snapshot")
         os.mkdir(directory)
         started = time.perf_counter()
-        with contextlib.closing(restore(bucket, opener, target, disk, directory, progress, catalog=catalog)) as replay:
+        with contextlib.closing(restore(bucket, decoder, target, disk, directory, progress, catalog=catalog)) as replay:
             seconds, keys = time.perf_counter() - started, replay.store.count(ALL_KEYS)
             size_bytes = _write_snapshot(replay.store.view(), unfinished, progress)
         os.replace(unfinished, path)
         disk.sync_directory(parent)
-    moment, notes = replay.moment, replay.notes
+    point, notes = replay.point, replay.notes
     if others := [one for one in catalog.timelines if one != replay.timeline and target.timeline is None]:
         notes.append(f"this is timeline {replay.timeline}; the archive also has {', '.join(others)} (--timeline)")
     # The clock of this machine may be behind.
     seen = max(max(one.end.revision + 1, one.end.time_us) for one in catalog.timelines.values())
     return Exported(
         timeline=replay.timeline,
-        moment=moment,
+        point=point,
         keys=keys,
         size_bytes=size_bytes,
         entries=replay.entries,
-        revisions=moment.revision - replay.copy.moment.revision,
+        revisions=point.revision - replay.base.point.revision,
         replay_seconds=seconds,
-        bump_revision=max(time.time_ns() // 1000, seen) - moment.revision,
+        bump_revision=max(time.time_ns() // 1000, seen) - point.revision,
         notes=notes,
     )
 

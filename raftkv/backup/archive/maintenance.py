@@ -1,7 +1,7 @@
-"""The leader's care of the archive: full copies, merging and retention.
+"""The leader's care of the archive: base backups, merging and retention.
 
-It trusts the listing, not its memory. Whenever no full copy leads to the newest changes, it takes one. That covers the
-first start, a backlog that has overflowed, a new URL, and objects that somebody has deleted.
+It trusts the listing, not its memory. Whenever no base backup leads to the newest changes, it takes one. That covers
+the first start, a backlog that has overflowed, a new URL, and objects that somebody has deleted.
 """
 
 import asyncio
@@ -14,15 +14,15 @@ from typing import TypeVar
 
 from raftkv import errors
 from raftkv.backup.archive import retention
-from raftkv.backup.archive.block_codec import Sealer, check_blocks
+from raftkv.backup.archive.block_codec import BlockEncoder, check_blocks
 from raftkv.backup.archive.blocks import encode_chunks
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span, Timeline
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
-from raftkv.backup.archive.names import CHANGES, Copy, Moment, Stretch
+from raftkv.backup.archive.names import CHANGES, ArchiveSegment, BaseBackup, RestorePoint
 from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
 from raftkv.backup.archive.status import ArchiveStatus
-from raftkv.replica.archive_source import Feed
+from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.runtime.background import in_thread
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.store.engine import Packer
@@ -34,17 +34,17 @@ T = TypeVar("T")
 PART_ATTEMPTS = 3
 """Attempts to upload a part. Then the copy is given up, because it keeps the store from freeing space."""
 MERGES_PER_ROUND = 16
-"""Bounds the time for which merging delays a full copy."""
+"""Bounds the time for which merging delays a base backup."""
 
 
-class Upkeep:
+class ArchiveMaintenance:
     """Looks after one timeline during one term."""
 
     def __init__(
         self,
-        feed: Feed,
+        source: ArchiveSource,
         bucket: Bucket,
-        sealer: Sealer,
+        encoder: BlockEncoder,
         options: ArchiveOptions,
         ports: ArchivePorts,
         status: ArchiveStatus,
@@ -52,19 +52,19 @@ class Upkeep:
         uploaded: Callable[[], int],
     ) -> None:
         """`uploaded` returns the index of the newest change in the archive."""
-        self._feed = feed
+        self._source = source
         self._bucket = bucket
-        self._sealer = sealer
+        self._encoder = encoder
         self._options = options
         self._ports = ports
         self._status = status
         self._uploaded = uploaded
-        mark = feed.mark
+        mark = source.mark
         self._timeline, self._term = mark.timeline, mark.term
         self.exposed_since_us = mark.exposed_since_us
         """Since when changes cannot be restored, although they are uploaded; 0: they can."""
         self._wanted = asyncio.Event()
-        self._attempted: Copy | None = None
+        self._attempted: BaseBackup | None = None
         """The copy in progress, or one that has failed."""
 
     def lost_changes(self, since_us: int) -> None:
@@ -76,28 +76,28 @@ class Upkeep:
         if not self.exposed_since_us:
             self.exposed_since_us = since_us
             self._status.gaps += 1
-            logger.warning("the backup has a gap; taking a new full copy")
+            logger.warning("the backup has a gap; taking a new base backup")
 
     async def run(self) -> None:
         """Work until cancelled."""
-        options, copies = self._options, 0
+        options, base_backups = self._options, 0
         interval = min(options.upkeep_seconds, options.retention_seconds / 4)
         while True:
             self._wanted.clear()
             if await self._status.persist(self._round):
                 # An archive that is too slow for the writes must not be sent one copy after another.
-                await asyncio.sleep(min(options.upload_seconds * (2 ** min(copies, 10) - 1), interval))
-                copies += 1
+                await asyncio.sleep(min(options.upload_seconds * (2 ** min(base_backups, 10) - 1), interval))
+                base_backups += 1
                 continue
-            copies = 0
+            base_backups = 0
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(interval):
                     await self._wanted.wait()
 
     async def _round(self) -> bool:
-        """Take a full copy if one is needed, or else merge. Return whether a copy was taken."""
+        """Take a base backup if one is needed, or else merge. Return whether a copy was taken."""
         # A copy of a stale state would claim that nothing has happened since.
-        if not self._feed.leads(self._term):
+        if not self._source.leads(self._term):
             raise errors.NotLeader
         uploaded = self._uploaded()
         timeline, spans, leftovers = await self._call(self._survey)
@@ -108,24 +108,24 @@ class Upkeep:
             self._expose(spans[-1].last.time_us if spans else now_us)
         elif not self._wanted.is_set():
             self.exposed_since_us = 0
-        needs_copy = not covered or retention.copy_is_due(timeline, now_us, self._options)
+        needs_base_backup = not covered or retention.base_backup_is_due(timeline, now_us, self._options)
         # Delete before copying, because the archive may be full.
         obsolete = retention.expired(timeline, now_us, self._options) + leftovers
         # Nothing depends on a copy that has failed, unless it has become complete after all.
-        if self._attempted is not None and all(one.stem != self._attempted.stem for one in timeline.copies):
+        if self._attempted is not None and all(one.stem != self._attempted.stem for one in timeline.base_backups):
             obsolete += self._attempted.names
         try:
             await self._call(partial(self._bucket.delete, obsolete))
             self._attempted = None
         except ArchiveError:
             # Credentials that may not delete must not prevent a copy.
-            if not needs_copy:
+            if not needs_base_backup:
                 raise
-        if needs_copy:
-            await self._copy()
+        if needs_base_backup:
+            await self._take_base_backup()
         else:
             await self._merge(timeline, {*obsolete})
-        return needs_copy
+        return needs_base_backup
 
     def _survey(self) -> tuple[Timeline, list[Span], list[str]]:
         """Return the timeline, its spans, and the leftovers of merges. Blocks, and sorts thousands of objects."""
@@ -133,26 +133,26 @@ class Upkeep:
         return timeline, timeline.spans(), retention.merged(timeline)
 
     def _call(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        return in_thread(self._ports.upkeep_thread, work)
+        return in_thread(self._ports.maintenance_thread, work)
 
-    # Full copies
+    # Base backups
 
-    async def _copy(self) -> None:
-        packer = await self._feed.copy()
-        tables = await self._feed.read(self._ports.store_thread, packer.tables)
-        moment = Moment(applied_position(tables)[0], stored_revision(tables), self._ports.now_us())
-        copy = self._attempted = Copy(self._timeline, moment, -(-packer.size_bytes // self._options.object_bytes))
-        for number, name in enumerate(copy.names):
-            await self._upload_part(packer, copy, name, number * self._options.object_bytes)
+    async def _take_base_backup(self) -> None:
+        packer = await self._source.pack_store()
+        tables = await self._source.read(self._ports.store_thread, packer.tables)
+        point = RestorePoint(applied_position(tables)[0], stored_revision(tables), self._ports.now_us())
+        base = self._attempted = BaseBackup(self._timeline, point, -(-packer.size_bytes // self._options.object_bytes))
+        for number, name in enumerate(base.names):
+            await self._upload_part(packer, base, name, number * self._options.object_bytes)
         self._attempted = None
-        self._status.copies += 1
-        logger.info("archived a full copy of %s: %d bytes before compression", moment, packer.size_bytes)
+        self._status.base_backups += 1
+        logger.info("archived a base backup of %s: %d bytes before compression", point, packer.size_bytes)
 
-    async def _upload_part(self, packer: Packer, copy: Copy, name: str, offset: int) -> None:
+    async def _upload_part(self, packer: Packer, base: BaseBackup, name: str, offset: int) -> None:
         options = self._options
-        data = await self._feed.read(self._ports.store_thread, partial(packer.read, options.object_bytes))
-        blocks = encode_chunks(copy, offset, data, options.block_bytes)
-        upload = partial(self._bucket.put, name, await self._call(lambda: b"".join(map(self._sealer.seal, blocks))))
+        data = await self._source.read(self._ports.store_thread, partial(packer.read, options.object_bytes))
+        blocks = encode_chunks(base, offset, data, options.block_bytes)
+        upload = partial(self._bucket.put, name, await self._call(lambda: b"".join(map(self._encoder.encode, blocks))))
         for _ in range(PART_ATTEMPTS - 1):
             with contextlib.suppress(ArchiveError):
                 return await self._call(upload)
@@ -167,7 +167,7 @@ class Upkeep:
             await self._call(partial(merge, self._bucket, run))
 
 
-def merge(bucket: Bucket, run: list[Stretch]) -> None:
+def merge(bucket: Bucket, run: list[ArchiveSegment]) -> None:
     """Replace adjacent objects with their concatenation, which needs no key. Blocks.
 
     Nothing changes if one of them is gone, as after a stale listing, or damaged, which `verify` then reports.
@@ -185,9 +185,9 @@ def merge(bucket: Bucket, run: list[Stretch]) -> None:
     except ArchiveError as error:
         logger.error(
             "%s. If the object is damaged and you have no intact copy, move the object out of the archive, and the "
-            "leader takes a new full copy. Then check the backup with `raftctl backup verify`",
+            "leader takes a new base backup. Then check the backup with `raftctl backup verify`",
             error,
         )
         return
-    bucket.put(Stretch(run[0].timeline, CHANGES, run[0].first, run[-1].last).name, b"".join(parts))
+    bucket.put(ArchiveSegment(run[0].timeline, CHANGES, run[0].first, run[-1].last).name, b"".join(parts))
     bucket.delete([one.name for one in run])

@@ -1,6 +1,6 @@
 """The names of an archive's objects. They say all that planning needs, so it works without the private key.
 
-    TIMELINE-base-INDEX-rREVISION-tTIME-PARTofPARTS    a part of a full copy
+    TIMELINE-base-INDEX-rREVISION-tTIME-PARTofPARTS    a part of a base backup
     TIMELINE-changes-INDEX-rREVISION-tTIME-fromFIRST   the effects of the entries from FIRST to INDEX
     TIMELINE-verified-INDEX-rREVISION-tTIME-fromFIRST  at TIME, the copy at FIRST and the changes up to INDEX were sound
 
@@ -36,7 +36,7 @@ def new_timeline(time_us: int, rng: Random) -> str:
     return f"{time_us // MICROSECONDS & 0xFFFFFFFF:08x}{rng.getrandbits(32):08x}"
 
 
-class Moment(NamedTuple):
+class RestorePoint(NamedTuple):
     """The state after one applied entry."""
 
     index: int  # type: ignore[assignment]
@@ -48,18 +48,18 @@ class Moment(NamedTuple):
         return f"revision {self.revision} at {format_time(self.time_us)}"
 
 
-def _stem(timeline: str, kind: str, moment: Moment) -> str:
-    return f"{timeline}-{kind}-{moment.index:020d}-r{moment.revision}-t{moment.time_us}"
+def _stem(timeline: str, kind: str, point: RestorePoint) -> str:
+    return f"{timeline}-{kind}-{point.index:020d}-r{point.revision}-t{point.time_us}"
 
 
-class Stretch(NamedTuple):
+class ArchiveSegment(NamedTuple):
     """An object that is about consecutive entries."""
 
     timeline: str
     kind: str
     """CHANGES or VERIFIED."""
     first: int
-    last: Moment
+    last: RestorePoint
     size_bytes: int = 0
 
     @property
@@ -68,18 +68,18 @@ class Stretch(NamedTuple):
         return f"{_stem(self.timeline, self.kind, self.last)}-from{self.first}"
 
 
-class Copy(NamedTuple):
-    """A full copy, which consists of several objects."""
+class BaseBackup(NamedTuple):
+    """A base backup, which consists of several objects."""
 
     timeline: str
-    moment: Moment
+    point: RestorePoint
     parts: int
     size_bytes: int = 0
 
     @property
     def stem(self) -> str:
         """The common beginning of their names."""
-        return _stem(self.timeline, "base", self.moment)
+        return _stem(self.timeline, "base", self.point)
 
     @property
     def names(self) -> list[str]:
@@ -87,17 +87,17 @@ class Copy(NamedTuple):
         return [f"{self.stem}-{part}of{self.parts}" for part in range(1, self.parts + 1)]
 
 
-def parse(name: str, size_bytes: int) -> Stretch | Copy | None:
+def parse(name: str, size_bytes: int) -> ArchiveSegment | BaseBackup | None:
     """Return what an object is, or the copy of which it is a part; None if raftkv does not write such names."""
     if (match := _NAME.fullmatch(name)) is None:
         return None
     timeline, kind, index, revision, time_us, first, part, parts = match.groups()
-    moment = Moment(int(index), int(revision), int(time_us))
+    point = RestorePoint(int(index), int(revision), int(time_us))
     if kind != "base":
-        stretch = Stretch(timeline, kind, int(first or 0), moment, size_bytes)
-        return stretch if stretch.name == name and stretch.first <= moment.index else None
-    copy = Copy(timeline, moment, int(parts or 0), size_bytes)
-    return copy if 1 <= int(part or 0) <= copy.parts and name == f"{copy.stem}-{int(part)}of{copy.parts}" else None
+        segment = ArchiveSegment(timeline, kind, int(first or 0), point, size_bytes)
+        return segment if segment.name == name and segment.first <= point.index else None
+    base = BaseBackup(timeline, point, int(parts or 0), size_bytes)
+    return base if 1 <= int(part or 0) <= base.parts and name == f"{base.stem}-{int(part)}of{base.parts}" else None
 
 
 def changes_from(timeline: str, index: int) -> str:

@@ -23,9 +23,9 @@ class ArchiveOptions:
     upkeep_seconds: float = 60.0
     """Pause between two listings of the archive."""
     copy_seconds: float = 24 * 3600.0
-    """Longest time between two full copies. It is at most half of the retention."""
+    """Longest time between two base backups. It is at most half of the retention."""
     copy_after_bytes: int = 256 << 20
-    """Fewer changes than this never make a full copy due."""
+    """Fewer changes than this never make a base backup due."""
     backlog_bytes: int = 64 << 20
     """Memory for changes that are not archived yet."""
     object_bytes: int = 16 << 20
@@ -38,8 +38,8 @@ class ArchivePorts:
 
     upload_thread: Blocking
     """Uploads changes."""
-    upkeep_thread: Blocking
-    """Lists, merges, deletes, and uploads full copies."""
+    maintenance_thread: Blocking
+    """Lists, merges, deletes, and uploads base backups."""
     store_thread: Blocking
     """Reads and hashes the store."""
     now_us: Callable[[], int]

@@ -1,4 +1,4 @@
-"""Rebuilding the state of a moment from an archive: unpack a full copy, and repeat the changes after it.
+"""Rebuilding the state of a moment from an archive: unpack a base backup, and repeat the changes after it.
 
 This is offline and has no clock, so no lease expires on the way. Compactions are repeated too, so it needs about as
 much space as a member did. All functions block.
@@ -12,12 +12,12 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from raftkv import errors
-from raftkv.backup.archive.block_codec import Opener
+from raftkv.backup.archive.block_codec import BlockDecoder
 from raftkv.backup.archive.blocks import decode_changes, decode_chunk
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span, Timeline
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
-from raftkv.backup.archive.names import Copy, Moment, Stretch
+from raftkv.backup.archive.names import ArchiveSegment, BaseBackup, RestorePoint
 from raftkv.backup.archive.targets import Target, choose_span, nearest
 from raftkv.backup.snapshot.conversion import FLUSH_BYTES
 from raftkv.pb import archive_pb2
@@ -45,10 +45,16 @@ class Unusable(ArchiveError):
 
 
 class Replay:
-    """A store in a scratch directory, which follows a timeline from one of its full copies."""
+    """A store in a scratch directory, which follows a timeline from one of its base backups."""
 
     def __init__(
-        self, bucket: Bucket, opener: Opener, copy: Copy, disk: Disk, directory: str, progress: Progress = no_progress
+        self,
+        bucket: Bucket,
+        decoder: BlockDecoder,
+        base: BaseBackup,
+        disk: Disk,
+        directory: str,
+        progress: Progress = no_progress,
     ) -> None:
         """Unpack a copy into an empty directory.
 
@@ -57,17 +63,17 @@ class Replay:
             ArchiveError, OSError: the archive or the disk fails, or the copy is too new for this version.
         """
         self._bucket = bucket
-        self._opener = opener
+        self._decoder = decoder
         self._progress = progress
-        self.timeline = copy.timeline
-        self.copy = copy
-        self.moment = copy.moment
+        self.timeline = base.timeline
+        self.base = base
+        self.point = base.point
         """What the store holds."""
         self.entries = self.objects = self.hashes = 0
         """Number of entries repeated, of objects read, and of recorded hashes that have matched."""
         self.notes: list[str] = []
         """What an operator should know."""
-        self.store = self._unpack(copy, Unpacker(disk, directory, 1))
+        self.store = self._unpack(base, Unpacker(disk, directory, 1))
         self._importer = Importer(self.store.backend, self.store.index)
         self._term = applied_position(self.store.backend)[1]
         self._digests: dict[int, bytes] = {}
@@ -84,17 +90,17 @@ class Replay:
         except ObjectMissing as error:
             raise Unusable(str(error)) from error
         self.objects += 1
-        return self._opener.open(name, data)
+        return self._decoder.decode(name, data)
 
-    def _unpack(self, copy: Copy, unpacker: Unpacker) -> Store:
+    def _unpack(self, base: BaseBackup, unpacker: Unpacker) -> Store:
         offset = 0
         try:
-            for number, name in enumerate(copy.names):
-                self._progress("reading the full copy", copy.size_bytes * number // copy.parts, copy.size_bytes)
+            for number, name in enumerate(base.names):
+                self._progress("reading the base backup", base.size_bytes * number // base.parts, base.size_bytes)
                 blocks = self._blocks(name)
                 try:
                     for block in blocks:
-                        data = decode_chunk(copy, name, offset, block)
+                        data = decode_chunk(base, name, offset, block)
                         unpacker.write(data)
                         offset += len(data)
                 except ArchiveError as error:
@@ -102,27 +108,27 @@ class Replay:
             backend = unpacker.finish()
         except UnsupportedFormat as error:
             unpacker.discard()
-            raise ArchiveError(f"the full copy {copy.stem} is from another version: {error}") from error
+            raise ArchiveError(f"the base backup {base.stem} is from another version: {error}") from error
         except (ValueError, StoreDamaged) as error:
             unpacker.discard()
-            raise Unusable(f"the full copy {copy.stem} cannot be used: {error}") from error
+            raise Unusable(f"the base backup {base.stem} cannot be used: {error}") from error
         except BaseException:
             unpacker.discard()
             raise
         backend.install()
-        self._progress("reading the full copy", copy.size_bytes, copy.size_bytes)
+        self._progress("reading the base backup", base.size_bytes, base.size_bytes)
         return Store(backend)
 
     def hash(self) -> StateHash:
         """Return the hash of the state, as a member would."""
         self.settle()
-        return hash_state(self.store.view(), self.moment.index)
+        return hash_state(self.store.view(), self.point.index)
 
     def settle(self) -> None:
         """Finish the compaction in progress, and store the position."""
         while self.store.compaction_step():
             pass
-        set_applied_position(self.store, self.moment.index, self._term)
+        set_applied_position(self.store, self.point.index, self._term)
 
     # Choosing objects
 
@@ -132,7 +138,7 @@ class Replay:
         `strict` also compares the recorded hashes, and lets no object stand in for another.
 
         Raises:
-            Unusable: an object is needed, and cannot be used. `moment` is the last one before it.
+            Unusable: an object is needed, and cannot be used. `point` is the last one before it.
             ArchiveError: two objects disagree, a hash differs, an entry is too new, or the archive fails.
             OSError: the disk fails.
         """
@@ -145,29 +151,29 @@ class Replay:
             timeline = Catalog.read(self._bucket).timeline(self.timeline)
             if {*changes} <= {*timeline.changes}:
                 break
-        if target.revision != self.moment.revision:
+        if target.revision != self.point.revision:
             raise problem
         return None
 
     def _advance(self, timeline: Timeline, target: Target, end: int, strict: bool) -> None:
-        wanted = [one for one in timeline.changes if one.last.index > self.moment.index and one.first <= end]
+        wanted = [one for one in timeline.changes if one.last.index > self.point.index and one.first <= end]
         waiting = deque(sorted(wanted, key=lambda one: one.first))
         beyond = next((one.last.index for one in wanted if target.offset(one.last) > 0), end)
         done, whole = 0, sum(one.size_bytes for one in wanted if one.first <= beyond)
-        ready: list[tuple[int, Stretch]] = []
+        ready: list[tuple[int, ArchiveSegment]] = []
         # Objects in which the entry after this index is too late. Another member may have applied it in time.
-        late: dict[Stretch, int] = {}
+        late: dict[ArchiveSegment, int] = {}
         problem: Unusable | None = None
-        while target.time_us != self.moment.time_us:
-            for one in [one for one, index in late.items() if index < self.moment.index]:
+        while target.time_us != self.point.time_us:
+            for one in [one for one, index in late.items() if index < self.point.index]:
                 heapq.heappush(ready, (one.last.index, one))
                 del late[one]
-            while waiting and waiting[0].first <= self.moment.index + 1:
+            while waiting and waiting[0].first <= self.point.index + 1:
                 heapq.heappush(ready, (waiting[0].last.index, waiting.popleft()))
             if not ready:
-                if late or self.moment.index >= end:
+                if late or self.point.index >= end:
                     break
-                raise problem or Unusable(f"the changes after entry {self.moment.index} are missing")
+                raise problem or Unusable(f"the changes after entry {self.point.index} are missing")
             # The shortest first: of two leaders, the earlier one has the more exact times.
             changes = heapq.heappop(ready)[1]
             shared_from = min([one.first for _, one in ready] + [waiting[0].first if waiting else _NO_END])
@@ -177,7 +183,7 @@ class Replay:
                 if self._read(changes, target, end, shared_from, strict):
                     if target.time_us is None:
                         break
-                    late[changes] = self.moment.index
+                    late[changes] = self.point.index
             except Unusable as error:
                 if strict:
                     raise
@@ -185,7 +191,7 @@ class Replay:
                 self.notes.append(str(error))
         self._progress("replaying changes", whole, whole)
 
-    def _read(self, changes: Stretch, target: Target, end: int, shared_from: int, strict: bool) -> bool:
+    def _read(self, changes: ArchiveSegment, target: Target, end: int, shared_from: int, strict: bool) -> bool:
         """Repeat the new entries of an object, and compare the others. Return whether the target is reached."""
         blocks = decode_changes(changes, self._blocks(changes.name))
         while True:
@@ -197,9 +203,9 @@ class Replay:
                 self._digests = {index: one for index, one in self._digests.items() if index >= shared_from}
                 return False
             for entry in block.entries:
-                if entry.index >= shared_from or entry.index <= self.moment.index:
+                if entry.index >= shared_from or entry.index <= self.point.index:
                     self._compare(changes, entry)
-                if not self.moment.index < entry.index <= end:
+                if not self.point.index < entry.index <= end:
                     continue
                 if not self._repeat(entry, target) or entry.time_us == target.time_us:
                     return True
@@ -208,7 +214,7 @@ class Replay:
             for recorded in block.hashes:
                 self._check_hash(recorded)
 
-    def _compare(self, changes: Stretch, entry: archive_pb2.ArchivedEntry) -> None:
+    def _compare(self, changes: ArchiveSegment, entry: archive_pb2.ArchivedEntry) -> None:
         # Times, and parts of the metadata, depend on the member.
         items = [item for item in entry.items if item.table != META]
         common = archive_pb2.ArchivedEntry(term=entry.term, kvs=entry.kvs, items=items)
@@ -216,7 +222,7 @@ class Replay:
         if self._digests.setdefault(entry.index, digest) != digest:
             raise ArchiveError(
                 f"{changes.name} contradicts another object about entry {entry.index}: two clusters have written to "
-                f"this timeline; {nearest(self.copy.moment)}"
+                f"this timeline; {nearest(self.base.point)}"
             )
 
     def _check_hash(self, recorded: archive_pb2.ArchivedHash) -> None:
@@ -226,7 +232,7 @@ class Replay:
         if own.digest != recorded.digest:
             raise ArchiveError(
                 f"the restored state after entry {recorded.index} differs from the hash that the cluster recorded; "
-                + nearest(self.copy.moment)
+                + nearest(self.base.point)
             )
         self.hashes += 1
 
@@ -239,7 +245,7 @@ class Replay:
         if problem := _too_new(entry):
             if target.revision == self.store.revision:
                 return False
-            raise ArchiveError(f"{problem}; with this version, {nearest(self.moment)}")
+            raise ArchiveError(f"{problem}; with this version, {nearest(self.point)}")
         store, importer, items = self.store, self._importer, deque(entry.items)
         last = _NO_END if target.revision is None else target.revision
         writing = sub = 0
@@ -257,7 +263,7 @@ class Replay:
                 if revision != store.revision + 1:
                     raise ArchiveError(
                         f"entry {entry.index} has revision {revision} after {store.revision}: two clusters have "
-                        f"written to this timeline; {nearest(self.copy.moment)}"
+                        f"written to this timeline; {nearest(self.base.point)}"
                     )
             if kv.version:
                 importer.version(revision, sub, kv)
@@ -282,11 +288,11 @@ class Replay:
             # No other object can stand in, because a part of the entry is already in the store.
             raise ArchiveError(
                 f"entry {entry.index} has an unknown table or an impossible compaction, so this cluster did not "
-                f"write it; {nearest(self.copy.moment)}"
+                f"write it; {nearest(self.base.point)}"
             ) from error
 
     def _reached(self, entry: archive_pb2.ArchivedEntry) -> None:
-        self.moment, self._term = Moment(entry.index, self.store.revision, entry.time_us), entry.term
+        self.point, self._term = RestorePoint(entry.index, self.store.revision, entry.time_us), entry.term
         self.entries += 1
         backend = self.store.backend
         if backend.pending_bytes >= FLUSH_BYTES:
@@ -307,7 +313,7 @@ def _too_new(entry: archive_pb2.ArchivedEntry) -> str | None:
 
 def restore(
     bucket: Bucket,
-    opener: Opener,
+    decoder: BlockDecoder,
     target: Target,
     disk: Disk,
     directory: str,
@@ -326,38 +332,38 @@ def restore(
     timeline = catalog.timelines[span.timeline]
     named = span.timeline if len(catalog.timelines) > 1 else None
     problems: list[str] = []
-    for copy in reversed([copy for copy in timeline.copies_of(span) if target.offset(copy.moment) <= 0]):
+    for base in reversed([base for base in timeline.base_backups_of(span) if target.offset(base.point) <= 0]):
         try:
-            replay = Replay(bucket, opener, copy, disk, directory, progress)
+            replay = Replay(bucket, decoder, base, disk, directory, progress)
         except Unusable as error:
             problems.append(str(error))
             continue
         try:
-            replay.notes += [f"an earlier full copy was used, because {problem}" for problem in problems]
+            replay.notes += [f"an earlier base backup was used, because {problem}" for problem in problems]
             replay.advance(timeline, target, span.last.index)
             replay.settle()
         except BaseException as error:
             replay.close()
             if isinstance(error, Unusable):
-                raise ArchiveError(f"{error}; {nearest(replay.moment, named)}") from error
+                raise ArchiveError(f"{error}; {nearest(replay.point, named)}") from error
             raise
         return replay
-    raise ArchiveError(f"{problems[0]}; {other_copy(bucket, opener, timeline, span, target, named)}")
+    raise ArchiveError(f"{problems[0]}; {other_base_backup(bucket, decoder, timeline, span, target, named)}")
 
 
-def other_copy(
-    bucket: Bucket, opener: Opener, timeline: Timeline, span: Span, target: Target, named: str | None = None
+def other_base_backup(
+    bucket: Bucket, decoder: BlockDecoder, timeline: Timeline, span: Span, target: Target, named: str | None = None
 ) -> str:
-    """Return the end of the error's message when a span has no usable full copy before a target.
+    """Return the end of the error's message when a span has no usable base backup before a target.
 
     A copy is read before it is suggested, because a wrong key, for example, opens none of them.
     """
     earlier = [one for one in timeline.spans() if one.last.index < span.first.index]
-    choices = [(one.last, timeline.copies_of(one)[-1]) for one in earlier]
-    choices += [(copy.moment, copy) for copy in timeline.copies if target.offset(copy.moment) > 0]
-    for moment, copy in sorted(choices, key=lambda one: (abs(target.offset(one[0])), -one[0].index)):
+    choices = [(one.last, timeline.base_backups_of(one)[-1]) for one in earlier]
+    choices += [(base.point, base) for base in timeline.base_backups if target.offset(base.point) > 0]
+    for point, base in sorted(choices, key=lambda one: (abs(target.offset(one[0])), -one[0].index)):
         with contextlib.suppress(ArchiveError):
-            for name in copy.names:
-                deque(opener.open(name, bucket.get(name)), maxlen=0)
-            return f"with another full copy, {nearest(moment, named)}"
-    return "no other full copy of this timeline can be used instead"
+            for name in base.names:
+                deque(decoder.decode(name, bucket.get(name)), maxlen=0)
+            return f"with another base backup, {nearest(point, named)}"
+    return "no other base backup of this timeline can be used instead"

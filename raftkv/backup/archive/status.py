@@ -23,8 +23,8 @@ class ArchiveStatus:
     problem: str = ""
     """The last error, until the same work has succeeded."""
     gaps: int = 0
-    """Number of times that no full copy led to the present any longer."""
-    copies: int = 0
+    """Number of times that no base backup led to the present any longer."""
+    base_backups: int = 0
     verified_us: int = 0
     """When `verify` last succeeded on this timeline, as far as this member has seen; 0: never."""
 

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from raftkv.backup.archive.catalog import Catalog, Span
 from raftkv.backup.archive.errors import ArchiveError
-from raftkv.backup.archive.names import Moment, format_time
+from raftkv.backup.archive.names import RestorePoint, format_time
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,17 +23,17 @@ class Target:
             return f"revision {self.revision}"
         return "the newest moment" if self.time_us is None else format_time(self.time_us)
 
-    def offset(self, moment: Moment) -> int:
+    def offset(self, point: RestorePoint) -> int:
         """Return how far a moment lies after the target, in its unit: negative if it lies before."""
         if self.revision is not None:
-            return moment.revision - self.revision
-        return -1 if self.time_us is None else moment.time_us - self.time_us
+            return point.revision - self.revision
+        return -1 if self.time_us is None else point.time_us - self.time_us
 
 
-def nearest(moment: Moment, timeline: str | None = None) -> str:
+def nearest(point: RestorePoint, timeline: str | None = None) -> str:
     """Return the end of an error's message, which names a moment that can be restored."""
     where = f" --timeline {timeline}" if timeline else ""
-    return f"the nearest moment that can be restored is {moment} (--rev {moment.revision}{where})"
+    return f"the nearest moment that can be restored is {point} (--rev {point.revision}{where})"
 
 
 def choose_span(catalog: Catalog, target: Target, url: str) -> Span:
@@ -47,7 +47,7 @@ def choose_span(catalog: Catalog, target: Target, url: str) -> Span:
     spans = [span for span in catalog.spans if target.timeline in (None, span.timeline)]
     if not spans:
         remedy = "; ".join(catalog.incomplete) or "check that this is the cluster's --backup-url"
-        raise ArchiveError(f"{url} has no full copy, so nothing can be restored: {remedy}")
+        raise ArchiveError(f"{url} has no base backup, so nothing can be restored: {remedy}")
     several = len(catalog.timelines) > 1
     if target.revision is None and target.time_us is None:
         return _newest(catalog, spans[-1], target, url)
@@ -56,9 +56,9 @@ def choose_span(catalog: Catalog, target: Target, url: str) -> Span:
         raise ArchiveError(f"several timelines of {url} have {target}: choose with --timeline {' or '.join(holding)}")
     if holding:
         return holding.popitem()[1]
-    ends = [(moment, span.timeline) for span in reversed(spans) for moment in (span.last, span.first)]
-    moment, timeline = min(ends, key=lambda end: abs(target.offset(end[0])))
-    raise ArchiveError(f"{url} does not cover {target}; {nearest(moment, timeline if several else None)}")
+    ends = [(point, span.timeline) for span in reversed(spans) for point in (span.last, span.first)]
+    point, timeline = min(ends, key=lambda end: abs(target.offset(end[0])))
+    raise ArchiveError(f"{url} does not cover {target}; {nearest(point, timeline if several else None)}")
 
 
 def _newest(catalog: Catalog, span: Span, target: Target, url: str) -> Span:

@@ -6,13 +6,13 @@ import time
 from itertools import pairwise
 from typing import NamedTuple
 
-from raftkv.backup.archive.block_codec import Opener
+from raftkv.backup.archive.block_codec import BlockDecoder
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span, Timeline
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.exporting import scratch_directory
-from raftkv.backup.archive.names import VERIFIED, Moment, Stretch
-from raftkv.backup.archive.replay import Progress, Replay, Unusable, no_progress, other_copy
+from raftkv.backup.archive.names import VERIFIED, ArchiveSegment, RestorePoint
+from raftkv.backup.archive.replay import Progress, Replay, Unusable, no_progress, other_base_backup
 from raftkv.backup.archive.targets import Target, choose_span, nearest
 from raftkv.replica.state.changes import StateHash
 from raftkv.system.disk import Disk, OsDisk
@@ -32,7 +32,7 @@ class Verified(NamedTuple):
 
 def verify(
     bucket: Bucket,
-    opener: Opener,
+    decoder: BlockDecoder,
     *,
     timeline: str | None = None,
     directory: str | None = None,
@@ -53,7 +53,7 @@ def verify(
     for span in spans:
         with scratch_directory(directory) as scratch:
             read, matched = verify_span(
-                bucket, opener, catalog.timelines[span.timeline], span, OsDisk(), scratch, progress
+                bucket, decoder, catalog.timelines[span.timeline], span, OsDisk(), scratch, progress
             )
         objects, hashes = objects + read, hashes + matched
     if not hashes:
@@ -64,7 +64,7 @@ def verify(
             own = found.spans()
             notes += [f"there is a gap between {a.last} and {b.first}" for a, b in pairwise(own)]
             last = own[-1].last._replace(time_us=time.time_ns() // 1000)
-            bucket.put(Stretch(one, VERIFIED, found.copies[-1].moment.index, last).name, b"")
+            bucket.put(ArchiveSegment(one, VERIFIED, found.base_backups[-1].point.index, last).name, b"")
     except ArchiveError as error:
         notes.append(f"the cluster will not learn of this verification: {error}")
     return Verified(spans, objects, hashes, notes)
@@ -72,14 +72,14 @@ def verify(
 
 def verify_span(
     bucket: Bucket,
-    opener: Opener,
+    decoder: BlockDecoder,
     timeline: Timeline,
     span: Span,
     disk: Disk,
     directory: str,
     progress: Progress = no_progress,
 ) -> tuple[int, int]:
-    """Replay from each full copy of a span to the next, which must have the same state. Blocks.
+    """Replay from each base backup of a span to the next, which must have the same state. Blocks.
 
     Return the number of objects that were read, and of recorded hashes that have matched.
 
@@ -87,27 +87,27 @@ def verify_span(
         ArchiveError: an object cannot be used, or a state differs.
         OSError: the disk fails.
     """
-    copies = timeline.copies_of(span)
+    base_backups = timeline.base_backups_of(span)
     objects = hashes = 0
-    reached: tuple[Moment, StateHash] | None = None
-    for number, copy in enumerate(copies):
+    reached: tuple[RestorePoint, StateHash] | None = None
+    for number, base in enumerate(base_backups):
         place = os.path.join(directory, str(number))
         disk.make_directory(place)
         try:
-            replay = Replay(bucket, opener, copy, disk, place, progress)
+            replay = Replay(bucket, decoder, base, disk, place, progress)
         except Unusable as error:
-            target = Target(time_us=copy.moment.time_us)
-            left = nearest(reached[0]) if reached else other_copy(bucket, opener, timeline, span, target)
+            target = Target(time_us=base.point.time_us)
+            left = nearest(reached[0]) if reached else other_base_backup(bucket, decoder, timeline, span, target)
             raise ArchiveError(f"{error}; {left}") from error
         with contextlib.closing(replay):
             if reached is not None and replay.hash() != reached[1]:
-                raise ArchiveError(f"the full copy {copy.stem} differs from the changes that lead to it")
-            end = copies[number + 1].moment if number + 1 < len(copies) else span.last
+                raise ArchiveError(f"the base backup {base.stem} differs from the changes that lead to it")
+            end = base_backups[number + 1].point if number + 1 < len(base_backups) else span.last
             try:
                 replay.advance(timeline, Target(), end.index, strict=True)
             except Unusable as error:
-                raise ArchiveError(f"{error}; {nearest(replay.moment)}") from error
-            reached = replay.moment, replay.hash()
+                raise ArchiveError(f"{error}; {nearest(replay.point)}") from error
+            reached = replay.point, replay.hash()
             # A hash stands for the checksums of the values, not for the values.
             for _ in replay.store.view().records():
                 pass

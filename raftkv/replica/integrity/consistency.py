@@ -55,7 +55,7 @@ class Comparison(NamedTuple):
         return len(set(self.digests.values())) > 1 and self.majority() is None
 
 
-class Comparisons:
+class ConsistencyChecker:
     """Compares the state of this member with that of the others."""
 
     def __init__(

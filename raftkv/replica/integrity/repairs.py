@@ -13,11 +13,11 @@ from raftkv import errors
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId, Role, SnapshotMetadata
-from raftkv.replica.integrity.consistency import Comparison, Comparisons
+from raftkv.replica.integrity.consistency import Comparison, ConsistencyChecker
 from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM, OutgoingSnapshots
-from raftkv.replica.persistence.space_check import Room
+from raftkv.replica.persistence.space_check import SpaceCheck
 from raftkv.replica.runtime.protocols import RaftView
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import StoreDamaged
@@ -51,12 +51,12 @@ class Repairs:
         node: RaftView,
         state: ReplicatedState,
         hashes: StateHashes,
-        comparisons: Comparisons,
+        checker: ConsistencyChecker,
         *,
         lasting_damage: Callable[[], Awaitable[StoreDamaged | None]],
         flusher: Flusher,
         outgoing: OutgoingSnapshots,
-        room: Room,
+        space_check: SpaceCheck,
         prepare_to_leave: Callable[[], Awaitable[None]],
         stay: Callable[[], None],
         transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
@@ -68,11 +68,11 @@ class Repairs:
         self._node = node
         self._state = state
         self._hashes = hashes
-        self._comparisons = comparisons
+        self._checker = checker
         self._lasting_damage = lasting_damage
         self._flusher = flusher
         self._outgoing = outgoing
-        self._room = room
+        self._space_check = space_check
         self._prepare_to_leave = prepare_to_leave
         self._stay = stay
         self._transfer_leadership = transfer_leadership
@@ -115,7 +115,7 @@ class Repairs:
                 # The repair may need the voter that waits. An intact member sends its store faster than this one, which
                 # must borrow each damaged value. A damaged one would only hand the leadership back.
                 await self._transfer_leadership(await self._intact_members())
-            if pause == RETRY_SECONDS[0] and not self._room.missing_bytes:
+            if pause == RETRY_SECONDS[0] and not self._space_check.missing_bytes:
                 logger.warning("this member keeps serving its undamaged data, because %s", self._why_it_stays())
             await asyncio.sleep(pause)
             pause = min(2 * pause, longest)
@@ -139,15 +139,15 @@ class Repairs:
         if not voters.has_quorum({*voters.voters} - {self._node.id}):
             return False
         # The store of another member is about as large as this one.
-        if not await self._room.make(self._state.store.backend.size_bytes):
+        if not await self._space_check.make(self._state.store.backend.size_bytes):
             return False
         try:
             index, enough = await self._hashes.check(), partial(may_leave, self._node.id)
-            self._leaving = enough(await self._comparisons.compare(index, enough))
+            self._leaving = enough(await self._checker.compare(index, enough))
             # Another member may have found damage since it answered, and may have counted on this one. Of two members
             # that both stop answering and then ask again, at least one misses the other.
             if self._leaving:
-                self._leaving = enough(await self._comparisons.compare(index, enough))
+                self._leaving = enough(await self._checker.compare(index, enough))
         except StatusError as error:
             logger.debug("not compared with the others: %s", error)
             self._leaving = False
@@ -156,7 +156,7 @@ class Repairs:
     async def _intact_members(self) -> list[NodeId]:
         """Return the members that are up to date, and know of no damage."""
         try:
-            found = await self._comparisons.compare(await self._hashes.check(), lambda found: False)
+            found = await self._checker.compare(await self._hashes.check(), lambda found: False)
         except StatusError:
             return []
         return [member for member in found.digests if member not in found.damaged]
@@ -177,7 +177,7 @@ class Repairs:
 
     async def hash_at(self, index: int) -> peer_pb2.StateHash:
         """Return this member's hash at a check, with the errors of `StateHashes.at`, unless it is about to leave."""
-        answer = await self._comparisons.answer(index)
+        answer = await self._checker.answer(index)
         if self._leaving:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is leaving for a repair")
         return answer
@@ -203,8 +203,8 @@ class Repairs:
                 self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
                 # The transfer takes the last flush in its first step.
                 await asyncio.sleep(0)
-        found = await self._comparisons.compare(metadata.index, lambda found: found.majority(without={to}))
-        own = await self._comparisons.answer(metadata.index)
+        found = await self._checker.compare(metadata.index, lambda found: found.majority(without={to}))
+        own = await self._checker.answer(metadata.index)
         if found.majority(without={to}) != own.digest:
             raise StatusError(Code.UNAVAILABLE, "raftkv: no majority of the voters confirms this member's store")
         return peer_pb2.ConfirmedStore(index=metadata.index, hash=own)

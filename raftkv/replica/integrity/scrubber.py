@@ -1,4 +1,4 @@
-"""The background scan, which finds damage in data that nobody reads, and tells passing errors from damage."""
+"""The background scrub, which finds damage in data that nobody reads, and tells passing errors from damage."""
 
 import asyncio
 import contextlib
@@ -10,73 +10,74 @@ from functools import partial
 from raftkv import errors
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.store.engine import Backend, StoreDamaged
-from raftkv.store.engine.backend import Scan
+from raftkv.store.engine.backend import Scrub
 from raftkv.store.engine.files import REREAD_SECONDS
 from raftkv.store.mvcc import Store
 
 logger = logging.getLogger(__name__)
 
 FIRST_SECONDS = 10.0
-"""Longest time from the start to the first scan. A member that catches up has better uses for its disk."""
+"""Longest time from the start to the first scrub. A member that catches up has better uses for its disk."""
 RESULT_SECONDS = 300.0
-"""Time for which a requested scan still counts, if it has ended while nobody was waiting for it."""
+"""Time for which a requested scrub still counts, if it has ended while nobody was waiting for it."""
 
 
-class Scanner:
+class Scrubber:
     """Reads and verifies all files of the store, again and again. `Backend.damage` then names what it has found."""
 
     def __init__(self, store: Store, *, jobs: BackgroundJobs, thread: Blocking) -> None:
         self._store = store
         self._jobs = jobs
         self._thread = thread
-        self.scanned_bytes = 0
-        self.scans = 0
-        """Number of completed scans."""
+        self.scrubbed_bytes = 0
+        self.scrubs = 0
+        """Number of completed scrubs."""
         self._requested: asyncio.Task[float] | None = None
-        """The scan of `scan_now`, until a caller has seen its end. Its result is the time of that end."""
+        """The scrub of `scrub_now`, until a caller has seen its end. Its result is the time of that end."""
 
     async def run(self, *, interval_seconds: float, bytes_per_second: float) -> None:
-        """Scan with `interval_seconds` between the end of one scan and the next (0: never), until the member stops."""
+        """Scrub with `interval_seconds` between the end of one scrub and the next (0: never), until the member
+        stops."""
         pause = min(interval_seconds, FIRST_SECONDS)
         while interval_seconds:
             await asyncio.sleep(pause)
             pause = interval_seconds
             try:
-                await self._scan(self._store.backend, bytes_per_second)
+                await self._scrub(self._store.backend, bytes_per_second)
             except errors.Stopped:
                 return
 
-    async def scan_now(self, wait_seconds: float) -> bool:
-        """Scan at full speed, and return whether that ends within `wait_seconds`.
+    async def scrub_now(self, wait_seconds: float) -> bool:
+        """Scrub at full speed, and return whether that ends within `wait_seconds`.
 
-        Otherwise the scan continues, and the next call waits for the same one.
+        Otherwise the scrub continues, and the next call waits for the same one.
         """
         clock = asyncio.get_running_loop().time
 
-        async def scan() -> float:
+        async def scrub() -> float:
             with contextlib.suppress(errors.Stopped):
-                await self._scan(self._store.backend, math.inf)
+                await self._scrub(self._store.backend, math.inf)
             return clock()
 
         if self._requested and self._requested.done() and clock() - self._requested.result() > RESULT_SECONDS:
             self._requested = None
-        task = self._requested = self._requested or asyncio.ensure_future(scan())
+        task = self._requested = self._requested or asyncio.ensure_future(scrub())
         await asyncio.wait([task], timeout=wait_seconds)
         if task.done():
             self._requested = None
             task.result()
         return task.done()
 
-    async def _scan(self, backend: Backend, bytes_per_second: float) -> None:
-        # One segment at a time, so that a slow scan keeps no others from being removed.
+    async def _scrub(self, backend: Backend, bytes_per_second: float) -> None:
+        # One segment at a time, so that a slow scrub keeps no others from being removed.
         first, end = 0, backend.history.end
-        while backend is self._store.backend and first < end and (scan := backend.begin_scan(first)) is not None:
-            first = scan.end
+        while backend is self._store.backend and first < end and (scrub := backend.begin_scrub(first)) is not None:
+            first = scrub.end
             # Damage has been logged, and the segment remembers it.
-            await self._verify(backend, scan, bytes_per_second)
+            await self._verify(backend, scrub, bytes_per_second)
         # Only a start reads the manifest. Writing it again is simpler than verifying it.
         backend.renew_manifest()
-        self.scans += 1
+        self.scrubs += 1
 
     async def lasting_damage(self) -> StoreDamaged | None:
         """Read the damaged files again, and return the error of the first one that still fails, if any.
@@ -94,32 +95,32 @@ class Scanner:
     async def _verify_damaged(self) -> StoreDamaged | None:
         backend = self._store.backend
         try:
-            while backend is self._store.backend and (scan := backend.begin_scan_of_damage()) is not None:
-                if (damage := await self._verify(backend, scan, math.inf)) is not None:
+            while backend is self._store.backend and (scrub := backend.begin_scrub_of_damage()) is not None:
+                if (damage := await self._verify(backend, scrub, math.inf)) is not None:
                     # A file that was rewritten or replaced meanwhile no longer matters.
-                    return damage if scan.segment in self._store.backend.history.segments else None
+                    return damage if scrub.segment in self._store.backend.history.segments else None
         except errors.Stopped:
             pass
         return None
 
-    async def _verify(self, backend: Backend, scan: Scan, bytes_per_second: float) -> StoreDamaged | None:
-        file = scan.segment.file
+    async def _verify(self, backend: Backend, scrub: Scrub, bytes_per_second: float) -> StoreDamaged | None:
+        file = scrub.segment.file
         assert file is not None
         try:
-            await self._read(scan.chunks(), bytes_per_second)
+            await self._read(scrub.chunks(), bytes_per_second)
         except StoreDamaged as error:
             return error
         except FileNotFoundError:
             if backend is self._store.backend:
-                backend.report_missing(scan)
+                backend.report_missing(scrub)
             return StoreDamaged(file.path, "is missing")
         except OSError as error:
             # Only opening the file once more has failed, for example without a free descriptor. Its data is intact.
             logger.warning("could not check that %s still exists: %s", file.path, error)
-        file.passed_scan()
+        file.passed_scrub()
         return None
 
     async def _read(self, chunks: Iterator[int], bytes_per_second: float) -> None:
         while size_bytes := await self._jobs.in_thread(self._thread, partial(next, chunks, 0)):
-            self.scanned_bytes += size_bytes
+            self.scrubbed_bytes += size_bytes
             await asyncio.sleep(size_bytes / bytes_per_second)

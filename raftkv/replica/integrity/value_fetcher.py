@@ -20,16 +20,16 @@ PEER_READ_VALUE = "/raftkvpb.Peer/ReadValue"
 CALL_SECONDS = 5.0
 
 
-class Borrower:
+class ValueFetcher:
     """Asks the other members for values that are damaged here."""
 
     def __init__(self, node: RaftView, call_peer: CallPeer) -> None:
         self._node = node
         self._call_peer = call_peer
-        self._lender: NodeId = 0
+        self._last_source: NodeId = 0
         """The member that had the last value. It is asked first, so that a silent one delays only one value."""
 
-    async def borrow(self, wanted: DamagedValue) -> bytes:
+    async def fetch_value(self, wanted: DamagedValue) -> bytes:
         """Return another member's copy of a value. It has the checksum that the value should have here.
 
         Raises:
@@ -37,7 +37,7 @@ class Borrower:
         """
         request = peer_pb2.ValueRequest(revision=wanted.revision, sub_revision=wanted.sub_revision).SerializeToString()
         others = [member for member in self._node.conf_state.members() if member != self._node.id]
-        for member in sorted(others, key=lambda member: member != self._lender):
+        for member in sorted(others, key=lambda member: member != self._last_source):
             try:
                 answer = await self._call_peer(member, PEER_READ_VALUE, request, CALL_SECONDS)
                 value = peer_pb2.StoredValue.FromString(answer).value
@@ -45,6 +45,6 @@ class Borrower:
                 logger.debug("no value of revision %d from member %x: %s", wanted.revision, member, error)
                 continue
             if wanted.matches(value):
-                self._lender = member
+                self._last_source = member
                 return value
         raise wanted.damage

@@ -1,6 +1,6 @@
 """What a running member does about a lack of disk space, other than raising NOSPACE (docs/decisions/0033).
 
-It deletes kept files before the disk is full, tells the leader when it is, and reports the space that it lacks.
+It deletes quarantined files before the disk is full, tells the leader when it is, and reports the space that it lacks.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 from raftkv.raft import RaftNode
 from raftkv.replica.persistence.quota import CLEAR_MARGIN, Quota
-from raftkv.replica.persistence.space_check import HEADROOM, Room, shortage_text
+from raftkv.replica.persistence.space_check import HEADROOM, SpaceCheck, shortage_text
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.protocols import Volume
@@ -20,10 +20,10 @@ logger = logging.getLogger(__name__)
 LEAVING_HEADROOM = HEADROOM + CLEAR_MARGIN
 """`HEADROOM` before a member leaves for a repair. The store must still fit if the log takes another segment first."""
 RELIEF_SECONDS = 1.0
-"""Interval at which a member that is low on space looks for kept files."""
+"""Interval at which a member that is low on space looks for quarantined files."""
 
 
-class Shortage:
+class LowSpaceHandler:
     """The space that this member lacks for a snapshot, for a repair, or for the entries of a learner."""
 
     def __init__(
@@ -38,15 +38,15 @@ class Shortage:
         thread: Blocking,
     ) -> None:
         """`node`, `store` and `quota` are only read, and `disk` passes the state of the disk on to the leader. The
-        others are those of `Room`."""
+        others are those of `SpaceCheck`."""
         self._node = node
         self._store = store
         self._quota = quota
         self._disk = disk
         self._reserve_bytes = 0 if volume is None else volume.reserve_bytes
         self._loop = asyncio.get_running_loop()
-        self.for_snapshot = Room("a snapshot", volume, confirm=confirm, thread=thread)
-        self.for_repair = Room("a repair", volume, confirm=confirm, thread=thread, headroom=LEAVING_HEADROOM)
+        self.for_snapshot = SpaceCheck("a snapshot", volume, confirm=confirm, thread=thread)
+        self.for_repair = SpaceCheck("a repair", volume, confirm=confirm, thread=thread, headroom=LEAVING_HEADROOM)
         self._last_index = node.log.last_index
         self._full_bytes = 0
         """Space that must be freed before the disk no longer counts as full."""
@@ -84,7 +84,7 @@ class Shortage:
         self._relieve()
 
     def _relieve(self) -> None:
-        """Delete kept files as soon as an alarm could not be cleared, so that they never cause one."""
+        """Delete quarantined files as soon as an alarm could not be cleared, so that they never cause one."""
         margin, now = int(CLEAR_MARGIN * self._reserve_bytes), self._loop.time()
         idle = self._relief is None or self._relief.done()
         if idle and not self._quota.fits(margin) and now - self._relieved_at >= RELIEF_SECONDS:

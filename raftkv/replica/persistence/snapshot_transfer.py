@@ -3,7 +3,7 @@
 Raft asks for a snapshot with InstallSnapshot. The leader sends the last flush of its store, with the exact position in
 the log that it corresponds to. At most one transfer to each peer is in progress, and at most one
 snapshot is received at a time. The log is not compacted during a transfer, nor until the follower has fetched the
-entries after it. A receiver refuses a store that does not fit (`room`), and the sender tries again later.
+entries after it. A receiver refuses a store that does not fit (`space_check`), and the sender tries again later.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from typing import TypeVar
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
-from raftkv.replica.persistence.space_check import Room
+from raftkv.replica.persistence.space_check import SpaceCheck
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat
@@ -52,12 +52,12 @@ class OutgoingSnapshots:
         match_indexes: Callable[[], Mapping[NodeId, int]],
         send: SendSnapshot,
         report: Callable[[NodeId, bool], None],
-        borrow: Callable[[DamagedValue], Awaitable[bytes]],
+        fetch_value: Callable[[DamagedValue], Awaitable[bytes]],
         thread: Blocking,
     ) -> None:
         """`store` is only read. `match_indexes` is that of the Raft node, and `report` tells it whether a peer has
-        installed its snapshot. `borrow` is `Borrower.borrow`."""
-        self._borrow = borrow
+        installed its snapshot. `fetch_value` is `ValueFetcher.fetch_value`."""
+        self._fetch_value = fetch_value
         self._store = store
         self._match_indexes = match_indexes
         self._send = send
@@ -164,7 +164,7 @@ class OutgoingSnapshots:
                 if copy.missing is None:
                     raise
             # Send it at once. The receiver would give up on a sender that is silent while it borrows many values.
-            length = min(length, copy.supply(await self._borrow(copy.missing)))
+            length = min(length, copy.supply(await self._fetch_value(copy.missing)))
 
 
 def receiver_beside(store: Store, message: InstallSnapshot) -> SnapshotReceiver:
@@ -187,14 +187,14 @@ class IncomingSnapshots:
         *,
         accept: Callable[[InstallSnapshot], SnapshotReceiver],
         install: Install,
-        room: Room,
+        space_check: SpaceCheck,
         thread: Blocking,
         fail: Fail,
     ) -> None:
         """`accept` says where a store is written, or raises StatusError if it is not wanted."""
         self._accept = accept
         self._install = install
-        self._room = room
+        self._space_check = space_check
         self._thread = thread
         self._fail = fail
         self._idle = asyncio.Event()
@@ -218,7 +218,7 @@ class IncomingSnapshots:
             receiver,
             times,
             install=self._install,
-            room=self._room,
+            space_check=self._space_check,
             thread=self._thread,
             fail=self._fail,
             on_end=self._idle.set,
@@ -239,7 +239,7 @@ class IncomingSnapshot:
         times: TransferTimings,
         *,
         install: Install,
-        room: Room,
+        space_check: SpaceCheck,
         thread: Blocking,
         fail: Fail,
         on_end: Callable[[], None],
@@ -247,7 +247,7 @@ class IncomingSnapshot:
         """`on_end` is called once the snapshot has been installed or discarded."""
         self._receiver = receiver
         self._times = times
-        self._room = room
+        self._space_check = space_check
         self._size_bytes = 0
         self._filled_disk = False
         self._install = install
@@ -266,8 +266,8 @@ class IncomingSnapshot:
             StatusError: it does not fit.
         """
         self._size_bytes = size_bytes
-        if not await self._room.make(size_bytes):
-            raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {self._room.problem}")
+        if not await self._space_check.make(size_bytes):
+            raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {self._space_check.problem}")
 
     async def write(self, data: bytes) -> None:
         """Write the next bytes.
@@ -279,7 +279,7 @@ class IncomingSnapshot:
 
     def _write(self, data: bytes) -> None:
         self._receiver.write(data)
-        self._room.check_reserve()
+        self._space_check.check_reserve()
 
     async def finish(self) -> None:
         """Complete and install the snapshot. This continues even if the call that brought it is cancelled.
@@ -315,7 +315,7 @@ class IncomingSnapshot:
         try:
             await in_thread(self._thread, self._receiver.discard)
             if self._filled_disk:
-                await self._room.make(self._size_bytes)
+                await self._space_check.make(self._size_bytes)
         finally:
             self._on_end()
 

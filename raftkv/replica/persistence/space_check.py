@@ -29,8 +29,8 @@ def shortage_text(purpose: str, missing_bytes: int) -> str:
     return f"the disk has no room for {purpose}: free {mib} MiB on the file system of the data directory, or enlarge it"
 
 
-class Room:
-    """Checks the free space for one purpose, and deletes kept files if that is needed and safe."""
+class SpaceCheck:
+    """Checks the free space for one purpose, and deletes quarantined files if that is needed and safe."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Room:
         """What was lacking at the last check, and the remedy; empty if nothing was."""
         return shortage_text(self._purpose, self.missing_bytes) if self.missing_bytes else ""
 
-    def assume_as(self, earlier: "Room") -> None:
+    def assume_as(self, earlier: "SpaceCheck") -> None:
         """Report the result of an earlier check until the next one."""
         self.missing_bytes = earlier.missing_bytes
 
@@ -65,7 +65,7 @@ class Room:
         self.missing_bytes = 0
 
     async def make(self, size_bytes: int) -> bool:
-        """Return whether a store of this size fits, after deleting kept files if that is enough."""
+        """Return whether a store of this size fits, after deleting quarantined files if that is enough."""
         if (volume := self._volume) is None:
             return True
         wanted = size_bytes + int((1 + self._headroom) * volume.reserve_bytes)
@@ -75,7 +75,7 @@ class Room:
         return not self.missing_bytes
 
     async def relieve(self, wanted_bytes: int) -> None:
-        """Delete kept files until this much is free, or none is left."""
+        """Delete quarantined files until this much is free, or none is left."""
         if self._volume is not None:
             await self._free(self._volume, wanted_bytes, in_part=True)
 
@@ -88,10 +88,10 @@ class Room:
         """Return the bytes that are still missing. Files are deleted only if that is enough, or `in_part`."""
         missing = max(0, wanted_bytes - await in_thread(self._thread, volume.free_bytes))
         try:
-            kept = await in_thread(self._thread, volume.kept_bytes) if missing else 0
-            if kept and (in_part or kept >= missing) and await self._confirm():
-                await in_thread(self._thread, partial(volume.delete_kept, wanted_bytes))
+            quarantined = await in_thread(self._thread, volume.quarantined_bytes) if missing else 0
+            if quarantined and (in_part or quarantined >= missing) and await self._confirm():
+                await in_thread(self._thread, partial(volume.delete_quarantined, wanted_bytes))
                 missing = max(0, wanted_bytes - await in_thread(self._thread, volume.free_bytes))
         except OSError as error:
-            logger.warning("cannot delete kept files: %s", error)
+            logger.warning("cannot delete quarantined files: %s", error)
         return missing

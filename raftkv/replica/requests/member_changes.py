@@ -44,9 +44,9 @@ _CANNOT_GROW = (
     "raftkv: the only voter cannot send its damaged store to a second one, so the cluster would lose its quorum. First "
     "remove the damage, as the member's log describes"
 )
-_STILL_SCANNING = "raftkv: the only voter is still verifying the store that it must send to a second one: try again"
-SCAN_WAIT_SECONDS = 3.0
-"""Longest wait for the scan before a second voter is added. It is shorter than the default timeout of etcdctl."""
+_STILL_SCRUBBING = "raftkv: the only voter is still verifying the store that it must send to a second one: try again"
+SCRUB_WAIT_SECONDS = 3.0
+"""Longest wait for the scrub before a second voter is added. It is shorter than the default timeout of etcdctl."""
 
 
 class MemberChanges:
@@ -68,14 +68,14 @@ class MemberChanges:
         call_peer: CallPeer,
         is_connected: Callable[[NodeId], bool],
         is_damaged: Callable[[], bool],
-        scan: Callable[[float], Awaitable[bool]],
+        scrub: Callable[[float], Awaitable[bool]],
         rng: random.Random,
         timeout_seconds: float,
         strict: bool,
         max_learners: int,
     ) -> None:
         """`membership` is only read. `transfer_leadership` transfers leadership, and `wake` schedules the Ready loop.
-        `is_damaged` returns whether this member's store is, and `scan` is `Scanner.scan_now`. With `strict`, changes
+        `is_damaged` returns whether this member's store is, and `scrub` is `Scrubber.scrub_now`. With `strict`, changes
         that could cost the quorum are refused."""
         self._node = node
         self._membership = membership
@@ -86,7 +86,7 @@ class MemberChanges:
         self._call_peer = call_peer
         self._is_connected = is_connected
         self._is_damaged = is_damaged
-        self._scan = scan
+        self._scrub = scrub
         self._rng = rng
         self._timeout_seconds = timeout_seconds
         self._strict = strict
@@ -222,8 +222,8 @@ class MemberChanges:
         adds_voter = wanted.HasField("add") and not wanted.add.isLearner
         if self._strict and adds_voter and len(self._node.conf_state.voters) == 1:
             # Damage that only the snapshot for the second voter finds would end the quorum.
-            if not await self._scan(SCAN_WAIT_SECONDS):
-                raise StatusError(Code.UNAVAILABLE, _STILL_SCANNING)
+            if not await self._scrub(SCRUB_WAIT_SECONDS):
+                raise StatusError(Code.UNAVAILABLE, _STILL_SCRUBBING)
             await self._wait_for_earlier_changes()
         return self._decide(wanted)
 

@@ -57,11 +57,12 @@ class Volume(Protocol):
     def free_bytes(self) -> int:
         """Return the free space."""
 
-    def kept_bytes(self) -> int:
-        """Return the size of the kept files that `delete_kept` may delete."""
+    def quarantined_bytes(self) -> int:
+        """Return the size of the quarantined files that `delete_quarantined` may delete."""
 
-    def delete_kept(self, wanted_bytes: int) -> None:
-        """Delete kept files until this much space is free. A healthy majority must hold every committed entry."""
+    def delete_quarantined(self, wanted_bytes: int) -> None:
+        """Delete quarantined files until this much space is free. A healthy majority must hold every committed
+        entry."""
 
 
 class Ticked(Protocol):

@@ -117,10 +117,10 @@ class Config:
         3600.0, "Interval at which the leader compares the members' states; 0s: never.", shown="1h"
     )
     initial_corrupt_check: bool = _setting(True, "Compare this member's state with the others' after its start.")
-    scan_interval_seconds: float = _setting(
-        3600.0, "Pause between two background scans of the store for damage; 0s: never scan.", shown="1h"
+    scrub_interval_seconds: float = _setting(
+        3600.0, "Pause between two background scrubs of the store for damage; 0s: never scrub.", shown="1h"
     )
-    scan_bytes_per_second: int = _setting(4 << 20, "Maximum rate at which a background scan reads.", kinds.BYTES)
+    scrub_bytes_per_second: int = _setting(4 << 20, "Maximum rate at which a background scrub reads.", kinds.BYTES)
     auto_compaction_mode: str = _setting(
         "periodic",
         "Whether --auto-compaction-retention is a time or a number of revisions.",

@@ -175,7 +175,7 @@ class DataDir:
                 f"{self.path} contains another directory `{MEMBER}`, whose data would be ignored: move the data that "
                 f"you want to use to {os.path.join(self.root, MEMBER)}, and the rest out of {self.root}"
             )
-        if not {"wal", "store"} & names and (others := names - {"known-peers", "kept"}):
+        if not {"wal", "store"} & names and (others := names - {"known-peers", "quarantine"}):
             raise StartError(
                 f"{self.path} holds other files ({min(others)}), but neither a log nor a store: move it away, or "
                 "choose another --data-dir"

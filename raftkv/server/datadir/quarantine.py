@@ -1,8 +1,8 @@
 """Files that a member has given up, and keeps for inspection.
 
-    member/kept/0001-damaged/    the manifest and the damaged file of a store that was repaired
-    member/kept/0002-differed/   a whole store that differed from a majority
-    member/kept/0003-lost/       all files of a member that has rejoined with a new ID
+    member/quarantine/0001-damaged/    the manifest and the damaged file of a store that was repaired
+    member/quarantine/0002-differed/   a whole store that differed from a majority
+    member/quarantine/0003-lost/       all files of a member that has rejoined with a new ID
 
 A store that differed had valid checksums, so it may have been the better one. Only an operator removes it. Of all other
 directories, the newest `LIMIT` stay, unless their space is needed. All functions block, and raise OSError.
@@ -19,7 +19,7 @@ from raftkv.system.disk import Disk
 
 logger = logging.getLogger(__name__)
 
-DIRECTORY = "kept"
+DIRECTORY = "quarantine"
 DAMAGED = "damaged"
 DIFFERED = "differed"
 LOST = "lost"
@@ -29,8 +29,8 @@ REASON = "reason.txt"
 _NAME = re.compile(r"(\d+)-([a-z]+)")
 
 
-class Kept:
-    """The kept files of one member."""
+class Quarantine:
+    """The quarantined files of one member."""
 
     def __init__(self, disk: Disk, member_directory: str) -> None:
         self._disk = disk
@@ -46,12 +46,12 @@ class Kept:
         return [path for _, found, path in self._found() if found == kind]
 
     def unfinished(self, kind: str) -> str | None:
-        """Return the newest directory, if it is of this kind and a crash has interrupted `keep` there."""
+        """Return the newest directory, if it is of this kind and a crash has interrupted `add` there."""
         # An older one may lack its reason because its removal was interrupted.
         newest = [path for _, found, path in self._found()[-1:] if found == kind]
         return next((path for path in newest if REASON not in self._disk.list(path)), None)
 
-    def keep(self, kind: str, paths: Iterable[str], reason: str) -> str:
+    def add(self, kind: str, paths: Iterable[str], reason: str) -> str:
         """Durably move files, one after the other, to a new or `unfinished` directory. Return its path."""
         disk = self._disk
         number = max((number for number, _, _ in self._found()), default=0) + 1

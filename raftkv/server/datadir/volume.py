@@ -1,7 +1,7 @@
 """The file system that holds a member's data, for the program as well as for the simulation."""
 
 from raftkv.replica.persistence.quota import RESERVE_BYTES
-from raftkv.server.datadir.quarantine import Kept
+from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.system.disk import Disk
 
 
@@ -11,14 +11,14 @@ class DataVolume:
     def __init__(self, disk: Disk, member_directory: str, reserve_bytes: int = RESERVE_BYTES) -> None:
         self._disk = disk
         self._directory = member_directory
-        self._kept = Kept(disk, member_directory)
+        self._quarantine = Quarantine(disk, member_directory)
         self.reserve_bytes = reserve_bytes
 
     def free_bytes(self) -> int:
         return self._disk.free_bytes(self._directory)
 
-    def kept_bytes(self) -> int:
-        return self._kept.expendable_bytes()
+    def quarantined_bytes(self) -> int:
+        return self._quarantine.expendable_bytes()
 
-    def delete_kept(self, wanted_bytes: int) -> None:
-        self._kept.make_room(wanted_bytes)
+    def delete_quarantined(self, wanted_bytes: int) -> None:
+        self._quarantine.make_room(wanted_bytes)

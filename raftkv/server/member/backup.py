@@ -4,7 +4,7 @@ import random
 import time
 from collections.abc import Callable
 
-from raftkv.backup.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, Sealer, open_bucket
+from raftkv.backup.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, BlockEncoder, open_bucket
 from raftkv.backup.archive.names import MICROSECONDS
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
@@ -29,7 +29,7 @@ class Backup:
         try:
             self._bucket = open_bucket(config.backup_url) if config.backup_url else None
             flag = "--backup-recipient"
-            self._sealer = Sealer(config.backup_recipient)
+            self._encoder = BlockEncoder(config.backup_recipient)
         except ArchiveError as error:
             raise StartError(f"{flag}: {error}") from error
 
@@ -40,12 +40,14 @@ class Backup:
             return
         ports = ArchivePorts(
             upload_thread=thread("backup-upload"),
-            upkeep_thread=thread("backup-upkeep"),
+            maintenance_thread=thread("backup-maintenance"),
             store_thread=thread("backup-store"),
             now_us=lambda: time.time_ns() // 1000,
             rng=random.SystemRandom(),
         )
-        archiver = self._archiver = Archiver(replica.components.feed, self._bucket, self._sealer, self._options, ports)
+        archiver = self._archiver = Archiver(
+            replica.components.archive_source, self._bucket, self._encoder, self._options, ports
+        )
         archiver.start()
 
         async def close() -> None:
@@ -66,8 +68,10 @@ class Backup:
                 "raftkv_backup_backlog_bytes", "Memory for changes that may not be archived.", archiver.backlog_bytes
             ),
             counter("raftkv_backup_failures_total", "Failed attempts to use the archive.", status.failures),
-            counter("raftkv_backup_gaps_total", "Gaps in the archive that have required a full copy.", status.gaps),
-            counter("raftkv_backup_full_copies_total", "Full copies that this member has archived.", status.copies),
+            counter("raftkv_backup_gaps_total", "Gaps in the archive that have required a base backup.", status.gaps),
+            counter(
+                "raftkv_backup_base_backups_total", "Base backups that this member has archived.", status.base_backups
+            ),
             gauge(
                 "raftkv_backup_verified_timestamp_seconds", "When the archive was last verified; 0: unknown.", verified
             ),

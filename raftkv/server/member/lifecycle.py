@@ -28,7 +28,7 @@ from raftkv.server.datadir.first_start import DamagedStore
 from raftkv.server.datadir.host_names import spelled_like
 from raftkv.server.datadir.identity import DataLost, Identity, TookPart
 from raftkv.server.datadir.known_peers import KnownPeers
-from raftkv.server.datadir.quarantine import Kept
+from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.server.member.host import Host
 from raftkv.server.member.launcher import Launcher
 from raftkv.server.member.peer_port import PeerPort
@@ -167,8 +167,8 @@ class MemberLifecycle:
     async def _open(self) -> Replica:
         """Open or create the data, and start a replica. The errors are those of `Launcher.open`."""
         disk, data_dir = self._host.disk, self._data_dir
-        await self._count_kept()
-        await self._host.blocking(Kept(disk, data_dir.path).check_differences)
+        await self._count_quarantined()
+        await self._host.blocking(Quarantine(disk, data_dir.path).check_differences)
         # After the first replica, the cluster may have grown again.
         force = self._config.force_new_cluster and not self.started.is_set()
         if not force:
@@ -193,8 +193,8 @@ class MemberLifecycle:
         await rejoiner.check_first_start()
         await self._scope.end()
 
-    async def _count_kept(self) -> None:
-        await self._host.blocking(partial(self._repairs.count, Kept(self._host.disk, self._data_dir.path)))
+    async def _count_quarantined(self) -> None:
+        await self._host.blocking(partial(self._repairs.count, Quarantine(self._host.disk, self._data_dir.path)))
 
     # Joining, serving and draining
 
@@ -334,7 +334,7 @@ class MemberLifecycle:
         if urls is None:
             raise DamagedStore(damage)
         logger.warning("%s; fetching a store from another member", damage.problem)
-        await self._count_kept()
+        await self._count_quarantined()
         await host.blocking(wal.repair)
         known_peers = await host.blocking(partial(KnownPeers, disk, data_dir.path))
         call, thread = host.caller(), host.repair_thread()
@@ -351,7 +351,7 @@ class MemberLifecycle:
             volume=host.volume,
         )
         self._scope.closing.push_async_callback(repair.close)
-        self._repairs.attempt(repair.room)
+        self._repairs.attempt(repair.space_check)
         await self._peer_port.serve(self.identity, known_peers, repair.methods)
         if await repair.run():
             self._repairs.repaired()

@@ -25,7 +25,7 @@ from raftkv.server.datadir import known_peers
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import bootstrap, open_store
 from raftkv.server.datadir.identity import DataLost, Identity, TookPart
-from raftkv.server.datadir.quarantine import DIFFERED, LOST, Kept
+from raftkv.server.datadir.quarantine import DIFFERED, LOST, Quarantine
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import check_cluster_version
@@ -281,8 +281,8 @@ def stored_urls(disk: Disk, data_dir: DataDir) -> list[str]:
 
 def check_not_interrupted(disk: Disk, data_dir: DataDir) -> None:
     """Raise DataLost if a crash has interrupted `start_anew`. The remaining old files must not be used."""
-    kept = Kept(disk, data_dir.path)
-    if kept.unfinished(LOST) or (kept.directories(LOST) and not data_dir.has_log(disk)):
+    quarantine = Quarantine(disk, data_dir.path)
+    if quarantine.unfinished(LOST) or (quarantine.directories(LOST) and not data_dir.has_log(disk)):
         problem = f"{data_dir.path} has no usable log, and this member has rejoined before"
         raise DataLost(problem, f"{problem}: remove the member and add it as a new one, with an empty --data-dir")
 
@@ -301,12 +301,12 @@ def start_anew(
         StartError, OSError: the disk is full or not writable.
     """
     failpoint("rejoin-committed")
-    kept = Kept(disk, data_dir.path)
+    quarantine = Quarantine(disk, data_dir.path)
     # The new log needs a segment, and the store must still be able to flush.
     wanted_bytes = 2 * segment_bytes
     if known.healthy_majority:
-        _make_room_to_keep(disk, data_dir, wanted_bytes)
-    if markers.DIFFERS in disk.list(data_dir.store) or kept.unfinished(DIFFERED):
+        _make_room_for_quarantine(disk, data_dir, wanted_bytes)
+    if markers.DIFFERS in disk.list(data_dir.store) or quarantine.unfinished(DIFFERED):
         # Among the other old files, it could be deleted for space.
         keep_differing_store(disk, data_dir, "it differed from a majority")
     paths = [os.path.join(part, name) for part in (data_dir.wal, data_dir.store) for name in disk.list(part)]
@@ -318,11 +318,11 @@ def start_anew(
             yield path
             failpoint("rejoin-moving")
 
-    if paths or kept.unfinished(LOST):
-        logger.warning("the old files are kept in %s", kept.keep(LOST, moving(), lost.problem))
+    if paths or quarantine.unfinished(LOST):
+        logger.warning("the old files are kept in %s", quarantine.add(LOST, moving(), lost.problem))
     failpoint("rejoin-moved")
     if known.healthy_majority:
-        kept.make_room(wanted_bytes)
+        quarantine.make_room(wanted_bytes)
     store = open_store(disk, data_dir, None)
     try:
         initial_members, members = known.initial_members, known.members
@@ -334,17 +334,17 @@ def start_anew(
     failpoint("rejoin-created")
 
 
-def _make_room_to_keep(disk: Disk, data_dir: DataDir, wanted_bytes: int) -> None:
-    """Delete kept files, and then the segments of the replaced member, until this much space is free.
+def _make_room_for_quarantine(disk: Disk, data_dir: DataDir, wanted_bytes: int) -> None:
+    """Delete quarantined files, and then the segments of the replaced member, until this much space is free.
 
     On a full disk, not even the directory for the old files could be created. All segments of a directory are deleted,
     the oldest first. Votes, marker files and the manifest stay, so after a crash the rest still counts as damaged or
     lost.
     """
-    kept = Kept(disk, data_dir.path)
-    kept.make_room(wanted_bytes)
-    differed = markers.DIFFERS in disk.list(data_dir.store) or kept.unfinished(DIFFERED)
-    for directory in filter(None, (kept.unfinished(LOST), None if differed else data_dir.store, data_dir.wal)):
+    quarantine = Quarantine(disk, data_dir.path)
+    quarantine.make_room(wanted_bytes)
+    differed = markers.DIFFERS in disk.list(data_dir.store) or quarantine.unfinished(DIFFERED)
+    for directory in filter(None, (quarantine.unfinished(LOST), None if differed else data_dir.store, data_dir.wal)):
         names = sorted(name for name in disk.list(directory) if name.endswith((".seg", ".wal")))
         if names and disk.free_bytes(directory) < wanted_bytes:
             logger.warning("deleting the segments in %s: their space is needed", directory)

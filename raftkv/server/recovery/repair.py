@@ -27,7 +27,7 @@ from raftkv.replica.integrity.consistency import CALL_SECONDS
 from raftkv.replica.integrity.repairs import PEER_SEND_STORE
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
-from raftkv.replica.persistence.space_check import Room
+from raftkv.replica.persistence.space_check import SpaceCheck
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.failures import removal
 from raftkv.replica.runtime.protocols import Volume
@@ -38,7 +38,7 @@ from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.known_peers import KnownPeers
-from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, Kept
+from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, Quarantine
 from raftkv.server.recovery.contacts import CallUrl, Contacts
 from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.server.recovery.rejoin_check import INTRODUCE
@@ -67,10 +67,10 @@ _WITHOUT_MAJORITY = (
 
 
 def keep_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
-    """Move the whole store to the kept files, so that it is never served again. Return its new path. Blocks."""
+    """Move the whole store to the quarantined files, so that it is never served again. Return its new path. Blocks."""
     # Without its manifest, what a crash leaves of the store cannot be opened.
     names = sorted(disk.list(data_dir.store), key=lambda name: name != MANIFEST)
-    return Kept(disk, data_dir.path).keep(DIFFERED, (os.path.join(data_dir.store, name) for name in names), reason)
+    return Quarantine(disk, data_dir.path).add(DIFFERED, (os.path.join(data_dir.store, name) for name in names), reason)
 
 
 def other_urls(disk: Disk, config: Config, data_dir: DataDir, contents: WalContents) -> list[str] | None:
@@ -116,17 +116,17 @@ class StoreRepair:
         self._thread = thread
         self._identity = identity = Identity.decode(contents.identity)
         self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
-        self._kept = Kept(disk, data_dir.path)
+        self._quarantine = Quarantine(disk, data_dir.path)
         self._known_peers = known_peers
         self._voter = LogVoter(wal, contents, call=call, remember=known_peers.remember_now, thread=thread)
         self._voting: dict[tuple[str, NodeId], asyncio.Task[None]] = {}
         self._request: _Request | None = None
         self._confirmed = peer_pb2.StateHash()
         """The hash that the store being received must have."""
-        self.room = Room("a repair", volume, confirm=self._contacts.confirm_majority, thread=thread)
+        self.space_check = SpaceCheck("a repair", volume, confirm=self._contacts.confirm_majority, thread=thread)
         """Tells whether the last store that was offered did not fit."""
         self._incoming = IncomingSnapshots(
-            accept=self._accept, install=self._install, room=self.room, thread=thread, fail=self._refuse
+            accept=self._accept, install=self._install, space_check=self.space_check, thread=thread, fail=self._refuse
         )
         self._replaced = False
         self._failure: Exception | None = None
@@ -184,9 +184,9 @@ class StoreRepair:
             "cannot repair the store yet, and nothing was deleted: %s. A repair needs room for a second store, and a "
             "running majority of the voters without this member. Free space, or start those that are down. If the "
             "others have a majority, you can also %s",
-            *(self.room.problem or problem, removal(self._identity.member_id)),
+            *(self.space_check.problem or problem, removal(self._identity.member_id)),
         )
-        if not self.room.problem:
+        if not self.space_check.problem:
             log = self._contents
             term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.compacted())
             logger.error(_WITHOUT_MAJORITY, term, index)
@@ -198,9 +198,9 @@ class StoreRepair:
         await in_thread(self._thread, lambda: None)
 
     def _check_history(self) -> None:
-        if self._kept.unfinished(DIFFERED):
+        if self._quarantine.unfinished(DIFFERED):
             keep_differing_store(self._disk, self._data_dir, "it differed from a majority")
-        self._kept.check_differences()
+        self._quarantine.check_differences()
 
     async def _fetch(self, url: str, source: NodeId, *, as_leader: bool) -> str | None:
         """Ask one member for its store, and wait for the end of the transfer. Return what went wrong, if anything."""
@@ -320,7 +320,7 @@ class StoreRepair:
         damaged = {MANIFEST, os.path.basename(self._damage.path)} & {*self._disk.list(directory)}
         if damaged:
             paths = [os.path.join(directory, name) for name in sorted(damaged)]
-            logger.info("the damaged files are kept in %s", self._kept.keep(DAMAGED, paths, self._damage.problem))
+            logger.info("the damaged files are kept in %s", self._quarantine.add(DAMAGED, paths, self._damage.problem))
         failpoint("repair-kept")
         loaded.store.backend.install()
 

@@ -3,8 +3,8 @@
 import asyncio
 import contextlib
 
-from raftkv.replica.persistence.space_check import Room
-from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Kept
+from raftkv.replica.persistence.space_check import SpaceCheck
+from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Quarantine
 from raftkv.server.gateway.metrics import counter, gauge, missing_space
 
 
@@ -14,43 +14,45 @@ class RepairStatus:
     def __init__(self) -> None:
         self.repairs = 0
         """Number of stores that this process has replaced."""
-        self._room: Room | None = None
-        self._kept: dict[str, int] = {}
-        self._directories: Kept | None = None
+        self._space_check: SpaceCheck | None = None
+        self._quarantined: dict[str, int] = {}
+        self._quarantine: Quarantine | None = None
         self._counting: asyncio.Future[None] | None = None
 
-    def attempt(self, room: Room) -> None:
+    def attempt(self, space_check: SpaceCheck) -> None:
         """Record that an attempt to repair begins. It lacks what the last one lacked, until it is offered a store."""
-        if self._room is not None:
-            room.assume_as(self._room)
-        self._room = room
+        if self._space_check is not None:
+            space_check.assume_as(self._space_check)
+        self._space_check = space_check
 
     def returned(self) -> None:
         """Record that the member has a replica again, which reports the space that it lacks."""
-        self._room = None
+        self._space_check = None
 
     def repaired(self) -> None:
         """Record that the store was replaced."""
         self.repairs += 1
 
-    def count(self, kept: Kept) -> None:
+    def count(self, quarantine: Quarantine) -> None:
         """Count the directories with files that are kept for inspection. Blocks."""
-        self._kept = {kind: len([*filter(kept.files, kept.directories(kind))]) for kind in (DAMAGED, DIFFERED, LOST)}
-        self._directories = kept
+        self._quarantined = {
+            kind: len([*filter(quarantine.files, quarantine.directories(kind))]) for kind in (DAMAGED, DIFFERED, LOST)
+        }
+        self._quarantine = quarantine
 
-    def _count_again(self, kept: Kept) -> None:
+    def _count_again(self, quarantine: Quarantine) -> None:
         with contextlib.suppress(OSError):
-            self.count(kept)
+            self.count(quarantine)
 
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4."""
         # An operator may remove the directories. The next scrape shows that, because a disk must not block this one.
-        if self._directories and any(self._kept.values()) and (self._counting is None or self._counting.done()):
-            self._counting = asyncio.get_running_loop().run_in_executor(None, self._count_again, self._directories)
-        kept = (({"kind": kind}, number) for kind, number in self._kept.items())
-        missing = "" if self._room is None else missing_space({"repair": self._room.missing_bytes})
+        if self._quarantine and any(self._quarantined.values()) and (self._counting is None or self._counting.done()):
+            self._counting = asyncio.get_running_loop().run_in_executor(None, self._count_again, self._quarantine)
+        counts = (({"kind": kind}, number) for kind, number in self._quarantined.items())
+        missing = "" if self._space_check is None else missing_space({"repair": self._space_check.missing_bytes})
         own = (
             counter("raftkv_store_repairs_total", "Stores replaced with that of another member.", self.repairs),
-            gauge("raftkv_kept_directories", "Directories with files that are kept for inspection.", kept),
+            gauge("raftkv_quarantined_directories", "Directories with files that are kept for inspection.", counts),
         )
         return "".join((*own, missing)).encode()

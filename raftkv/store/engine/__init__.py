@@ -7,7 +7,7 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
     files         the directory and its open files
     segment_file  writes and loads a segment
     manifest      the root of a store, which names its segments and holds the tables
-    backend       flushes, rewrites and scans
+    backend       flushes, rewrites and scrubs
     reclaim       chooses the segments to rewrite
     view          the store at one moment, for threads
     packing       a store as one stream of bytes, for other members and for backups

@@ -73,7 +73,7 @@ class Rewrite:
             failpoint("segment-written")
 
 
-class Scan:
+class Scrub:
     """Verifies the file of one segment."""
 
     def __init__(self, disk: Disk, segment: Segment) -> None:
@@ -374,24 +374,24 @@ class Backend(Tables):
 
     @property
     def damage(self) -> StoreDamaged | None:
-        """The first damage that a read has found in a file that is still in use, and has not passed a scan since."""
+        """The first damage that a read has found in a file that is still in use, and has not passed a scrub since."""
         files = (segment.file for segment in self.history.segments)
         return next((StoreDamaged(file.path, file.problem) for file in files if file and file.problem), None)
 
-    def begin_scan(self, first: int) -> Scan | None:
+    def begin_scrub(self, first: int) -> Scrub | None:
         """Prepare to verify the first segment with a file, from record `first` on, if there is one."""
         segment = next((one for one in self._stored() if one.number[-1] >= first), None)
-        return None if segment is None else Scan(self.files.disk, segment)
+        return None if segment is None else Scrub(self.files.disk, segment)
 
-    def begin_scan_of_damage(self) -> Scan | None:
+    def begin_scrub_of_damage(self) -> Scrub | None:
         """Prepare to verify the file that `damage` names, if there is one."""
         segment = next((one for one in self.history.segments if one.file and one.file.problem), None)
-        return None if segment is None else Scan(self.files.disk, segment)
+        return None if segment is None else Scrub(self.files.disk, segment)
 
-    def report_missing(self, scan: Scan) -> None:
-        """Record that a scan has not found its file. That is damage, unless the segment has been replaced."""
-        if scan.segment.file is not None and scan.segment in self.history.segments:
-            scan.segment.file.damaged("is missing")
+    def report_missing(self, scrub: Scrub) -> None:
+        """Record that a scrub has not found its file. That is damage, unless the segment has been replaced."""
+        if scrub.segment.file is not None and scrub.segment in self.history.segments:
+            scrub.segment.file.damaged("is missing")
 
     def renew_manifest(self) -> None:
         """Let the next flush write the manifest, even if nothing has changed."""

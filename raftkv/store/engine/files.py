@@ -89,7 +89,7 @@ class SegmentFile:
         self.serial = serial
         self.values_bytes = self.index_bytes = self.index_checksum = 0
         self.problem = ""
-        """How the first read has failed; empty if none has, or if the file has passed a scan since."""
+        """How the first read has failed; empty if none has, or if the file has passed a scrub since."""
         self.is_loading = False
         """Whether its store is being opened. Damage then makes that fail, and the caller reports it."""
         self._on_unused = on_unused
@@ -119,7 +119,7 @@ class SegmentFile:
             logger.error("%s", error.message)
         return error
 
-    def passed_scan(self) -> None:
+    def passed_scrub(self) -> None:
         """Record that the index and all live values were read, and have passed their checksums."""
         if self.problem:
             self.problem = ""

@@ -1,4 +1,4 @@
-"""Writing, loading and scanning the file of a segment. All functions block.
+"""Writing, loading and scrubbing the file of a segment. All functions block.
 
     file   the values, without anything between them · `raftkvpb.SegmentIndex`
 

@@ -96,8 +96,8 @@ def missing_space(facts: Facts) -> Iterator[Finding]:
         evidence = ["It accepts no data that does not fit, and raises no alarm."]
         if one.member.is_learner:
             evidence.append("It is a learner, and is not promoted meanwhile.")
-        if one.seen.after.total("raftkv_kept_directories"):
-            evidence.append("It has files in member/kept, which take a part of the space.")
+        if one.seen.after.total("raftkv_quarantined_directories"):
+            evidence.append("It has files in member/quarantine, which take a part of the space.")
         # Rounded up with a margin, because the store may grow until the next attempt.
         mib = math.ceil(missing[purpose] / 2**20) + 1
         quota = max(filter(None, (quota_bytes(other.seen) for other in facts.members)), default=0)

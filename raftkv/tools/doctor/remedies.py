@@ -55,8 +55,10 @@ class Remedy(Enum):
     REMOVE_SILENT = "Once there is a leader, remove {silent} for good."
     WAIT_FOR_REPAIR = "It fetches a store as soon as a majority can confirm one."
     SALVAGE = "A sole member cannot: follow the advice in its log, or stop it and salvage what is intact."
-    MOVE_KEPT_STORE = "That store may have had the better data. Inspect it on the member's machine, then move it away."
-    DELETE_KEPT_FILES = "Check the health of its disk. The kept files may be deleted."
+    MOVE_QUARANTINED_STORE = (
+        "That store may have had the better data. Inspect it on the member's machine, then move it away."
+    )
+    DELETE_QUARANTINED_FILES = "Check the health of its disk. The quarantined files may be deleted."
 
     # Data that differs
     RESTART_TO_REPAIR = "Restart it, so that it compares its state and is repaired."

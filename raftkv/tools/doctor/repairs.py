@@ -66,7 +66,7 @@ def shortened_logs(facts: Facts) -> Iterator[Finding]:
 
 def damaged_stores(facts: Facts) -> Iterator[Finding]:
     """Report damage that has not been repaired, and the files that repairs have left."""
-    show = ["cat DATA_DIR/member/kept/*/reason.txt"]
+    show = ["cat DATA_DIR/member/quarantine/*/reason.txt"]
     for one in facts.members:
         name, metrics = one.name, one.seen.after
         if metrics.total("raftkv_store_damaged"):
@@ -74,15 +74,15 @@ def damaged_stores(facts: Facts) -> Iterator[Finding]:
             advice = advise(Remedy.WAIT_FOR_REPAIR, Remedy.SALVAGE)
             summary = f"The store of {name} is damaged, and has not been repaired yet."
             yield Finding("critical", "damaged", [name], summary, evidence, advice, ["raftctl snapshot salvage --help"])
-        if count := metrics.total("raftkv_kept_directories", kind="differed"):
+        if count := metrics.total("raftkv_quarantined_directories", kind="differed"):
             summary = f"{name} once differed from the majority although its checksums were valid."
-            evidence = [f"It keeps {plural(count, 'old store')} in member/kept, and stops if it differs again."]
-            advice = advise(Remedy.MOVE_KEPT_STORE)
-            yield Finding("warning", "kept-store", [name], summary, evidence, advice, show)
-        if count := metrics.total("raftkv_kept_directories", kind="damaged") + metrics.total(
-            "raftkv_kept_directories", kind="lost"
+            evidence = [f"It keeps {plural(count, 'old store')} in member/quarantine, and stops if it differs again."]
+            advice = advise(Remedy.MOVE_QUARANTINED_STORE)
+            yield Finding("warning", "quarantined-store", [name], summary, evidence, advice, show)
+        if count := metrics.total("raftkv_quarantined_directories", kind="damaged") + metrics.total(
+            "raftkv_quarantined_directories", kind="lost"
         ):
             summary = f"{name} has found its data damaged before."
-            evidence = [f"It keeps the files of {plural(count, 'incident')} in member/kept."]
-            advice = advise(Remedy.DELETE_KEPT_FILES)
-            yield Finding("note", "kept-files", [name], summary, evidence, advice, show)
+            evidence = [f"It keeps the files of {plural(count, 'incident')} in member/quarantine."]
+            advice = advise(Remedy.DELETE_QUARANTINED_FILES)
+            yield Finding("note", "quarantined-files", [name], summary, evidence, advice, show)

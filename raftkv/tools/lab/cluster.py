@@ -22,7 +22,7 @@ TICK_MS = 300
 _FLAGS = (
     *("--heartbeat-interval", str(TICK_MS), "--election-timeout", "1800"),
     *("--snapshot-count", "20", "--snapshot-catchup-entries", "150"),
-    *("--scan-interval", "1s"),
+    *("--scrub-interval", "1s"),
 )
 _NO_DATA: Json = {"term": 0, "commit": 0, "snapshot": 0, "last": 0, "voters": 0, "terms": [], "changes": []}
 _NOTICE_SECONDS = 30.0

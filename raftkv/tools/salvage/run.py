@@ -19,7 +19,7 @@ from raftkv.replica.state.state_machine import applied_position, set_applied_pos
 from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.datadir.quarantine import DIFFERED, Kept
+from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.recovery.markers import DIFFERS, ROLLED_BACK
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, UnsupportedFormat
@@ -105,7 +105,7 @@ def _recover(
 ) -> Store:
     """Fill an empty backend with what is certain, and return the store on it."""
     log = ReadableLog(data_dir.wal)
-    differed = Kept(OsDisk(), data_dir.path).directories(DIFFERED)
+    differed = Quarantine(OsDisk(), data_dir.path).directories(DIFFERED)
     if differed and not os.path.lexists(os.path.join(data_dir.store, MANIFEST)):
         # The member has moved its store aside, with its mark, and has not received another one.
         data_dir.store = differed[-1]

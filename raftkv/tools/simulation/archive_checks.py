@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import NamedTuple
 
-from raftkv.backup.archive import ArchiveError, Catalog, Opener, Span, Target
+from raftkv.backup.archive import ArchiveError, BlockDecoder, Catalog, Span, Target
 from raftkv.backup.archive.replay import Replay, restore
 from raftkv.backup.archive.verifying import verify_span
 from raftkv.pb import rpc_pb2
@@ -54,7 +54,7 @@ class ArchiveChecks:
         return {
             "restores": self._restores,
             "archived_hashes": self._hashes,
-            "full_copies": sum(status.copies for status in statuses),
+            "base_backups": sum(status.base_backups for status in statuses),
             "archive_gaps": sum(status.gaps for status in statuses),
             "archive_failures": sum(status.failures for status in statuses),
         }
@@ -108,7 +108,7 @@ class ArchiveChecks:
         kept_from = min((indexes.start for indexes in applied if end in indexes), default=end + 1)
         missing: set[int] = set()
         for timeline in Catalog(dict.fromkeys(archivers.bucket.stored, 0)).timelines.values():
-            missing.update(range(max(kept_from, timeline.copies[0].moment.index + 1), end + 1))
+            missing.update(range(max(kept_from, timeline.base_backups[0].point.index + 1), end + 1))
             for changes in timeline.changes:
                 missing.difference_update(range(changes.first, changes.last.index + 1))
         return sorted(missing)
@@ -119,14 +119,14 @@ class ArchiveChecks:
             raise Violation(f"I38: one history has the timelines {list(catalog.timelines)} and {catalog.foreign}")
         spans = catalog.spans
         for target in self._targets(spans):
-            with contextlib.closing(restore(bucket, Opener(), target, FaultyDisk(), DIRECTORY)) as replay:
+            with contextlib.closing(restore(bucket, BlockDecoder(), target, FaultyDisk(), DIRECTORY)) as replay:
                 self._compare(replay, target, spans)
             self._restores += 1
         # A leader whose state differs archives that state, and `verify` rightly reports it.
         if "differing-state" not in self._cluster.options.faults:
             for span in spans:
                 timeline = catalog.timelines[span.timeline]
-                self._hashes += verify_span(bucket, Opener(), timeline, span, FaultyDisk(), DIRECTORY)[1]
+                self._hashes += verify_span(bucket, BlockDecoder(), timeline, span, FaultyDisk(), DIRECTORY)[1]
 
     def _targets(self, spans: list[Span]) -> list[Target]:
         rng = self._rng
@@ -140,17 +140,17 @@ class ArchiveChecks:
         return [*(Target(revision=revision) for revision in sorted(revisions)), *times]
 
     def _compare(self, replay: Replay, target: Target, spans: list[Span]) -> None:
-        store, moment = replay.store, replay.moment
+        store, point = replay.store, replay.point
         if target.revision is None:
-            matching = [state for state in self._states if state.entry == moment.index]
+            matching = [state for state in self._states if state.entry == point.index]
         else:
-            end = min(span.last.index for span in spans if span.last.index >= moment.index)
+            end = min(span.last.index for span in spans if span.last.index >= point.index)
             matching = [state for state in self._states if state.revision == target.revision and state.entry <= end]
         if not matching:
-            raise Violation(f"I38: the restore of {target} has reached {moment}, which the log does not lead to")
+            raise Violation(f"I38: the restore of {target} has reached {point}, which the log does not lead to")
         expected = matching[-1]
-        if target.offset(moment) > 0:
-            raise Violation(f"I38: the restore of {target} has reached {moment}")
+        if target.offset(point) > 0:
+            raise Violation(f"I38: the restore of {target} has reached {point}")
         everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
         kvs = rpc_pb2.RangeResponse.FromString(b"".join(store.range(everything))).kvs
         if list(kvs) != list(self._model.range_at(everything, expected.revision).kvs):

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from raftkv.backup.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, Catalog, Sealer
+from raftkv.backup.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, BlockEncoder, Catalog
 from raftkv.backup.archive.names import MICROSECONDS
 from raftkv.backup.archive.status import ArchiveStatus
 from raftkv.protocol.status import StatusError
@@ -88,16 +88,16 @@ class Archivers:
         start_us = EPOCH_US + int(self._rng.uniform(-1, 1) * self._skew_seconds * MICROSECONDS)
         ports = ArchivePorts(
             upload_thread=BucketThread(self.bucket, process.loop, self._rng).run,
-            upkeep_thread=BucketThread(self.bucket, process.loop, self._rng).run,
+            maintenance_thread=BucketThread(self.bucket, process.loop, self._rng).run,
             store_thread=SimulatedThread(process.machine, process.loop, "archive", lambda _: None).run,
             now_us=lambda: start_us + self._scheduler.now // 1000,
             rng=self._rng,
         )
-        replica, feed = process.replica, process.replica.components.feed
-        archiver = self.archivers[replica] = Archiver(feed, self.bucket, Sealer(), self.options, ports)
+        replica, source = process.replica, process.replica.components.archive_source
+        archiver = self.archivers[replica] = Archiver(source, self.bucket, BlockEncoder(), self.options, ports)
         archiver.status = _ObservedStatus(self._fail)
         archiver.start()
-        feed.subscribe(partial(self._note_entry, replica))
+        source.subscribe(partial(self._note_entry, replica))
         self._closers.append(partial(process.loop.run_in, _close, process, archiver))
         replica.fail_stop.subscribe(partial(_close, process, archiver))
 
@@ -114,7 +114,7 @@ class Archivers:
     def _check_deletion(self, before: dict[str, int]) -> None:
         """Check that every state which can no longer be restored had ended before the retention period (I39)."""
         lost = restorable(before) - restorable(self.bucket.contents.list())
-        # One clock has dated the full copy, and another one has judged its age.
+        # One clock has dated the base backup, and another one has judged its age.
         horizon = self._scheduler.now - (self.options.retention_seconds - 2 * self._skew_seconds) * SECOND
         if lost and (max(lost) >= len(self._committed_at) or self._committed_at[max(lost)] > horizon):
             self._fail(f"I39: after a deletion, entry {max(lost)} cannot be restored, although it has not expired")

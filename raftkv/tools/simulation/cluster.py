@@ -107,7 +107,7 @@ class SimulatedCluster:
             auto_rejoin=bool(REJOINS & options.faults),
             initial_corrupt_check=options.repairs,
             corrupt_check_time_seconds=options.check_seconds if options.repairs else 0.0,
-            scan_interval_seconds=options.scan_seconds if options.repairs else 0.0,
+            scrub_interval_seconds=options.scan_seconds if options.repairs else 0.0,
             snapshot_count=options.snapshot_count,
             snapshot_catchup_entries=options.catch_up_entries,
         )

@@ -39,7 +39,7 @@ from raftkv.server.datadir.first_start import (
 )
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.known_peers import KnownPeers
-from raftkv.server.datadir.quarantine import DIFFERED, Kept
+from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.datadir.volume import DataVolume
 from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.lifecycle import MemberLifecycle
@@ -586,8 +586,8 @@ class Process:
             # Nothing runs in a dead process, not even the handlers of exceptions.
             await self.loop.create_future()
         if differing is not None and markers.DIFFERS not in machine.disk.list(store):
-            kept = Kept(machine.disk, machine.data_dir.path).directories(DIFFERED)[-1]
-            self._supervisor.repair_checks.kept(machine.disk, kept, differing)
+            quarantined = Quarantine(machine.disk, machine.data_dir.path).directories(DIFFERED)[-1]
+            self._supervisor.repair_checks.quarantined(machine.disk, quarantined, differing)
         return result
 
     def repair_thread(self) -> Blocking:

@@ -29,7 +29,7 @@ REJOINS = frozenset({"lost-volume", "second-process"})
 REPAIRS = frozenset(
     {"lasting-damage", "stale-manifest", "damaged-pair", "differing-state", "heard-damage", "read-hiccup"}
 )
-"""Fault types with which the members scan their stores, compare their states, and repair themselves."""
+"""Fault types with which the members scrub their stores, compare their states, and repair themselves."""
 OVERLOAD = "overload"
 """Fault type: many requests at the same time, to members with low limits."""
 CLOCK_SKEW = "clock-skew"
@@ -87,7 +87,7 @@ class Options:
     """Keys that a member reads in one event loop iteration."""
     check_seconds: float = 3.0
     scan_seconds: float = 2.0
-    """Pause between two comparisons of the members, and between two scans of a store, if the run has `REPAIRS`."""
+    """Pause between two comparisons of the members, and between two scrubs of a store, if the run has `REPAIRS`."""
     limits: dict[str, float] = field(default_factory=dict)
     """Constants that are smaller than in a real member, as in `LIMITS`."""
     compares_changes: bool = True

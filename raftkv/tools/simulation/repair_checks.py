@@ -13,7 +13,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.state.alarms import CORRUPT
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.quarantine import DIFFERED, Kept
+from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, read_tables
 from raftkv.store.wal import Wal, WalContents
 from raftkv.testing.checkers.violation import Violation
@@ -113,13 +113,13 @@ class RepairChecks:
             raise Violation(f"I34: {member:x} is repaired although it has differed again: {differed}")
 
     def _directories(self, disk: FaultyDisk, data_dir: DataDir) -> list[str]:
-        return Kept(disk, data_dir.path).directories(DIFFERED)
+        return Quarantine(disk, data_dir.path).directories(DIFFERED)
 
-    def kept(self, disk: FaultyDisk, directory: str, files: dict[str, bytes]) -> None:
+    def quarantined(self, disk: FaultyDisk, directory: str, files: dict[str, bytes]) -> None:
         """Note that `files`, by their former paths, have been moved to a directory because they differed."""
         self._differed.append((disk, directory, files))
 
-    def check_kept(self) -> None:
+    def check_quarantined(self) -> None:
         """Check that every store that has differed is still complete (I34)."""
         for disk, directory, files in self._differed:
             found = disk.copy(directory)
@@ -133,7 +133,7 @@ class RepairChecks:
         directories = self._directories(disk, data_dir)
         if len(directories) < 2:
             return False
-        self.check_kept()
+        self.check_quarantined()
         self._differed = [one for one in self._differed if one[0] is not disk]
         for directory in directories:
             for name in disk.list(directory):

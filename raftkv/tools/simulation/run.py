@@ -332,7 +332,7 @@ class Simulation:
         self._check_applied(self.cluster.serving(), model)
         self._check_registers()
         self._check_data_loss()
-        self.cluster.repair_checks.check_kept()
+        self.cluster.repair_checks.check_quarantined()
 
     def _check_before_stop(self, processes: list[Process]) -> None:
         """Check the members that will be gone at the end of the run, if their state belongs to an index."""

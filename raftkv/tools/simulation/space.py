@@ -12,7 +12,7 @@ from collections.abc import Callable
 from raftkv.pb import rpc_pb2
 from raftkv.replica.persistence.alarm_owners import ABSENT_ELECTIONS
 from raftkv.replica.state.alarms import NOSPACE
-from raftkv.server.datadir.quarantine import Kept
+from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.store.engine.files import generations
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
@@ -52,7 +52,7 @@ class SpaceTrial(StallTrial):
             "the members do not flush",
         )
         # Each case decides how much room there is, so files of earlier faults must not make more.
-        Kept(machine.disk, machine.data_dir.path).make_room(machine.disk.free_bytes(machine.data_dir.path) + 1)
+        Quarantine(machine.disk, machine.data_dir.path).make_room(machine.disk.free_bytes(machine.data_dir.path) + 1)
         cases = [self._fall_behind, self._die_with_alarm, *[self._rejoin] * 2 * machine.config.auto_rejoin]
         rng.choice(cases)(rng, machine)
         machine.disk.size_bytes = None
@@ -76,7 +76,7 @@ class SpaceTrial(StallTrial):
 
         def reports() -> bool:
             return machine.process is not None and bool(
-                machine.process.replica.components.shortage.for_snapshot.problem
+                machine.process.replica.components.low_space.for_snapshot.problem
             )
 
         self._without_alarm(reports, f"member {machine.number} does not report that its snapshot does not fit")

@@ -56,7 +56,7 @@ class Archive(NamedTuple):
         return min(path for path in self.path.glob("*-changes-*") if int(path.name.split("-")[3][1:]) >= revision)
 
     @property
-    def full_copy(self) -> Path:
+    def base_backup(self) -> Path:
         (path,) = self.path.glob("*-base-*")
         return path
 
@@ -79,7 +79,7 @@ def record(directory: Path, *, encrypted: bool) -> Archive:
             lambda: client.delete("a"),
             lambda: client.put("c", "3"),
         )
-        until(lambda: archive.reaches(1), "the first full copy is archived")
+        until(lambda: archive.reaches(1), "the first base backup is archived")
         for revision, write in enumerate(writes, 2):
             write()
             until(lambda revision=revision: archive.reaches(revision), f"revision {revision} is archived")
@@ -159,11 +159,11 @@ def test_list_prints_the_same_span_in_each_format(archive: Archive) -> None:
     listed = json.loads(succeeded(raftctl("backup", "list", archive.url, "-w", "json")))
     (span,) = listed["spans"]
     timeline, first, last = span["timeline"], span["first"]["time"], span["last"]["time"]
-    assert (span["first"]["revision"], span["last"]["revision"], span["fullCopies"]) == (1, 5, 1)
+    assert (span["first"]["revision"], span["last"]["revision"], span["baseBackups"]) == (1, 5, 1)
     assert time.time() - 3600 < parse_time(first) / 1e6 < parse_time(last) / 1e6 < time.time()
     assert listed["totalSize"] == sum(path.stat().st_size for path in archive.path.iterdir())
     head, *ends = succeeded(raftctl("backup", "list", archive.url)).splitlines()
-    assert head.startswith(f"Timeline {timeline}: 1 full copy, ")
+    assert head.startswith(f"Timeline {timeline}: 1 base backup, ")
     assert ends == [f"  from revision 1 at {first}", f"  to   revision 5 at {last}"]
     table = succeeded(raftctl("backup", "list", archive.url, "-w", "table"))
     assert [cell.strip() for cell in table.splitlines()[3].split("│")[1:6]] == [timeline, "1 to 5", first, last, "1"]
@@ -297,7 +297,7 @@ def flip_a_bit(path: Path, other: Path) -> None:
 
 Damage = Callable[[Path, Path], object]
 DAMAGES: dict[str, tuple[Damage, str]] = {
-    "missing": (lambda path, other: path.unlink(), "missing|no full copy"),
+    "missing": (lambda path, other: path.unlink(), "missing|no base backup"),
     "flipped": (flip_a_bit, "is damaged"),
     "cut": (lambda path, other: path.write_bytes(path.read_bytes()[:20]), "is damaged"),
     "text": (lambda path, other: path.write_text("<html>Access denied</html>"), "raftkv did not write it"),
@@ -323,14 +323,14 @@ def test_unusable_changes_end_what_can_be_restored(
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_nothing_can_be_restored_without_the_only_full_copy(
+def test_nothing_can_be_restored_without_the_only_base_backup(
     archive: Archive, encrypted: Archive, file: Path, damage: str
 ) -> None:
     spoil, message = DAMAGES[damage]
-    spoil(archive.full_copy, encrypted.full_copy)
+    spoil(archive.base_backup, encrypted.base_backup)
     key = ("--identity", str(encrypted.key))
     error = refused(archive, file, *key)
-    assert re.search(f"({message}).*(nothing can be restored|no other full copy)", error)
+    assert re.search(f"({message}).*(nothing can be restored|no other base backup)", error)
     assert raftctl("backup", "verify", archive.url, *key) == (1, b"", error)
 
 
@@ -349,18 +349,18 @@ def test_an_encrypted_archive_needs_its_key(encrypted: Archive, file: Path, tmp_
         assert "Verified" in succeeded(raftctl("backup", "verify", encrypted.url, "--identity", str(key)))
 
 
-def test_another_full_copy_is_suggested_only_if_it_can_be_opened(file: Path, tmp_path: Path) -> None:
+def test_another_base_backup_is_suggested_only_if_it_can_be_opened(file: Path, tmp_path: Path) -> None:
     archive, key = Archive(tmp_path / "archive"), ("--identity", str(tmp_path / "key"))
     with cluster(tmp_path, 1, "--backup-url", archive.url, "--backup-recipient", new_key(tmp_path / "key")) as running:
-        until(lambda: archive.reaches(1), "the first full copy is archived")
-        first = archive.full_copy
+        until(lambda: archive.reaches(1), "the first base backup is archived")
+        first = archive.base_backup
         with running.client() as client:
             client.put("a", "1")
         until(lambda: archive.reaches(2), "the change is archived")
         running.stop()
         archive.changes(2).unlink()
         running.start()
-        until(lambda: len(list(archive.path.glob("*-base-*"))) == 2, "a second full copy follows the gap")
+        until(lambda: len(list(archive.path.glob("*-base-*"))) == 2, "a second base backup follows the gap")
     for revision in "12":
         assert NEAREST.search(refused(archive, file, "--rev", revision)) is None
     first.write_text("damaged")
@@ -407,7 +407,7 @@ def test_a_signal_leaves_no_file(archive: Archive, file: Path, command: str, sta
 def test_a_terminal_shows_the_progress_of_each_stage(archive: Archive, file: Path) -> None:
     status, shown, stdout = run_on_terminal("backup", "export", archive.url, str(file))
     assert (status, stdout.split()[:3]) == (0, ["Exported", "revision", "5"])
-    for stage in ("reading the full copy", "replaying changes", "writing the snapshot"):
+    for stage in ("reading the base backup", "replaying changes", "writing the snapshot"):
         assert re.search(f"{stage} +{FULL_BAR}", shown), shown
 
 

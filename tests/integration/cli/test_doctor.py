@@ -111,9 +111,9 @@ def test_a_repair_is_named_and_so_are_the_files_that_it_keeps(cluster: Cluster) 
     advised(cluster.endpoints, "repairing", Remedy.WAIT_FOR_RETURN)
     cut.undo()
     cluster.wait_ready()
-    assert [one["code"] for one in doctor(cluster.endpoints, "--observe=1s")["findings"]] == ["kept-files"]
-    advised(cluster.endpoints, "kept-files", Remedy.DELETE_KEPT_FILES)
-    shutil.rmtree(victim.data / "member/kept")
+    assert [one["code"] for one in doctor(cluster.endpoints, "--observe=1s")["findings"]] == ["quarantined-files"]
+    advised(cluster.endpoints, "quarantined-files", Remedy.DELETE_QUARANTINED_FILES)
+    shutil.rmtree(victim.data / "member/quarantine")
     assert doctor(cluster.endpoints, "--observe=1s")["findings"] == []
 
 

@@ -374,7 +374,7 @@ def test_a_rejoining_member_returns_once_a_majority_is_healthy(tmp_path: Path) -
 
 
 def test_a_damaged_member_is_repaired_once_a_majority_is_healthy(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, "--scan-interval=200ms", *STABLE_LEADER) as three:
+    with cluster(tmp_path, 3, "--scrub-interval=200ms", *STABLE_LEADER) as three:
         write(three)
         member, down = three.serving_members(three.leader())
         down.kill()
@@ -383,7 +383,7 @@ def test_a_damaged_member_is_repaired_once_a_majority_is_healthy(tmp_path: Path)
         flip_bit(path, path.read_bytes().index(VALUE))
         advised(three.endpoints, "damaged", Remedy.WAIT_FOR_REPAIR)
         down.start()
-        (show,) = finding(three.endpoints, "kept-files")["commands"]
+        (show,) = finding(three.endpoints, "quarantined-files")["commands"]
         assert path.name in shown(show, member)
         check_cured(three, "damaged")
 
@@ -414,10 +414,10 @@ def test_a_member_that_differs_is_restarted_or_replaced(tmp_path: Path, remedy: 
         if remedy is Remedy.RESTART_TO_REPAIR:
             member.arguments.remove("--initial-corrupt-check=false")
             member.start()
-            (show,) = advised(three.endpoints, "kept-store", Remedy.MOVE_KEPT_STORE)["commands"]
+            (show,) = advised(three.endpoints, "quarantined-store", Remedy.MOVE_QUARANTINED_STORE)["commands"]
             assert shown(show, member)
-            (member.data / "member/kept").rename(tmp_path / "inspected")
-            wait_gone(three.endpoints, "kept-store")
+            (member.data / "member/quarantine").rename(tmp_path / "inspected")
+            wait_gone(three.endpoints, "quarantined-store")
         else:
             remove, add = found["commands"]
             run(three, remove)

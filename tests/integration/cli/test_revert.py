@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from pyrage.x25519 import Identity
 
-from raftkv.backup.archive import Catalog, Moment, format_time, open_bucket
+from raftkv.backup.archive import Catalog, RestorePoint, format_time, open_bucket
 from raftkv.client import Client, Put
 from raftkv.testing import until
 from tests.support import secrets, zygote
@@ -341,10 +341,10 @@ def test_invalid_flags_are_refused_before_connecting(flags: tuple[str, ...], err
     assert (result.status, error in result.stderr) == (128, True), result.stderr
 
 
-def archived(url: str, revision: int) -> Moment:
+def archived(url: str, revision: int) -> RestorePoint:
     """Wait until an archive ends with a revision, and return its last moment."""
 
-    def last() -> Moment | None:
+    def last() -> RestorePoint | None:
         return next(
             (span.last for span in Catalog.read(open_bucket(url)).spans if span.last.revision == revision), None
         )

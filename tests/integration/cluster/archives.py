@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.backup.archive import ArchiveError, Bucket, Catalog, Opener, Span, Target, export
+from raftkv.backup.archive import ArchiveError, BlockDecoder, Bucket, Catalog, Span, Target, export
 from raftkv.backup.snapshot import EtcdFile, range_of_file
 from raftkv.client import ClientError
 from raftkv.pb import rpc_pb2
@@ -82,7 +82,7 @@ def wait_archived(bucket: Bucket, revision: int, *, other_than: str = "") -> Spa
 def exported_keys(bucket: Bucket, target: Target, directory: Path) -> dict[bytes, bytes]:
     """Export a moment of an unencrypted archive to `directory`/exported.db, and return its keys and values."""
     path = str(directory / "exported.db")
-    export(bucket, Opener(), target, path)
+    export(bucket, BlockDecoder(), target, path)
     with EtcdFile(path) as file:
         return {kv.key: kv.value for kv in range_of_file(file, rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")).kvs}
 

@@ -13,9 +13,9 @@ import pytest
 from raftkv.backup.archive import (
     ArchiveError,
     ArchiveOptions,
+    BlockDecoder,
     Bucket,
     Catalog,
-    Opener,
     Span,
     Target,
     open_bucket,
@@ -52,10 +52,10 @@ def doctor(running: Cluster) -> dict:
 
 
 def check_no_gap(bucket: Bucket, first: Span, revision: int) -> None:
-    """Check that the first full copy alone leads to a revision."""
+    """Check that the first base backup alone leads to a revision."""
     span = wait_archived(bucket, revision)
-    assert (span.timeline, span.first, span.copies) == (first.timeline, first.first, 1)
-    assert len(verify(bucket, Opener()).spans) == 1
+    assert (span.timeline, span.first, span.base_backups) == (first.timeline, first.first, 1)
+    assert len(verify(bucket, BlockDecoder()).spans) == 1
 
 
 def test_elections_and_restarts_leave_no_gap(bucket: Bucket, tmp_path: Path) -> None:
@@ -220,7 +220,7 @@ def test_another_history_begins_a_new_timeline(way: str, bucket: Bucket, tmp_pat
     assert exported_keys(bucket, Target(), tmp_path) == {b"shared": b"1", b"new": b"1"}
     assert exported_keys(bucket, Target(timeline=old.timeline), tmp_path) == {b"shared": b"1", b"old": b"1"}
     for timeline in (old.timeline, new.timeline):
-        assert verify(bucket, Opener(), timeline=timeline).spans
+        assert verify(bucket, BlockDecoder(), timeline=timeline).spans
 
 
 def test_force_new_cluster_begins_one_new_timeline(bucket: Bucket, tmp_path: Path) -> None:

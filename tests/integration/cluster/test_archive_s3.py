@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from pyrage import x25519
 
-from raftkv.backup.archive import ArchiveError, Catalog, Opener, Target, export, open_bucket, verify
+from raftkv.backup.archive import ArchiveError, BlockDecoder, Catalog, Target, export, open_bucket, verify
 from raftkv.client import Client, Refused
 from raftkv.testing import until
 from tests.integration.cluster.archives import (
@@ -77,7 +77,7 @@ def test_a_lost_cluster_is_restored_into_raftkv_and_etcd(server: S3Server, tmp_p
     """The logs and metrics of all members are also searched for the credentials (tests/support/secrets.py)."""
     key = x25519.Identity.generate()
     secrets.register(str(key))
-    bucket, opener, file = open_bucket(f"s3://{BUCKET}/cluster"), Opener([str(key)]), tmp_path / "exported.db"
+    bucket, decoder, file = open_bucket(f"s3://{BUCKET}/cluster"), BlockDecoder([str(key)]), tmp_path / "exported.db"
     flags = ("--backup-url", bucket.url, "--backup-recipient", str(key.to_public()), *users.CHEAP)
     with cluster(tmp_path / "lost", 3, *flags) as running:
         with running.client() as client:
@@ -101,12 +101,12 @@ def test_a_lost_cluster_is_restored_into_raftkv_and_etcd(server: S3Server, tmp_p
     shutil.rmtree(tmp_path / "lost")
 
     assert len(Catalog.read(bucket).timelines) == 1
-    assert verify(bucket, opener).spans
+    assert verify(bucket, decoder).spans
     with pytest.raises(ArchiveError, match="is encrypted"):
-        export(bucket, Opener(), Target(), str(file))
+        export(bucket, BlockDecoder(), Target(), str(file))
     assert not file.exists()
-    exported = export(bucket, opener, Target(), str(file))
-    assert exported.moment.revision == last
+    exported = export(bucket, decoder, Target(), str(file))
+    assert exported.point.revision == last
 
     def check(target: Cluster) -> None:
         with users.client_of(target, "root") as client:

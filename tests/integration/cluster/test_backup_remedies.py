@@ -60,7 +60,7 @@ def test_a_damaged_object_is_replaced_or_moved_away(tmp_path: Path, remedy: str)
             path.write_bytes(intact)
         else:
             path.rename(tmp_path / "damaged")
-            wait_log(member, "archived a full copy", 2)
+            wait_log(member, "archived a base backup", 2)
         check_archived(members, url, tmp_path)
         member.stop()
         run(members, verify)

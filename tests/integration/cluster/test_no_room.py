@@ -117,7 +117,7 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
     with three.client() as client:
         assert former not in [member.id for member in client.admin.members()]
         assert accepts_puts(client)
-    assert [path.name for path in (small.data / "member/kept/0001-lost").iterdir()] == ["reason.txt"]
+    assert [path.name for path in (small.data / "member/quarantine/0001-lost").iterdir()] == ["reason.txt"]
 
 
 def test_a_member_without_room_gives_no_backup_and_drains_json_clients(

@@ -26,7 +26,7 @@ from tests.support.restoring import raftctl
 
 VALUE = b"the value that is damaged on disk"
 REPAIRED = "repaired the store from member"
-SCAN = ("--scan-interval=200ms",)
+SCRUB = ("--scrub-interval=200ms",)
 PERIODIC_CHECK = ("--corrupt-check-time=500ms", "--initial-corrupt-check=false")
 
 
@@ -39,7 +39,7 @@ def page(member: Process, path: str) -> tuple[int, str]:
 
 
 def kept(member: Process) -> dict[str, list[str]]:
-    return {path.name: sorted(os.listdir(path)) for path in sorted(member.data.glob("member/kept/*"))}
+    return {path.name: sorted(os.listdir(path)) for path in sorted(member.data.glob("member/quarantine/*"))}
 
 
 def fill(members: Cluster) -> None:
@@ -80,8 +80,8 @@ def follower_of(members: Cluster) -> Process:
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster that does not scan, and that each test leaves healthy."""
-    with cluster(tmp_path_factory.mktemp("three"), 3, "--scan-interval=0") as members:
+    """A cluster that does not scrub, and that each test leaves healthy."""
+    with cluster(tmp_path_factory.mktemp("three"), 3, "--scrub-interval=0") as members:
         fill(members)
         yield members
 
@@ -200,8 +200,8 @@ def test_livez_succeeds_while_the_new_store_is_opened(three: Cluster) -> None:
 
 
 @pytest.mark.parametrize("damage", [damage_value, lambda member: segments(member)[0].unlink()], ids=["bit", "file"])
-def test_the_scan_finds_damage_that_nobody_reads(tmp_path: Path, damage: Callable[[Process], object]) -> None:
-    with cluster(tmp_path, 3, *SCAN) as members:
+def test_the_scrub_finds_damage_that_nobody_reads(tmp_path: Path, damage: Callable[[Process], object]) -> None:
+    with cluster(tmp_path, 3, *SCRUB) as members:
         fill(members)
         victim = follower_of(members)
         damage(victim)
@@ -209,7 +209,7 @@ def test_the_scan_finds_damage_that_nobody_reads(tmp_path: Path, damage: Callabl
 
 
 def test_two_damaged_members_are_repaired_one_after_the_other(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *SCAN, *STABLE_LEADER) as members:
+    with cluster(tmp_path, 3, *SCRUB, *STABLE_LEADER) as members:
         fill(members)
         leader = members.leader()
         victims, term = members.serving_members(leader), leader.status().raft_term
@@ -223,7 +223,7 @@ def test_two_damaged_members_are_repaired_one_after_the_other(tmp_path: Path) ->
 def test_two_damaged_members_together_send_a_snapshot_to_the_third(tmp_path: Path) -> None:
     """Each of the two has the value that is damaged on the other. Their repairs need the third."""
     other = b"the value that is damaged on the follower"
-    with cluster(tmp_path, 3, *SCAN, *STABLE_LEADER, "--snapshot-count=1", "--snapshot-catchup-entries=0") as members:
+    with cluster(tmp_path, 3, *SCRUB, *STABLE_LEADER, "--snapshot-count=1", "--snapshot-catchup-entries=0") as members:
         leader = members.leader()
         follower, behind = members.serving_members(leader)
         behind.kill()
@@ -258,7 +258,7 @@ def test_the_client_reads_and_watches_elsewhere_if_a_value_is_damaged(tmp_path: 
 
 
 def test_one_of_two_voters_is_repaired_after_following_its_advice(tmp_path: Path) -> None:
-    with cluster(tmp_path, 2, *SCAN, *FAST, "--snapshot-count=5", "--snapshot-catchup-entries=1") as members:
+    with cluster(tmp_path, 2, *SCRUB, *FAST, "--snapshot-count=5", "--snapshot-catchup-entries=1") as members:
         fill(members)
         victim = members.leader()
         with members.client() as client:
@@ -274,7 +274,7 @@ def test_one_of_two_voters_is_repaired_after_following_its_advice(tmp_path: Path
 
 @pytest.mark.soak
 def test_a_damaged_member_is_repaired_once_the_voter_that_was_down_is_started(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *SCAN, *STABLE_LEADER) as members:
+    with cluster(tmp_path, 3, *SCRUB, *STABLE_LEADER) as members:
         fill(members)
         victim, down = members.serving_members(members.leader())
         down.kill()
@@ -298,7 +298,7 @@ def test_probes_do_not_reveal_the_key_of_a_damaged_value(tmp_path: Path) -> None
 
 
 def test_without_a_healthy_majority_nothing_is_deleted(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *SCAN, *STABLE_LEADER) as members:
+    with cluster(tmp_path, 3, *SCRUB, *STABLE_LEADER) as members:
         fill(members)
         victim, down = members.serving_members(members.leader())
         down.kill()
@@ -342,7 +342,7 @@ def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, f
         with victim.client() as client:
             assert [item.value for item in client.range(prefix="good").items] == [b"value"]
         assert list(kept(victim)) == ["0001-differed"]
-        with closing(Backend(str(victim.data / "member/kept/0001-differed"))) as old:
+        with closing(Backend(str(victim.data / "member/quarantine/0001-differed"))) as old:
             assert any(b"vaLue" in record for *_, record in old.view().records())
 
         victim.stop()
@@ -358,7 +358,7 @@ def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, f
 
         assert "To allow another repair, move these directories away" in victim.log().splitlines()[-1]
         for name in kept(victim):
-            (victim.data / "member/kept" / name).rename(tmp_path / name)
+            (victim.data / "member/quarantine" / name).rename(tmp_path / name)
         victim.start()
         check_returned(members, victim, 2)
 
@@ -394,7 +394,7 @@ def test_a_store_that_differs_is_kept_with_the_writes_since_its_last_flush(tmp_p
             client.put("missed", "while it was down")
         victim.start()
         check_returned(members, victim)
-        with closing(Backend(str(victim.data / "member/kept/0001-differed"))) as old:
+        with closing(Backend(str(victim.data / "member/quarantine/0001-differed"))) as old:
             assert b"missed" in [key for _, _, key, _ in old.view().records()]
 
 
@@ -438,7 +438,7 @@ def test_a_member_that_was_restored_from_a_newer_backup_is_repaired_and_keeps_it
         done = raftctl(
             "snapshot",
             "restore",
-            str(odd.data / "member/kept/0001-differed"),
+            str(odd.data / "member/quarantine/0001-differed"),
             f"--data-dir={tmp_path}/kept",
             "--skip-hash-check",
         )
@@ -472,8 +472,8 @@ def test_without_a_majority_that_agrees_all_members_get_the_alarm(tmp_path: Path
 
 
 def test_a_failed_read_that_passes_leaves_no_member_damaged(tmp_path: Path) -> None:
-    """All members fail at once, as with shared storage, so none could repair another. No scan helps them."""
-    with Cluster(tmp_path, 3, "--scan-interval=0") as members:
+    """All members fail at once, as with shared storage, so none could repair another. No scrub helps them."""
+    with Cluster(tmp_path, 3, "--scrub-interval=0") as members:
         failpoints = list(map(Failpoints, members.members))
         members.start()
         fill(members)

@@ -136,13 +136,13 @@ def test_a_store_that_differs_is_not_served_after_a_stop_at_that_moment(stopped:
         await member.start()
         member.replica.fail_stop.fail(StateDiffers("it differs"))
         await member.stop()
-        assert not list(stopped.data.glob("member/kept/*-differed"))
+        assert not list(stopped.data.glob("member/quarantine/*-differed"))
         member = MemberServer(config_of(stopped))
         await member.start()
         await member.stop()
 
     asyncio.run(run())
-    assert list(stopped.data.glob(f"member/kept/*-differed/{MANIFEST}"))
+    assert list(stopped.data.glob(f"member/quarantine/*-differed/{MANIFEST}"))
 
 
 def test_force_new_cluster_does_not_prevent_later_repairs(tmp_path: Path) -> None:

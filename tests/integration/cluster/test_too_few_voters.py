@@ -21,8 +21,8 @@ ADD_VOTER = "raftctl member add second --peer-urls http://127.0.0.1:1"
 
 @pytest.fixture
 def sole(tmp_path: Path) -> Iterator[Cluster]:
-    """A member that does not scan, and must send a snapshot to a new one."""
-    flags = ("--scan-interval=0", "--snapshot-count=5", "--snapshot-catchup-entries=1")
+    """A member that does not scrub, and must send a snapshot to a new one."""
+    flags = ("--scrub-interval=0", "--snapshot-count=5", "--snapshot-catchup-entries=1")
     with cluster(tmp_path, 1, *FAST, *flags) as running:
         write(running)
         with running.client() as client:
@@ -40,7 +40,7 @@ def damage_value(member: Process) -> None:
 
 
 def add_voter(running: Cluster, command: str) -> Result:
-    """Run `raftctl member add` until the scan has ended."""
+    """Run `raftctl member add` until the scrub has ended."""
     while "still verifying" in (done := attempt(running, command)).stderr:
         pass
     return done

@@ -26,7 +26,7 @@ from tests.integration.damage.forked import ForkedProcess
 from tests.support.processes import CALL_SECONDS, Cluster, Process
 
 FLAGS = (
-    *("--auto-rejoin=true", "--scan-interval=300ms"),
+    *("--auto-rejoin=true", "--scrub-interval=300ms"),
     *("--snapshot-count=100", "--snapshot-catchup-entries=400"),
     # Long enough that a busy machine causes no election. A rejoin takes three of these timeouts.
     *("--heartbeat-interval=200", "--election-timeout=2000"),
@@ -45,7 +45,7 @@ WRITES = 3
 STALL_SECONDS = 1.0
 """Delay of a thread or an fsync of the test from which the machine itself may have caused an election."""
 COLD_KEYS = 200
-"""Keys that no client reads until the end, so that only a scan finds damage in them."""
+"""Keys that no client reads until the end, so that only a scrub finds damage in them."""
 
 
 class Fault(NamedTuple):
@@ -145,14 +145,14 @@ class Trial:
     def _await_health(self) -> None:
         cluster, victim = self._cluster, self._victim
         if victim.running():
-            self._scanned()
+            self._scrubbed()
         if self._outcome() not in ("repaired", "rejoined"):
             # Only a start reads all files. Hidden damage would add up with the next fault, in another member.
             victim.kill()
             self._wait(self._after_writes(), "the others accept writes")
             cluster.note(f"start {victim}")
             victim.start()
-            self._scanned()
+            self._scrubbed()
         self._wait(cluster.healthy, "all members are healthy")
 
     def _damage(self) -> None:
@@ -166,20 +166,20 @@ class Trial:
         damage = damage_file(victim.data, fault.file, fault.fault, cluster.rng, earlier)
         cluster.note(f"{victim} ({fault.role}, {fault.state}): {damage}")
 
-    def _scanned(self) -> None:
+    def _scrubbed(self) -> None:
         """Wait until the victim has verified its whole store, or has replaced it."""
         victim = self._victim
         if self._fault.file != "segment":
             self._wait(self._after_writes(), "the cluster accepts writes")
             return
-        # The scan in progress may be past the damage.
-        goal = metrics(victim).get("raftkv_store_scans_total", 0) + 2 if self._fault.state == "running" else 1
+        # The scrub in progress may be past the damage.
+        goal = metrics(victim).get("raftkv_store_scrubs_total", 0) + 2 if self._fault.state == "running" else 1
 
         def clean() -> bool:
             found = metrics(victim)
-            return found.get("raftkv_store_scans_total", 0) >= goal and not found["raftkv_store_damaged"]
+            return found.get("raftkv_store_scrubs_total", 0) >= goal and not found["raftkv_store_damaged"]
 
-        self._wait(lambda: clean() or self._outcome() == "repaired", f"{victim} has scanned its store")
+        self._wait(lambda: clean() or self._outcome() == "repaired", f"{victim} has scrubbed its store")
 
     def _after_writes(self) -> Callable[[], bool]:
         goal = len(self._write_seconds) + WRITES

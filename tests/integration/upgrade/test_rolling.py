@@ -143,7 +143,7 @@ def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> Non
             assert [key for key, revision in acknowledged.items() if found.get(key) != (key, revision)] == []
             # Members compare their state at each start, also with those of the other version.
             assert "differ" not in member.log()
-            assert not (member.data / "member/kept").exists()
+            assert not (member.data / "member/quarantine").exists()
 
 
 def files(member: Process) -> dict[Path, bytes]:

@@ -1,4 +1,4 @@
-"""The benchmark of continuous backup measures both targets, and counts only if it included a full copy."""
+"""The benchmark of continuous backup measures both targets, and counts only if it included a base backup."""
 
 import os
 from pathlib import Path
@@ -29,8 +29,8 @@ def test_both_targets_are_measured(tmp_path: Path) -> None:
     assert all(marker in table.README.read_text() for marker in table.markers(archive.ARCHIVE))
 
 
-def test_a_run_without_a_full_copy_does_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_run_without_a_base_backup_does_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archive, "UPDATE_SECONDS_MAX", 0.4)
     code, cells = bench(tmp_path, "archive", *TINY)
     assert code == 1
-    assert [cell["failure"] for cell in cells] == ["no full copy was taken in 0.4 s of updates"] * 2
+    assert [cell["failure"] for cell in cells] == ["no base backup was taken in 0.4 s of updates"] * 2

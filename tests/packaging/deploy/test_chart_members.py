@@ -95,7 +95,7 @@ def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Pat
         # The readiness probe has promised that the next pod may stop.
         third.stop()
         assert keys(first, tls) == {"hello", "meanwhile", *before}
-        until(lambda: "full cop" in first.execute("raftctl backup list file:///backup || true"), "a backup", pause=1)
+        until(lambda: "base backup" in first.execute("raftctl backup list file:///backup || true"), "a backup", pause=1)
 
 
 def restore(pods: Pods, survivor: Pod) -> None:

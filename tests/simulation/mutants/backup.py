@@ -6,8 +6,8 @@ from typing import Any
 from raftkv.backup.archive import ArchiveOptions, Archiver, Target, maintenance, retention
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Timeline
-from raftkv.backup.archive.maintenance import Upkeep
-from raftkv.backup.archive.names import Stretch
+from raftkv.backup.archive.maintenance import ArchiveMaintenance
+from raftkv.backup.archive.names import ArchiveSegment
 from raftkv.backup.archive.replay import Replay
 from raftkv.pb import archive_pb2, log_pb2
 from raftkv.store.engine import AUTH, META
@@ -21,8 +21,8 @@ def followers_trim_too_much(original: Any) -> Any:
 
     def follow(self: Any, mark: log_pb2.ArchiveMark) -> None:
         original(self, mark)
-        if not self._feed.leads(self._term):
-            self._backlog.trim(self._feed.index)
+        if not self._source.leads(self._term):
+            self._backlog.trim(self._source.index)
 
     return follow
 
@@ -35,9 +35,9 @@ def followers_do_not_help(original: Any) -> Any:
 
 
 @searched(seeds=2000, faults="backup,crash-all", soak=True)
-@replaces(Upkeep, "_copy")
-def copies_only_once(original: Any) -> Any:
-    """No full copy follows a gap."""
+@replaces(ArchiveMaintenance, "_take_base_backup")
+def takes_one_base_backup(original: Any) -> Any:
+    """No base backup follows a gap."""
     return lambda self: asyncio.sleep(0) if any("-base-" in name for name in self._bucket.list()) else original(self)
 
 
@@ -48,7 +48,7 @@ def cuts_take_all_table_changes(original: Any) -> Any:
 
     def repeat(self: Any, entry: archive_pb2.ArchivedEntry, target: Target) -> bool:
         whole: bool = original(self, entry, target)
-        if not whole and self.moment.index == entry.index:
+        if not whole and self.point.index == entry.index:
             for item in entry.items:
                 if item.table != META:
                     self._change(item)
@@ -66,12 +66,14 @@ def restores_forget_users(original: Any) -> Any:
 
 @searched("I39", seeds=20, faults="backup")
 @replaces(retention, "expired")
-def expires_copies_by_age(original: Any) -> Any:
-    """The last full copy before the retention period is deleted, although the changes after it need it."""
+def expires_base_backups_by_age(original: Any) -> Any:
+    """The last base backup before the retention period is deleted, although the changes after it need it."""
 
     def expired(timeline: Timeline, now_us: int, options: ArchiveOptions) -> list[str]:
-        old = [one for one in timeline.copies[:-1] if now_us - one.moment.time_us > options.retention_seconds * 1e6]
-        return [*original(timeline, now_us, options), *(name for copy in old for name in copy.names)]
+        old = [
+            one for one in timeline.base_backups[:-1] if now_us - one.point.time_us > options.retention_seconds * 1e6
+        ]
+        return [*original(timeline, now_us, options), *(name for base in old for name in base.names)]
 
     return expired
 
@@ -81,7 +83,7 @@ def expires_copies_by_age(original: Any) -> Any:
 def merges_delete_first(original: Any) -> Any:
     """Objects are deleted before the one that replaces them is stored."""
 
-    def merge(bucket: Bucket, run: list[Stretch]) -> None:
+    def merge(bucket: Bucket, run: list[ArchiveSegment]) -> None:
         merged = b"".join(bucket.get(one.name) for one in run)
         bucket.delete([one.name for one in run])
         bucket.put(run[-1]._replace(first=run[0].first).name, merged)

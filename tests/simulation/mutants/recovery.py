@@ -11,9 +11,9 @@ from raftkv.raft.progress import Progress
 from raftkv.replica.driver import applier
 from raftkv.replica.integrity import state_hashes
 from raftkv.replica.integrity.repairs import Repairs
-from raftkv.replica.integrity.scrubber import Scanner
+from raftkv.replica.integrity.scrubber import Scrubber
 from raftkv.replica.integrity.state_hashes import StateHashes
-from raftkv.replica.integrity.value_fetcher import Borrower
+from raftkv.replica.integrity.value_fetcher import ValueFetcher
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM
 from raftkv.replica.requests import replacement
@@ -21,7 +21,7 @@ from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.state import changes
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.known_peers import KnownPeers
-from raftkv.server.datadir.quarantine import Kept
+from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.server.recovery.repair import StoreRepair
@@ -105,7 +105,7 @@ def repairs_without_majority(original: Any) -> Any:
             if "no majority" not in error.message:
                 raise
             index = self._flushed_at.index
-            return peer_pb2.ConfirmedStore(index=index, hash=await self._comparisons.answer(index))
+            return peer_pb2.ConfirmedStore(index=index, hash=await self._checker.answer(index))
 
     return send_store
 
@@ -156,10 +156,10 @@ def leaves_without_majority(original: Any) -> Any:
 
 
 @searched("I23", "I24", seeds=20, faults="read-hiccup")
-@replaces(SegmentFile, "passed_scan")
+@replaces(SegmentFile, "passed_scrub")
 def remembers_read_errors(original: Any) -> Any:
     """A file counts as damaged for good after one failed read."""
-    Scanner.lasting_damage = lambda self: asyncio.sleep(0, self._store.backend.damage)
+    Scrubber.lasting_damage = lambda self: asyncio.sleep(0, self._store.backend.damage)
     return lambda self: None
 
 
@@ -192,8 +192,8 @@ def members_in_repair_forget_votes(original: Any) -> Any:
 
 
 @staged("tests/simulation/test_repair.py")
-@replaces(Borrower, "borrow")
-def does_not_borrow_values(original: Any) -> Any:
+@replaces(ValueFetcher, "fetch_value")
+def does_not_fetch_values(original: Any) -> Any:
     """The transfer of a snapshot ends at a damaged value."""
 
     async def borrow(self: Any, wanted: Any) -> bytes:
@@ -231,21 +231,21 @@ def hashes_compacted_history(original: Any) -> Any:
 
 
 @staged("tests/simulation/test_repair.py")
-@replaces(Scanner, "_read")
-def does_not_scan(original: Any) -> Any:
-    """The background scan reads nothing."""
+@replaces(Scrubber, "_read")
+def does_not_scrub(original: Any) -> Any:
+    """The background scrub reads nothing."""
     return lambda self, chunks, bytes_per_second: asyncio.sleep(0)
 
 
 @searched("I34", seeds=20, faults="differing-state")
-@replaces(Kept, "keep")
+@replaces(Quarantine, "add")
 def deletes_differing_stores(original: Any) -> Any:
     """Of a store that has differed, the segments are not kept."""
     return lambda self, kind, paths, reason: original(self, kind, [p for p in paths if not p.endswith(".seg")], reason)
 
 
 @searched("I34", seeds=40, faults="differing-state")
-@replaces(Kept, "check_differences")
+@replaces(Quarantine, "check_differences")
 def repairs_repeated_differences(original: Any) -> Any:
     """A member that differs for the second time is repaired again."""
     return lambda self: None

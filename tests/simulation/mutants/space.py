@@ -5,16 +5,16 @@ from typing import Any
 from unittest.mock import patch
 
 from raftkv.replica.persistence.alarm_owners import AlarmOwners
-from raftkv.replica.persistence.space_check import Room
-from raftkv.server.datadir.quarantine import Kept
+from raftkv.replica.persistence.space_check import SpaceCheck
+from raftkv.server.datadir.quarantine import Quarantine
 from tests.simulation.mutants.registry import replaces, searched
 
 
 @searched("I43", seeds=20, faults="small-disk")
-@replaces(Room, "make")
+@replaces(SpaceCheck, "make")
 def accepts_stores_that_do_not_fit(original: Any) -> Any:
     """A member receives a snapshot until its disk is full."""
-    patch.object(Room, "check_reserve", lambda self: None).start()
+    patch.object(SpaceCheck, "check_reserve", lambda self: None).start()
     return lambda self, size_bytes: asyncio.sleep(0, True)
 
 
@@ -33,7 +33,7 @@ def alarms_outlast_their_members(original: Any) -> Any:
 
 
 @searched("I43", seeds=20, faults="small-disk,lost-volume")
-@replaces(Kept, "make_room")
-def never_deletes_kept_files(original: Any) -> Any:
+@replaces(Quarantine, "make_room")
+def never_deletes_quarantined_files(original: Any) -> Any:
     """The old store of a member that rejoins stays, even if the new one does not fit beside it."""
     return lambda self, wanted_bytes: None

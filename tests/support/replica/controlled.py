@@ -96,11 +96,11 @@ class FixedVolume:
     def free_bytes(self) -> int:
         return self.free
 
-    def kept_bytes(self) -> int:
+    def quarantined_bytes(self) -> int:
         return 0
 
-    def delete_kept(self, wanted_bytes: int) -> None:
-        raise AssertionError("there are no kept files")
+    def delete_quarantined(self, wanted_bytes: int) -> None:
+        raise AssertionError("there are no quarantined files")
 
 
 class Follower:

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from google_crc32c import value as crc32c
 
 from raftkv.backup import archive
-from raftkv.backup.archive import ArchiveError, Catalog, Opener, Sealer, export, verify
+from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Catalog, export, verify
 from raftkv.backup.archive.block_codec import check_blocks
 from raftkv.pb import archive_pb2
 from tests.support.released.samples import DIRECTORY
@@ -34,8 +34,8 @@ def recorded(directory: str) -> dict[str, bytes]:
 
 
 PLAIN, ENCRYPTED = recorded("plain"), recorded("encrypted")
-OPENER = Opener([recorded(".")["key"].decode().strip()])
-WRITTEN = {block for name, data in (PLAIN | ENCRYPTED).items() for block in OPENER.open(name, data)}
+DECODER = BlockDecoder([recorded(".")["key"].decode().strip()])
+WRITTEN = {block for name, data in (PLAIN | ENCRYPTED).items() for block in DECODER.decode(name, data)}
 
 
 def sealed(data: bytes) -> bytes:
@@ -57,26 +57,26 @@ def blocks(data: bytes) -> None:
     with contextlib.suppress(ArchiveError):
         check_blocks("object", content)
     with contextlib.suppress(ArchiveError):
-        for block in OPENER.open("object", content):
+        for block in DECODER.decode("object", content):
             assert corrected or block in WRITTEN
 
 
 def example() -> tuple[str, bytes, str, bytes]:
-    """Return name and contents of the first full copy, and of one object with all changes after it."""
+    """Return name and contents of the first base backup, and of one object with all changes after it."""
     (timeline,) = Catalog({name: len(data) for name, data in PLAIN.items()}).timelines.values()
-    copy = timeline.copies[0]
-    (name,) = copy.names
-    (chunk,) = OPENER.open(name, PLAIN[name])
+    base = timeline.base_backups[0]
+    (name,) = base.names
+    (chunk,) = DECODER.decode(name, PLAIN[name])
     merged = archive_pb2.ArchivedChanges()
     for changes in timeline.changes:
-        for block in OPENER.open(changes.name, PLAIN[changes.name]):
+        for block in DECODER.decode(changes.name, PLAIN[changes.name]):
             merged.MergeFromString(block)
-    stretch = timeline.changes[-1]._replace(first=merged.entries[0].index)
-    return name, chunk, stretch.name, merged.SerializeToString()
+    segment = timeline.changes[-1]._replace(first=merged.entries[0].index)
+    return name, chunk, segment.name, merged.SerializeToString()
 
 
-COPY_NAME, CHUNK, CHANGES_NAME, CHANGES = example()
-NAMES = f"{COPY_NAME}\n{CHANGES_NAME}".encode()
+BASE_NAME, CHUNK, CHANGES_NAME, CHANGES = example()
+NAMES = f"{BASE_NAME}\n{CHANGES_NAME}".encode()
 NUMBERS = (0, 1, 2, 5, 12, -1, 1 << 31, (1 << 63) - 1, -1 << 63)
 
 
@@ -102,13 +102,14 @@ def altered(data: bytes) -> bytes:
 
 
 OBJECTS: tuple[Callable[[bytes], dict[str, bytes]], ...] = (
-    lambda data: {COPY_NAME: CHUNK, CHANGES_NAME: data},
-    lambda data: {COPY_NAME: data, CHANGES_NAME: CHANGES},
+    lambda data: {BASE_NAME: CHUNK, CHANGES_NAME: data},
+    lambda data: {BASE_NAME: data, CHANGES_NAME: CHANGES},
     lambda data: dict(zip(data.decode("latin-1").split("\n"), (CHUNK, CHANGES, CHANGES, CHUNK), strict=False)),
-    lambda data: {COPY_NAME: CHUNK, CHANGES_NAME: altered(data)},
+    lambda data: {BASE_NAME: CHUNK, CHANGES_NAME: altered(data)},
 )
-"""Functions that return an archive's contents by name, given its changes, its full copy, its names or other fields."""
-MOMENTS = (archive.Target(), archive.Target(revision=5))
+"""Functions that return an archive's contents by name, given its changes, its base backup, its names or other
+fields."""
+TARGETS_TO_RESTORE = (archive.Target(), archive.Target(revision=5))
 SEEDS = (b"\0\0" + CHANGES, b"\0\1" + CHANGES, b"\1\0" + CHUNK, b"\2\0" + NAMES)
 
 
@@ -118,17 +119,17 @@ def contents(data: bytes) -> None:
     A failed export leaves no file.
     """
     choices = Choices(data)
-    objects, moment = choices.choose(OBJECTS), choices.choose(MOMENTS)
+    objects, point = choices.choose(OBJECTS), choices.choose(TARGETS_TO_RESTORE)
     bucket = MemoryBucket()
-    bucket.objects = {name: Sealer().seal(block) for name, block in objects(choices.rest()).items()}
+    bucket.objects = {name: BlockEncoder().encode(block) for name, block in objects(choices.rest()).items()}
     with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         try:
-            str(export(bucket, OPENER, moment, f"{directory}/snapshot").moment)
+            str(export(bucket, DECODER, point, f"{directory}/snapshot").point)
         except ArchiveError:
             assert data not in SEEDS
             assert not any(Path(directory).iterdir())
         try:
-            verify(bucket, OPENER, directory=directory)
+            verify(bucket, DECODER, directory=directory)
         except ArchiveError:
             assert data not in SEEDS
 

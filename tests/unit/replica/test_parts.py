@@ -182,7 +182,7 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
         call_peer=pytest.fail,
         is_connected=lambda peer: True,
         is_damaged=lambda: False,
-        scan=pytest.fail,
+        scrub=pytest.fail,
         rng=random.Random(1),
         timeout_seconds=5.0,
         strict=True,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive import ArchiveError, Catalog, Opener, verify
+from raftkv.backup.archive import ArchiveError, BlockDecoder, Catalog, verify
 from raftkv.store.auth import stored_auth
 from raftkv.store.lease import stored_leases
 from tests.support.replica.alone import in_virtual_time
@@ -35,7 +35,7 @@ async def test_an_archive_has_no_login_tokens(tmp_path: Path) -> None:
         await world.entry({"log_in": {"name": "root", "token_prefix": "secretletters", "revision": revision}})
         await asyncio.sleep(5)
         assert world.timeline.spans()[0].last.index == world.replica.state.index
-        blocks = [block for name, data in world.bucket.objects.items() for block in Opener().open(name, data)]
+        blocks = [block for name, data in world.bucket.objects.items() for block in BlockDecoder().decode(name, data)]
         assert any(b"root" in block for block in blocks)
         assert not any(b"secretletters" in block for block in blocks)
 
@@ -50,7 +50,7 @@ async def test_an_upload_that_fails_after_all_leaves_a_harmless_overlap(tmp_path
         firsts = [changes.first for changes in world.timeline.changes]
         assert len(set(firsts)) < len(firsts)
         world.check_restores()
-        assert verify(world.bucket, Opener(), directory=str(tmp_path)).hashes
+        assert verify(world.bucket, BlockDecoder(), directory=str(tmp_path)).hashes
 
 
 @in_virtual_time
@@ -63,13 +63,13 @@ async def test_a_short_outage_leaves_no_gap(tmp_path: Path, caplog: pytest.LogCa
         assert any("s old: cannot put" in one.message and one.levelno == logging.WARNING for one in caplog.records)
         world.bucket.fail()
         await asyncio.sleep(10)
-        assert (world.archiver.age_seconds, world.archiver.status.gaps, world.archiver.status.copies) == (0, 0, 1)
+        assert (world.archiver.age_seconds, world.archiver.status.gaps, world.archiver.status.base_backups) == (0, 0, 1)
         world.check_restores(20)
 
 
 @pytest.mark.parametrize("frozen", [False, True])
 @in_virtual_time
-async def test_a_long_outage_costs_bounded_memory_and_ends_with_a_full_copy(tmp_path: Path, frozen: bool) -> None:
+async def test_a_long_outage_costs_bounded_memory_and_ends_with_a_base_backup(tmp_path: Path, frozen: bool) -> None:
     async with World(tmp_path, backlog_bytes=20_000) as world:
         await world.write(2)
         world.upload_thread.held = frozen
@@ -89,7 +89,7 @@ async def test_a_long_outage_costs_bounded_memory_and_ends_with_a_full_copy(tmp_
 
 
 @in_virtual_time
-async def test_the_backup_is_old_until_a_full_copy_is_complete(tmp_path: Path) -> None:
+async def test_the_backup_is_old_until_a_base_backup_is_complete(tmp_path: Path) -> None:
     def refuse_second_parts(operation: str, name: str) -> None:
         if operation == "put" and "-2of" in name:
             raise ArchiveError("full")
@@ -107,7 +107,7 @@ async def test_the_backup_is_old_until_a_full_copy_is_complete(tmp_path: Path) -
 
 
 @in_virtual_time
-async def test_an_archive_that_was_emptied_gets_a_new_full_copy(tmp_path: Path) -> None:
+async def test_an_archive_that_was_emptied_gets_a_new_base_backup(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.write(3)
         world.bucket.objects.clear()
@@ -122,7 +122,7 @@ async def test_an_idle_cluster_is_covered_by_few_objects(tmp_path: Path) -> None
         await asyncio.sleep(600)
         assert len(world.bucket.objects) < 10
         with world.restored(time_us=world.now_us() - 32_000_000) as replay:
-            assert replay.moment.revision == 2
+            assert replay.point.revision == 2
 
 
 @in_virtual_time
@@ -131,7 +131,7 @@ async def test_a_stop_uploads_the_last_changes(tmp_path: Path) -> None:
         await world.write(3, pause=0)
         await world.stop()
         await world.start()
-        assert (len(world.timeline.spans()), len(world.timeline.copies)) == (1, 1)
+        assert (len(world.timeline.spans()), len(world.timeline.base_backups)) == (1, 1)
         world.check_restores(3)
 
 
@@ -198,7 +198,7 @@ async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: 
         (span,) = world.timeline.spans()
         assert world.now_us() - span.first.time_us < 90_000_000
         assert len(world.timeline.changes) < 30
-        assert verify(world.bucket, Opener(), directory=str(tmp_path)).hashes
+        assert verify(world.bucket, BlockDecoder(), directory=str(tmp_path)).hashes
 
 
 @pytest.mark.parametrize("operation", ["put", "after put", "delete"])
@@ -218,8 +218,8 @@ async def test_an_interrupted_merge_loses_nothing(tmp_path: Path, operation: str
 
 
 @in_virtual_time
-async def test_many_changes_make_a_full_copy_due(tmp_path: Path) -> None:
+async def test_many_changes_make_a_base_backup_due(tmp_path: Path) -> None:
     async with World(tmp_path, copy_after_bytes=10_000) as world:
         await world.write(20, value_bytes=1000)
         await asyncio.sleep(60)
-        assert [span.copies for span in Catalog(world.listing()).spans] == [2]
+        assert [span.base_backups for span in Catalog(world.listing()).spans] == [2]

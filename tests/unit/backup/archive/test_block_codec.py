@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from pyrage import x25519
 
-from raftkv.backup.archive.block_codec import Opener, Sealer, check_blocks, read_identities
+from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, check_blocks, read_identities
 from raftkv.backup.archive.errors import ArchiveError
 from tests.support.blocks import HEADER_BYTES, block, chunks, framed
 
@@ -18,64 +18,64 @@ LARGE = random.Random(1).randbytes(5 << 19)
 
 
 @pytest.fixture(params=[[], [PUBLIC]], ids=["plain", "encrypted"])
-def sealer(request: pytest.FixtureRequest) -> Sealer:
-    return Sealer(request.param)
+def encoder(request: pytest.FixtureRequest) -> BlockEncoder:
+    return BlockEncoder(request.param)
 
 
-def opened(data: bytes, *identities: str) -> list[bytes]:
-    return list(Opener(identities).open("object", data))
+def decoded(data: bytes, *identities: str) -> list[bytes]:
+    return list(BlockDecoder(identities).decode("object", data))
 
 
-def test_concatenated_blocks_are_checked_without_a_key_and_open_in_order(sealer: Sealer) -> None:
+def test_concatenated_blocks_are_checked_without_a_key_and_open_in_order(encoder: BlockEncoder) -> None:
     contents = [b"first", b"", LARGE, b"last"]
-    merged = b"".join(map(sealer.seal, contents))
+    merged = b"".join(map(encoder.encode, contents))
     check_blocks("object", merged)
-    assert opened(merged, PRIVATE) == contents
+    assert decoded(merged, PRIVATE) == contents
 
 
-def test_contents_are_compressed_before_they_are_encrypted(sealer: Sealer) -> None:
-    assert len(sealer.seal(b"value" * 100_000)) < 1000
+def test_contents_are_compressed_before_they_are_encrypted(encoder: BlockEncoder) -> None:
+    assert len(encoder.encode(b"value" * 100_000)) < 1000
 
 
 def test_a_block_of_the_first_format_stays_readable() -> None:
-    assert opened(
+    assert decoded(
         block(bytes.fromhex("28b52ffd2405290000") + b"hello" + bytes.fromhex("a36d9f88"), encrypted=False)
     ) == [b"hello"]
 
 
-def test_every_flipped_bit_is_noticed(sealer: Sealer) -> None:
-    data = sealer.seal(b"one") + sealer.seal(b"two")
+def test_every_flipped_bit_is_noticed(encoder: BlockEncoder) -> None:
+    data = encoder.encode(b"one") + encoder.encode(b"two")
     for bit in range(8 * len(data)):
         damaged = bytearray(data)
         damaged[bit // 8] ^= 1 << bit % 8
         with pytest.raises(ArchiveError, match=r"^object is damaged"):
             check_blocks("object", bytes(damaged))
         with pytest.raises(ArchiveError, match=r"^object is damaged"):
-            opened(bytes(damaged), PRIVATE)
+            decoded(bytes(damaged), PRIVATE)
 
 
-def test_every_cut_inside_a_block_is_noticed(sealer: Sealer) -> None:
-    first = sealer.seal(b"one")
-    data = first + sealer.seal(b"two")
+def test_every_cut_inside_a_block_is_noticed(encoder: BlockEncoder) -> None:
+    first = encoder.encode(b"one")
+    data = first + encoder.encode(b"two")
     for length in set(range(len(data))) - {len(first)}:
         with pytest.raises(ArchiveError, match=r"^object is damaged \(it (ends inside|is empty)"):
             check_blocks("object", data[:length])
 
 
-def test_damage_from_before_the_crc_was_computed_is_noticed(sealer: Sealer) -> None:
-    data = sealer.seal(LARGE[:100])
+def test_damage_from_before_the_crc_was_computed_is_noticed(encoder: BlockEncoder) -> None:
+    data = encoder.encode(LARGE[:100])
     payload = bytearray(data[HEADER_BYTES:])
     payload[-30] ^= 1
     with pytest.raises(ArchiveError, match=r"^object is damaged"):
-        opened(block(bytes(payload), encrypted=bool(data[5])), PRIVATE)
+        decoded(block(bytes(payload), encrypted=bool(data[5])), PRIVATE)
 
 
 @pytest.mark.parametrize("order", [(), (0, 1), (0, 2), (1, 0, 2), (0, 1, 1, 2)], ids=str)
 def test_dropped_repeated_and_swapped_chunks_are_noticed(order: tuple[int, ...]) -> None:
-    files = chunks(Sealer([PUBLIC]).seal(LARGE))
-    assert opened(framed(*files), PRIVATE) == [LARGE]
+    files = chunks(BlockEncoder([PUBLIC]).encode(LARGE))
+    assert decoded(framed(*files), PRIVATE) == [LARGE]
     with pytest.raises(ArchiveError, match=r"^object is damaged"):
-        opened(framed(*(files[place] for place in order)), PRIVATE)
+        decoded(framed(*(files[place] for place in order)), PRIVATE)
 
 
 def test_a_foreign_object_and_a_newer_format_are_named() -> None:
@@ -86,24 +86,27 @@ def test_a_foreign_object_and_a_newer_format_are_named() -> None:
 
 
 def test_only_the_key_of_a_recipient_opens_a_block() -> None:
-    data = Sealer([PUBLIC]).seal(LARGE[:100])
-    assert LARGE[:16] in Sealer().seal(LARGE[:100])
+    data = BlockEncoder([PUBLIC]).encode(LARGE[:100])
+    assert LARGE[:16] in BlockEncoder().encode(LARGE[:100])
     assert LARGE[:16] not in data
     with pytest.raises(ArchiveError, match=r"object is encrypted: .*--identity"):
-        opened(data)
+        decoded(data)
     with pytest.raises(ArchiveError, match=f"another key than {OTHER_KEY.to_public()}: ") as raised:
-        opened(data, str(OTHER_KEY))
+        decoded(data, str(OTHER_KEY))
     assert str(OTHER_KEY) not in str(raised.value)
-    assert opened(data, str(OTHER_KEY), PRIVATE) == [LARGE[:100]]
+    assert decoded(data, str(OTHER_KEY), PRIVATE) == [LARGE[:100]]
 
 
 def test_each_recipient_can_open_a_block() -> None:
-    data = Sealer([PUBLIC, str(OTHER_KEY.to_public())]).seal(b"both")
-    assert opened(data, PRIVATE) == opened(data, str(OTHER_KEY)) == [b"both"]
+    data = BlockEncoder([PUBLIC, str(OTHER_KEY.to_public())]).encode(b"both")
+    assert decoded(data, PRIVATE) == decoded(data, str(OTHER_KEY)) == [b"both"]
 
 
 def test_an_archive_stays_readable_after_encryption_is_turned_on() -> None:
-    assert opened(Sealer().seal(b"before") + Sealer([PUBLIC]).seal(b"after"), PRIVATE) == [b"before", b"after"]
+    assert decoded(BlockEncoder().encode(b"before") + BlockEncoder([PUBLIC]).encode(b"after"), PRIVATE) == [
+        b"before",
+        b"after",
+    ]
 
 
 def test_a_file_of_identities_may_have_comments_and_several_keys(tmp_path: Path) -> None:
@@ -123,9 +126,9 @@ def test_another_file_is_refused_without_quoting_it(text: str, tmp_path: Path) -
 
 def test_mistakes_with_keys_are_explained_without_showing_a_private_key(tmp_path: Path) -> None:
     for mistake, explanation in (
-        (lambda: Sealer([PRIVATE]), "a recipient is a private key"),
-        (lambda: Sealer([PUBLIC[:-1]]), "is not an X25519 public key"),
-        (lambda: Opener([PRIVATE[:-1]]), "a private key is incomplete"),
+        (lambda: BlockEncoder([PRIVATE]), "a recipient is a private key"),
+        (lambda: BlockEncoder([PUBLIC[:-1]]), "is not an X25519 public key"),
+        (lambda: BlockDecoder([PRIVATE[:-1]]), "a private key is incomplete"),
         (lambda: read_identities(PRIVATE), "in place of a file name"),
         (lambda: read_identities(tmp_path / "absent"), "No such file"),
     ):
@@ -136,6 +139,6 @@ def test_mistakes_with_keys_are_explained_without_showing_a_private_key(tmp_path
 
 def test_only_encryption_needs_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
-    assert opened(Sealer().seal(b"x")) == [b"x"]
+    assert decoded(BlockEncoder().encode(b"x")) == [b"x"]
     with pytest.raises(ArchiveError, match=r"pip install 'raftkv\[age\]'"):
-        Sealer([PUBLIC])
+        BlockEncoder([PUBLIC])

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive import ArchiveError, Opener, Sealer, Target, export, replay, verify
+from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Target, export, replay, verify
 from raftkv.backup.archive.maintenance import merge
-from raftkv.backup.archive.names import Stretch
+from raftkv.backup.archive.names import ArchiveSegment
 from raftkv.backup.snapshot import examine
 from raftkv.pb import archive_pb2
 from raftkv.store.lease import stored_leases
@@ -23,14 +23,14 @@ def put(key: bytes, **fields: object) -> dict[str, object]:
     return {"put": {"key": key, **fields}}
 
 
-def holding(world: World, revision: int) -> Stretch:
+def holding(world: World, revision: int) -> ArchiveSegment:
     return next(changes for changes in world.timeline.changes if changes.last.revision >= revision)
 
 
 def rewritten(data: bytes, change: Callable[[archive_pb2.ArchivedChanges], None]) -> bytes:
-    (block,) = map(archive_pb2.ArchivedChanges.FromString, Opener().open("", data))
+    (block,) = map(archive_pb2.ArchivedChanges.FromString, BlockDecoder().decode("", data))
     change(block)
-    return Sealer().seal(block.SerializeToString())
+    return BlockEncoder().encode(block.SerializeToString())
 
 
 def change_value(block: archive_pb2.ArchivedChanges) -> None:
@@ -49,7 +49,7 @@ async def test_a_cut_inside_an_entry_keeps_transactions_and_leases_whole(tmp_pat
             with world.restored(revision=revision) as found:
                 assert keys_of(found.store) == keys_of(world.store, revision)
                 assert [lease.id for lease in stored_leases(found.store.backend)] == leases
-                indexes.add(found.moment.index if revision < 6 else min(indexes))
+                indexes.add(found.point.index if revision < 6 else min(indexes))
         assert len(indexes) == 1
 
 
@@ -66,8 +66,8 @@ async def test_a_time_means_the_writes_until_then_and_no_lease_expires_in_a_repl
         assert not world.store.newest(b"leased")
         for revision, time_us in times.items():
             with world.restored(time_us=time_us) as found:
-                assert (found.moment.revision, bool(found.store.newest(b"leased"))) == (revision, True)
-                assert found.moment.time_us <= time_us
+                assert (found.point.revision, bool(found.store.newest(b"leased"))) == (revision, True)
+                assert found.point.time_us <= time_us
 
 
 @in_virtual_time
@@ -88,7 +88,7 @@ async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(
         late = helped._replace(last=helped.last._replace(time_us=helped.last.time_us + HOUR_US))
         world.bucket.objects[late.name] = data
         with world.restored(time_us=time_us - 1) as found:
-            assert found.moment.revision == revision
+            assert found.point.revision == revision
         flip(world, holding(world, revision).name)
         with pytest.raises(ArchiveError, match="is damaged"), world.restored(time_us=time_us - 1):
             pass
@@ -106,7 +106,7 @@ async def test_a_replay_compacts_as_the_cluster_did(tmp_path: Path, monkeypatch:
         with world.restored() as found:
             assert found.store.compacted_revision == world.store.compacted_revision
             assert found.store.backend.size_bytes < 200_000
-        assert verify(world.bucket, Opener(), directory=str(tmp_path)).hashes > 10
+        assert verify(world.bucket, BlockDecoder(), directory=str(tmp_path)).hashes > 10
         with world.restored(revision=30) as found:
             assert found.store.revision == 30 < world.store.compacted_revision
 
@@ -143,25 +143,25 @@ async def test_an_error_names_a_moment_that_can_be_restored(
         fault(world, holding(world, 6).name)
         (out := tmp_path / "out").mkdir()
         with pytest.raises(ArchiveError, match="nearest moment") as error:
-            export(world.bucket, Opener(), target, str(out / "file"))
+            export(world.bucket, BlockDecoder(), target, str(out / "file"))
         assert not list(out.iterdir())
         (revision,) = map(int, re.findall(r"--rev (\d+)", str(error.value)))
         assert revision in (5, 6)
         world.check_restores(revision)
         with pytest.raises(ArchiveError, match="nearest moment"):
-            verify(world.bucket, Opener(), directory=str(tmp_path))
+            verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
 
 
 @in_virtual_time
-async def test_an_earlier_full_copy_stands_in_for_a_damaged_one(tmp_path: Path) -> None:
+async def test_an_earlier_base_backup_stands_in_for_a_damaged_one(tmp_path: Path) -> None:
     async with World(tmp_path, copy_seconds=50) as world:
         await world.write(7, pause=10)
-        flip(world, world.timeline.copies[1].names[0])
+        flip(world, world.timeline.base_backups[1].names[0])
         with world.restored() as found:
             assert keys_of(found.store) == keys_of(world.store)
-            assert "an earlier full copy was used" in found.notes[0]
+            assert "an earlier base backup was used" in found.notes[0]
         with pytest.raises(ArchiveError, match="is damaged"):
-            verify(world.bucket, Opener(), directory=str(tmp_path))
+            verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
 
 
 @in_virtual_time
@@ -194,7 +194,7 @@ async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
         await world.write(1, pause=5)
         world.bucket.fail()
         with pytest.raises(ArchiveError, match=message):
-            verify(world.bucket, Opener(), directory=str(tmp_path))
+            verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
 
 
 @in_virtual_time
@@ -220,6 +220,6 @@ async def test_the_bump_exceeds_all_that_clients_have_seen(tmp_path: Path) -> No
     world.offset_us = 10**15
     async with world:
         await world.write(10)
-        exported = export(world.bucket, Opener(), Target(revision=4), str(tmp_path / "file"))
+        exported = export(world.bucket, BlockDecoder(), Target(revision=4), str(tmp_path / "file"))
         assert examine(str(tmp_path / "file")).revision == 4
         assert 4 + exported.bump_revision >= world.timeline.end.time_us

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.backup.archive import ArchiveError, ArchiveOptions, Catalog, Moment, Target
-from raftkv.backup.archive.names import CHANGES, MICROSECONDS, VERIFIED, Copy, Stretch, parse
+from raftkv.backup.archive import ArchiveError, ArchiveOptions, Catalog, RestorePoint, Target
+from raftkv.backup.archive.names import CHANGES, MICROSECONDS, VERIFIED, ArchiveSegment, BaseBackup, parse
 from raftkv.backup.archive.retention import expired, merges
 from raftkv.backup.archive.targets import choose_span
 
@@ -13,14 +13,16 @@ ONE, OTHER = "1" * 16, "2" * 16
 OPTIONS = ArchiveOptions(retention_seconds=25)
 
 
-def at(index: int) -> Moment:
+def at(index: int) -> RestorePoint:
     """Each second has one entry, with one revision."""
-    return Moment(index, index, index * MICROSECONDS)
+    return RestorePoint(index, index, index * MICROSECONDS)
 
 
-def archive(copies: list[int], ends: range, timeline: str = ONE) -> dict[str, int]:
-    names = [name for index in copies for name in Copy(timeline, at(index), 2).names]
-    return dict.fromkeys(names + [Stretch(timeline, CHANGES, end - ends.step + 1, at(end)).name for end in ends], 100)
+def archive(base_backups: list[int], ends: range, timeline: str = ONE) -> dict[str, int]:
+    names = [name for index in base_backups for name in BaseBackup(timeline, at(index), 2).names]
+    return dict.fromkeys(
+        names + [ArchiveSegment(timeline, CHANGES, end - ends.step + 1, at(end)).name for end in ends], 100
+    )
 
 
 def spans(listing: dict[str, int]) -> list[tuple[int, int]]:
@@ -35,7 +37,7 @@ def pruned(listing: dict[str, int], seen: dict[str, int] | None = None) -> dict[
 def test_a_span_needs_a_complete_copy_and_ends_at_a_gap() -> None:
     listing = archive([12, 62, 82], range(5, 101, 5))
     assert spans(listing) == [(12, 100)]
-    del listing[Stretch(ONE, CHANGES, 41, at(45)).name], listing[Copy(ONE, at(62), 2).names[0]]
+    del listing[ArchiveSegment(ONE, CHANGES, 41, at(45)).name], listing[BaseBackup(ONE, at(62), 2).names[0]]
     assert spans(listing) == [(12, 40), (82, 100)]
     assert "1 of its 2 parts" in Catalog(listing).incomplete[0]
 
@@ -44,7 +46,7 @@ def test_a_span_needs_a_complete_copy_and_ends_at_a_gap() -> None:
 def test_an_altered_name_is_foreign_or_stands_for_itself(inserted: str, name: str, place: int) -> None:
     name = name[:place] + inserted + name[place:]
     found = parse(name, 0)
-    assert found is None or (found.name == name if isinstance(found, Stretch) else name.startswith(found.stem))
+    assert found is None or (found.name == name if isinstance(found, ArchiveSegment) else name.startswith(found.stem))
 
 
 def test_retention_keeps_the_copy_before_the_period_and_other_timelines() -> None:
@@ -55,7 +57,7 @@ def test_retention_keeps_the_copy_before_the_period_and_other_timelines() -> Non
 
 
 def test_retention_keeps_what_was_last_verified() -> None:
-    proofs = [Stretch(ONE, VERIFIED, first, at(last)).name for first, last in [(12, 20), (22, 35)]]
+    proofs = [ArchiveSegment(ONE, VERIFIED, first, at(last)).name for first, last in [(12, 20), (22, 35)]]
     left = pruned(archive([12, 22, 62], range(5, 101, 5)) | dict.fromkeys(proofs, 0))
     assert spans(left) == [(22, 35), (62, 100)]
     assert [proof in left for proof in proofs] == [False, True]
@@ -73,10 +75,10 @@ def test_merging_bounds_the_objects_and_the_bytes_that_it_rewrites() -> None:
     listing: dict[str, int] = {}
     rewritten = 0
     for index in range(1, 4001):
-        listing[Stretch(ONE, CHANGES, index, at(index)).name] = 20_000
+        listing[ArchiveSegment(ONE, CHANGES, index, at(index)).name] = 20_000
         for run in merges(Catalog(listing).timeline(ONE), OPTIONS) if index % 20 == 0 else ():
             size = sum(listing.pop(one.name) for one in run)
-            listing[Stretch(ONE, CHANGES, run[0].first, run[-1].last).name] = size
+            listing[ArchiveSegment(ONE, CHANGES, run[0].first, run[-1].last).name] = size
             rewritten += size
     assert len(listing) < 40
     assert max(listing.values()) <= OPTIONS.object_bytes

@@ -9,7 +9,16 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from raftkv.backup.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, Catalog, Opener, Sealer, Target
+from raftkv.backup.archive import (
+    ArchiveError,
+    ArchiveOptions,
+    ArchivePorts,
+    Archiver,
+    BlockDecoder,
+    BlockEncoder,
+    Catalog,
+    Target,
+)
 from raftkv.backup.archive.catalog import Timeline
 from raftkv.backup.archive.errors import ObjectMissing
 from raftkv.backup.archive.replay import Replay, restore
@@ -84,7 +93,7 @@ class World:
         return EPOCH_US + round(asyncio.get_running_loop().time() * 1e6) + self.offset_us
 
     async def start(self) -> None:
-        """Start the member, and wait until it has had time for a full copy."""
+        """Start the member, and wait until it has had time for a base backup."""
         self.data.mkdir(exist_ok=True)
         store, log = Store(open_backend(self.data / "store")), str(self.data / "wal")
         membership, contents = Membership(store), None
@@ -101,12 +110,12 @@ class World:
         self.replica = assemble(identity, self._wal, contents, store, membership, environment, options)
         own = ArchivePorts(
             upload_thread=self.upload_thread.run,
-            upkeep_thread=Thread().run,
+            maintenance_thread=Thread().run,
             store_thread=Thread().run,
             now_us=self.now_us,
             rng=self._rng,
         )
-        self.archiver = Archiver(self.replica.components.feed, self.bucket, Sealer(), self.options, own)
+        self.archiver = Archiver(self.replica.components.archive_source, self.bucket, BlockEncoder(), self.options, own)
         self.archiver.start()
         self.replica.start()
         # Writes should not coincide with uploads.
@@ -132,7 +141,7 @@ class World:
     @property
     def timeline(self) -> Timeline:
         """The objects of the member's timeline."""
-        return Catalog(self.listing()).timeline(self.replica.components.feed.mark.timeline)
+        return Catalog(self.listing()).timeline(self.replica.components.archive_source.mark.timeline)
 
     def listing(self) -> dict[str, int]:
         return {name: len(data) for name, data in self.bucket.objects.items()}
@@ -158,7 +167,7 @@ class World:
     @contextlib.contextmanager
     def restored(self, **target: Any) -> Iterator[Replay]:
         directory = tempfile.mkdtemp(dir=self._directory)
-        with contextlib.closing(restore(self.bucket, Opener(), Target(**target), OsDisk(), directory)) as replay:
+        with contextlib.closing(restore(self.bucket, BlockDecoder(), Target(**target), OsDisk(), directory)) as replay:
             yield replay
         shutil.rmtree(directory)
 

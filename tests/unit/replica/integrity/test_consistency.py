@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import ConfState
-from raftkv.replica.integrity.consistency import Comparison, Comparisons
+from raftkv.replica.integrity.consistency import Comparison, ConsistencyChecker
 from raftkv.replica.integrity.repairs import may_leave
 from raftkv.replica.state.changes import StateHash, hash_state
 from raftkv.replica.state.membership import Membership
@@ -80,7 +80,7 @@ async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(own: byt
         return peer_pb2.StateHash(version=1, digest=b"a").SerializeToString()
 
     failures: list[Exception] = []
-    comparisons = Comparisons(
+    checker = ConsistencyChecker(
         Mock(id=1, conf_state=ConfState(voters=(1, 2, 3, 4, 5))),
         Mock(),
         Mock(at=lambda index: asyncio.sleep(0, StateHash(index, 1, own))),
@@ -91,7 +91,7 @@ async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(own: byt
         fail=failures.append,
     )
     async with asyncio.timeout(1):
-        assert (await comparisons.compare(7)).majority() == b"a"
+        assert (await checker.compare(7)).majority() == b"a"
     assert bool(failures) == differs
 
 

@@ -36,7 +36,7 @@ class Sender:
             match_indexes=lambda: {} if self.matched is None else {PEER: self.matched},
             send=self._send,
             report=self.report_snapshot,
-            borrow=lambda wanted: pytest.fail("no value is damaged"),
+            fetch_value=lambda wanted: pytest.fail("no value is damaged"),
             thread=Thread().run,
         )
 

@@ -221,5 +221,5 @@ async def test_an_archive_is_restored_only_up_to_a_cluster_version_that_is_too_n
         await asyncio.sleep(120)
         world.check_restores()
         roll_back()
-        with pytest.raises(ArchiveError, match=f"the full copy .* is from another version: .*{TOO_NEW}"):
+        with pytest.raises(ArchiveError, match=f"the base backup .* is from another version: .*{TOO_NEW}"):
             world.check_restores()

@@ -1,8 +1,8 @@
-"""Kept files: few of those that were damaged, and all of those that differed, also across power failures."""
+"""Quarantined files: few of those that were damaged, and all of those that differed, also across power failures."""
 
 import contextlib
 
-from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LIMIT, LOST, REASON, Kept
+from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LIMIT, LOST, REASON, Quarantine
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
 
 
@@ -18,11 +18,11 @@ def store(disk: FaultyDisk, *names: str) -> list[str]:
 
 def test_only_the_newest_damaged_files_stay_but_every_store_that_differed() -> None:
     disk = FaultyDisk()
-    kept = Kept(disk, "/m")
-    differed = [kept.keep(DIFFERED, store(disk, "manifest", "a.seg"), "differs") for _ in range(LIMIT + 1)]
-    damaged = [kept.keep(DAMAGED, store(disk, "manifest"), "damaged") for _ in range(LIMIT + 2)]
-    assert kept.directories(DAMAGED) == damaged[-LIMIT:]
-    assert kept.directories(DIFFERED) == differed
+    quarantine = Quarantine(disk, "/m")
+    differed = [quarantine.add(DIFFERED, store(disk, "manifest", "a.seg"), "differs") for _ in range(LIMIT + 1)]
+    damaged = [quarantine.add(DAMAGED, store(disk, "manifest"), "damaged") for _ in range(LIMIT + 2)]
+    assert quarantine.directories(DAMAGED) == damaged[-LIMIT:]
+    assert quarantine.directories(DIFFERED) == differed
     assert all(disk.list(path) == ["a.seg", "manifest", REASON] for path in differed)
     assert disk.read(f"{differed[0]}/{REASON}") == b"differs\n"
     assert disk.list("/m/store") == []
@@ -32,15 +32,15 @@ def test_an_interrupted_move_loses_nothing_and_continues_in_the_same_directory()
     interrupted = 0
     for seed in range(60):
         disk = FaultyDisk(seed)
-        kept, paths = Kept(disk, "/m"), store(disk, "manifest", "a.seg", "b.seg")
+        quarantine, paths = Quarantine(disk, "/m"), store(disk, "manifest", "a.seg", "b.seg")
         disk.cut_power(after=seed % 15)
         with contextlib.suppress(PowerCut):
-            kept.keep(DIFFERED, paths, "differs")
+            quarantine.add(DIFFERED, paths, "differs")
         disk.crash()
         if left := disk.list("/m/store"):
-            interrupted += kept.unfinished(DIFFERED) is not None
-            kept.keep(DIFFERED, [f"/m/store/{name}" for name in left], "differs")
-        (directory,) = kept.directories(DIFFERED)
+            interrupted += quarantine.unfinished(DIFFERED) is not None
+            quarantine.add(DIFFERED, [f"/m/store/{name}" for name in left], "differs")
+        (directory,) = quarantine.directories(DIFFERED)
         assert [disk.read(path.replace("/m/store", directory)).decode() for path in paths] == paths
     assert interrupted
 
@@ -49,12 +49,12 @@ def test_a_directory_that_is_half_removed_does_not_count_as_an_interrupted_move(
     """A member would take its data for lost."""
     for seed in range(120):
         disk = FaultyDisk(seed)
-        kept = Kept(disk, "/m")
+        quarantine = Quarantine(disk, "/m")
         for kind in (LOST, *[DAMAGED] * (LIMIT - 1)):
-            kept.keep(kind, store(disk, "manifest", "z.wal"), "reason")
+            quarantine.add(kind, store(disk, "manifest", "z.wal"), "reason")
         paths = store(disk, "manifest")
         disk.cut_power(after=seed % 20)
         with contextlib.suppress(PowerCut):
-            kept.keep(DAMAGED, paths, "damaged")
+            quarantine.add(DAMAGED, paths, "damaged")
         disk.crash()
-        assert kept.unfinished(LOST) is None
+        assert quarantine.unfinished(LOST) is None

@@ -11,7 +11,7 @@ from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import open_log
 from raftkv.server.datadir.identity import DataLost, Identity
-from raftkv.server.datadir.quarantine import DIFFERED, LIMIT, LOST, Kept
+from raftkv.server.datadir.quarantine import DIFFERED, LIMIT, LOST, Quarantine
 from raftkv.server.recovery.markers import write_marker
 from raftkv.server.recovery.rejoin import check_not_interrupted, start_anew
 from raftkv.store.engine import MANIFEST
@@ -46,7 +46,7 @@ def test_only_the_newest_old_files_are_kept() -> None:
     disk = FaultyDisk()
     for member in range(1, LIMIT + 4):
         rejoin_as(disk, member)
-    assert len(Kept(disk, DATA.path).directories(LOST)) == LIMIT
+    assert len(Quarantine(disk, DATA.path).directories(LOST)) == LIMIT
 
 
 def test_a_store_that_differed_outlasts_any_number_of_rejoins() -> None:
@@ -55,7 +55,7 @@ def test_a_store_that_differed_outlasts_any_number_of_rejoins() -> None:
     write_marker(disk, DATA, StateDiffers("a test"))
     for member in range(2, LIMIT + 4):
         rejoin_as(disk, member)
-    (directory,) = Kept(disk, DATA.path).directories(DIFFERED)
+    (directory,) = Quarantine(disk, DATA.path).directories(DIFFERED)
     assert MANIFEST in disk.list(directory)
 
 
@@ -112,7 +112,7 @@ def test_a_store_that_differed_is_not_deleted_on_a_full_disk() -> None:
     disk.leave_free(0)
     with contextlib.suppress(OSError, StartError):
         rejoin_as(disk, 2, HEALTHY)
-    (directory,) = Kept(disk, DATA.path).directories(DIFFERED)
+    (directory,) = Quarantine(disk, DATA.path).directories(DIFFERED)
     assert disk.used_bytes(directory) > 1 << 16
 
 

@@ -141,15 +141,15 @@ def test_a_flipped_bit_is_noticed_in_every_byte_except_those_of_dead_values(orig
     assert harmless == dead_bytes(original) != []
 
 
-def test_a_scan_finds_a_bit_that_flips_after_the_start_in_the_same_bytes(original: Original) -> None:
+def test_a_scrub_finds_a_bit_that_flips_after_the_start_in_the_same_bytes(original: Original) -> None:
     def is_found(path: str, offset: int) -> bool:
         disk = disk_with(original.images)
         backend, first = Backend(DIRECTORY, disk), 0
         disk.flip(path, offset, offset % 8)
-        while (scan := backend.begin_scan(first)) is not None:
-            first = scan.end
+        while (scrub := backend.begin_scrub(first)) is not None:
+            first = scrub.end
             with suppress(StoreDamaged):
-                sum(scan.chunks())
+                sum(scrub.chunks())
         return backend.damage is not None and backend.damage.path == path
 
     places = [(path, at) for path, image in original.images.items() if path != MANIFEST for at in range(len(image))]

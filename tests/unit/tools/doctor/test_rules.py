@@ -482,10 +482,10 @@ def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: W
 
 def test_damage_and_what_repairs_have_kept(world: World) -> None:
     world.metric(1, "raftkv_store_damaged", 1)
-    world.metric(2, 'raftkv_kept_directories{kind="differed"}', 1)
-    world.metric(3, 'raftkv_kept_directories{kind="differed"}', 0)
-    world.metric(3, 'raftkv_kept_directories{kind="damaged"}', 2)
-    assert world.found() == ["critical damaged m1", "warning kept-store m2", "note kept-files m3"]
+    world.metric(2, 'raftkv_quarantined_directories{kind="differed"}', 1)
+    world.metric(3, 'raftkv_quarantined_directories{kind="differed"}', 0)
+    world.metric(3, 'raftkv_quarantined_directories{kind="damaged"}', 2)
+    assert world.found() == ["critical damaged m1", "warning quarantined-store m2", "note quarantined-files m3"]
 
 
 def backup_ages(world: World, *ages: float | None) -> None:
