@@ -85,9 +85,7 @@ class _Run:
                         raise CheckFailed(f"no base backup was taken in {UPDATE_SECONDS_MAX:g} s of updates")
                     rates.append(self._round(engine, client))
                     base_backups = archive.metric(engine, "base_backups_total") - before
-                say(
-                    f"  {base_backups:g} base backups; {archive.metric(engine, 'age_seconds'):.1f} s are not archived yet"
-                )
+                say(f"  {base_backups:g} base backups; {archive.metric(engine, 'age_seconds'):.1f} s not archived yet")
                 archive.await_archive(engine)
                 # The newest revision may be right after a base backup, with little to replay.
                 middle = (first + _revision(engine)) // 2

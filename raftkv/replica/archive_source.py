@@ -1,4 +1,4 @@
-"""What the continuous backup sees of a replica: the changes of each entry, copies, hashes and marks."""
+"""What the continuous backup sees of a replica: the changes of each entry, copies, hashes and markers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -10,16 +10,16 @@ from raftkv.raft import Role
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
 from raftkv.replica.state.changes import EntryChanges, StateHash, hash_state
-from raftkv.replica.state.state_machine import ARCHIVE_MARK, ReplicatedState
+from raftkv.replica.state.state_machine import TIMELINE_MARKER, ReplicatedState
 from raftkv.store.auth import MEMBER
 from raftkv.store.engine import META, Packer
 
 T = TypeVar("T")
 
 
-def is_mark(table: bytes, key: bytes) -> bool:
-    """Return whether an item of a store's tables is the mark."""
-    return table == META and key == ARCHIVE_MARK
+def is_timeline_marker(table: bytes, key: bytes) -> bool:
+    """Return whether an item of a store's tables is the marker."""
+    return table == META and key == TIMELINE_MARKER
 
 
 class ArchiveSource:
@@ -53,9 +53,9 @@ class ArchiveSource:
         return self._state.index
 
     @property
-    def mark(self) -> log_pb2.ArchiveMark:
-        """The last mark that was applied; empty if there has been none since the cluster was founded or restored."""
-        return log_pb2.ArchiveMark.FromString(self._state.store.get_meta(ARCHIVE_MARK) or b"")
+    def marker(self) -> log_pb2.TimelineMarker:
+        """The last marker that was applied; empty if there has been none since the cluster was founded or restored."""
+        return log_pb2.TimelineMarker.FromString(self._state.store.get_meta(TIMELINE_MARKER) or b"")
 
     def leads(self, term: int) -> bool:
         """Return whether this member believes that it leads in a term."""
@@ -66,9 +66,9 @@ class ArchiveSource:
         await self._linearizable()
         return self.leads(term)
 
-    async def put_mark(self, mark: log_pb2.ArchiveMark) -> None:
-        """Replicate a mark. It has no effect unless the leader of its term appends it."""
-        await self._propose("archive_mark", mark.SerializeToString(), MEMBER)
+    async def put_marker(self, marker: log_pb2.TimelineMarker) -> None:
+        """Replicate a marker. It has no effect unless the leader of its term appends it."""
+        await self._propose("timeline_marker", marker.SerializeToString(), MEMBER)
 
     async def pack_store(self) -> Packer:
         """Return a copy of the store with every entry applied so far. It holds its files until it is dropped."""

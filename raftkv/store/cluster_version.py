@@ -15,7 +15,7 @@ _BASE_OPERATIONS = (
     "put delete_range txn compaction alarm lease_grant lease_revoke lease_expiry lease_checkpoints "
     "auth_enable auth_disable log_in user_add user_delete user_change_password user_grant_role user_revoke_role "
     "role_add role_delete role_grant_permission role_revoke_permission "
-    "member_attributes cluster_version_confirmation state_check archive_mark add remove promote update sole replace"
+    "member_attributes cluster_version_confirmation state_check timeline_marker add remove promote update sole replace"
 )
 OPERATION_VERSIONS: Final = dict.fromkeys(_BASE_OPERATIONS.split(), BASE_VERSION)
 """Cluster version that each operation of `raftkvpb.Proposal` and each change of `raftkvpb.ConfChange` needs."""

@@ -1,7 +1,7 @@
 """The archiver: every member keeps a backlog of applied changes, and the leader uploads it (docs/decisions/0031).
 
 Safety does not depend on there being one uploader. Only committed entries are archived, so objects of one timeline can
-overlap, but never disagree. Marks in the log tell the other members what they may forget.
+overlap, but never disagree. Timeline markers in the log tell the other members what they may forget.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from raftkv.backup.archive.names import CHANGES, MICROSECONDS, ArchiveSegment, R
 from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
 from raftkv.backup.archive.status import ArchiveStatus
 from raftkv.pb import log_pb2
-from raftkv.replica.archive_source import ArchiveSource, is_mark
+from raftkv.replica.archive_source import ArchiveSource, is_timeline_marker
 from raftkv.replica.runtime.background import in_thread
 from raftkv.replica.state.changes import EntryChanges, StateHash
 
@@ -44,9 +44,9 @@ class Archiver:
     """The continuous backup of one replica. Start it before the replica applies anything.
 
     Invariants:
-    1. Nothing is uploaded to a timeline before a leader of this history has put it into a mark.
+    1. Nothing is uploaded to a timeline before a leader of this history has put it into a marker.
     2. The times of the backlog's entries increase.
-    3. No entry of a term is uploaded before the first mark of that term. Its leader would take that for a rollback.
+    3. No entry of a term is uploaded before the first marker of that term. Its leader would take that for a rollback.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class Archiver:
         self._loop = asyncio.get_running_loop()
         self._backlog = Backlog(source.index, options.backlog_bytes)
         self._uploaded = RestorePoint(0, 0, ports.now_us())
-        """The last entry that is archived or lost, according to the marks and to this member's uploads."""
+        """The last entry that is archived or lost, according to the markers and to this member's uploads."""
         self._time_us = 0
         self._term = 0
         """Term of the last applied entry."""
@@ -80,8 +80,8 @@ class Archiver:
         self._writes = 0
         """Number of uploads with a write."""
         self._unmarked_bytes = 0
-        """Size of the uploads since the last mark."""
-        self._follow(source.mark)
+        """Size of the uploads since the last marker."""
+        self._follow(source.marker)
 
     def start(self) -> None:
         """Begin to keep changes, and to archive them whenever this member leads."""
@@ -92,7 +92,7 @@ class Archiver:
         """Stop. A member that has led first tries to `upload` its backlog, so that a restart leaves no gap."""
         for task in self._tasks:
             task.cancel()
-        if upload and self._timeline and self._timeline == self._source.mark.timeline:
+        if upload and self._timeline and self._timeline == self._source.marker.timeline:
             try:
                 async with asyncio.timeout(CLOSE_SECONDS):
                     await self._upload()
@@ -109,7 +109,7 @@ class Archiver:
         """Age of the oldest write that this member does not know to be restorable; 0 if there is none."""
         uploaded, now_us = self._uploaded, self._ports.now_us()
         lost_us = uploaded.time_us if self._backlog.start > uploaded.index else now_us
-        exposed_us = (self._maintenance or self._source.mark).exposed_since_us or now_us
+        exposed_us = (self._maintenance or self._source.marker).exposed_since_us or now_us
         waiting = self._backlog.first_write(uploaded.index)
         waited = 0.0 if waiting is None else self._loop.time() - waiting.applied_at
         return max(waited, (now_us - min(lost_us, exposed_us)) / MICROSECONDS)
@@ -129,10 +129,10 @@ class Archiver:
             self._term = changes.term
             self._begin_term(changes.term, changes.applied_index)
         for table, key, value, _ in changes.journal.tables:
-            if is_mark(table, key) and value is not None:
-                mark = log_pb2.ArchiveMark.FromString(value)
-                self._help(mark)
-                self._follow(mark)
+            if is_timeline_marker(table, key) and value is not None:
+                marker = log_pb2.TimelineMarker.FromString(value)
+                self._help(marker)
+                self._follow(marker)
 
     def _begin_term(self, term: int, first: int) -> None:
         if self._leading is not None:
@@ -140,18 +140,18 @@ class Archiver:
         self._maintenance = None
         self._leading = self._spawn(self._lead(term, first)) if self._source.leads(term) else None
 
-    def _follow(self, mark: log_pb2.ArchiveMark) -> None:
-        self._time_us = max(self._time_us, mark.time_us)
-        if mark.index > self._uploaded.index:
-            self._uploaded = RestorePoint(mark.index, 0, mark.time_us)
-        self._backlog.trim(mark.index)
+    def _follow(self, marker: log_pb2.TimelineMarker) -> None:
+        self._time_us = max(self._time_us, marker.time_us)
+        if marker.index > self._uploaded.index:
+            self._uploaded = RestorePoint(marker.index, 0, marker.time_us)
+        self._backlog.trim(marker.index)
 
-    def _help(self, mark: log_pb2.ArchiveMark) -> None:
+    def _help(self, marker: log_pb2.TimelineMarker) -> None:
         """Upload the changes that a new leader lacks, because it has restarted or was sent a snapshot."""
-        if mark.lacks_until > max(mark.index, self._backlog.start):
-            entries = self._backlog.after(mark.index, self._options.backlog_bytes)
-            wanted = [entry for entry in entries if entry.changes.applied_index <= mark.lacks_until]
-            self._spawn(self._try_put(mark.timeline, wanted))
+        if marker.lacks_until > max(marker.index, self._backlog.start):
+            entries = self._backlog.after(marker.index, self._options.backlog_bytes)
+            wanted = [entry for entry in entries if entry.changes.applied_index <= marker.lacks_until]
+            self._spawn(self._try_put(marker.timeline, wanted))
 
     async def _try_put(self, timeline: str, entries: Sequence[Applied]) -> None:
         # After a failure, the leader finds the gap.
@@ -177,16 +177,16 @@ class Archiver:
 
     async def _lead(self, term: int, first: int) -> None:
         """Archive during a term, whose first entry has the index `first`."""
-        mark = await self.status.persist(partial(self._choose_timeline, term, first))
-        if mark is None:
+        marker = await self.status.persist(partial(self._choose_timeline, term, first))
+        if marker is None:
             return
-        await self.status.persist(partial(self._source.put_mark, mark))
-        if self._source.mark != mark:
+        await self.status.persist(partial(self._source.put_marker, marker))
+        if self._source.marker != marker:
             return
-        logger.info("archiving to %s, on timeline %s", self._bucket.url, mark.timeline)
-        self._timeline, self._hashes = mark.timeline, []
-        if mark.lacks_until > self._uploaded.index:
-            self._uploaded = self._uploaded._replace(index=mark.lacks_until)
+        logger.info("archiving to %s, on timeline %s", self._bucket.url, marker.timeline)
+        self._timeline, self._hashes = marker.timeline, []
+        if marker.lacks_until > self._uploaded.index:
+            self._uploaded = self._uploaded._replace(index=marker.lacks_until)
         maintenance = self._maintenance = ArchiveMaintenance(
             self._source,
             self._bucket,
@@ -196,36 +196,36 @@ class Archiver:
             self.status,
             uploaded=lambda: self._uploaded.index,
         )
-        tasks = self._spawn(self._keep_uploading()), self._spawn(self._keep_marking(term, maintenance))
+        tasks = self._spawn(self._keep_uploading()), self._spawn(self._keep_proposing_markers(term, maintenance))
         try:
-            await asyncio.sleep(HELP_SECONDS if mark.lacks_until else 0)
+            await asyncio.sleep(HELP_SECONDS if marker.lacks_until else 0)
             await maintenance.run()
         finally:
             for task in tasks:
                 task.cancel()
 
-    async def _choose_timeline(self, term: int, first: int) -> log_pb2.ArchiveMark | None:
-        """Return the first mark of a term; None if this member no longer leads."""
-        mark = self._source.mark
-        mark.term = term
-        if mark.timeline:
+    async def _choose_timeline(self, term: int, first: int) -> log_pb2.TimelineMarker | None:
+        """Return the first marker of a term; None if this member no longer leads."""
+        marker = self._source.marker
+        marker.term = term
+        if marker.timeline:
             listing = await in_thread(
-                self._ports.upload_thread, partial(self._bucket.list, changes_from(mark.timeline, first))
+                self._ports.upload_thread, partial(self._bucket.list, changes_from(marker.timeline, first))
             )
-            if not Catalog(listing).timeline(mark.timeline).changes:
-                mark.lacks_until = self._backlog.start if self._backlog.start > mark.index else 0
-                return mark
+            if not Catalog(listing).timeline(marker.timeline).changes:
+                marker.lacks_until = self._backlog.start if self._backlog.start > marker.index else 0
+                return marker
             # Only this leader or a later one can have archived entries from `first` on.
             if not await self._source.confirm(term):
                 return None
             logger.warning(
                 "timeline %s of the backup has entries that this cluster lacks, so its data was rolled back or copied; "
                 "beginning a new timeline",
-                mark.timeline,
+                marker.timeline,
             )
         now_us = self._ports.now_us()
         timeline = new_timeline(now_us, self._ports.rng)
-        return log_pb2.ArchiveMark(
+        return log_pb2.TimelineMarker(
             term=term, timeline=timeline, index=self._source.index, time_us=now_us, exposed_since_us=now_us
         )
 
@@ -251,31 +251,31 @@ class Archiver:
                 self._maintenance.lost_changes(before.time_us)
 
     def _next_upload(self) -> list[Applied]:
-        term = self._source.mark.term
+        term = self._source.marker.term
         entries = self._backlog.after(self._uploaded.index, self._options.object_bytes)
         return [entry for entry in entries if entry.changes.term <= term]
 
-    async def _keep_marking(self, term: int, maintenance: ArchiveMaintenance) -> None:
+    async def _keep_proposing_markers(self, term: int, maintenance: ArchiveMaintenance) -> None:
         options, marked_at, marked = self._options, self._loop.time(), (self._writes, maintenance.exposed_since_us)
         while True:
             await asyncio.sleep(options.upload_seconds)
             # Hashes are uploaded with the next entry, which an idle cluster lacks.
             changed = bool(self._hashes) or marked != (self._writes, maintenance.exposed_since_us)
-            due = self._loop.time() - marked_at >= (options.mark_seconds if changed else options.idle_seconds)
+            due = self._loop.time() - marked_at >= (options.marker_seconds if changed else options.idle_seconds)
             if self._source.leads(term) and (due or self._unmarked_bytes > options.backlog_bytes // 8):
                 marked_at, marked, self._unmarked_bytes = (
                     self._loop.time(),
                     (self._writes, maintenance.exposed_since_us),
                     0,
                 )
-                mark = log_pb2.ArchiveMark(
+                marker = log_pb2.TimelineMarker(
                     term=term,
                     timeline=self._timeline,
                     index=self._uploaded.index,
                     time_us=self._uploaded.time_us,
                     exposed_since_us=maintenance.exposed_since_us,
                 )
-                await self.status.persist(partial(self._source.put_mark, mark))
+                await self.status.persist(partial(self._source.put_marker, marker))
 
     def _record_hash(self) -> None:
         """Hash the state after each base backup, and from time to time while there are writes.

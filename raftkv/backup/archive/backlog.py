@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from raftkv.backup.archive.names import RestorePoint
-from raftkv.replica.archive_source import is_mark
+from raftkv.replica.archive_source import is_timeline_marker
 from raftkv.replica.state.changes import EntryChanges
 
 ENTRY_BYTES, CHANGE_BYTES = 640, 100
@@ -26,7 +26,7 @@ class Applied:
     """Loop time (seconds). Unlike `time_us`, it does not depend on the clock of an earlier leader."""
     size_bytes: int
     is_write: bool
-    """Whether it has changed more than the mark."""
+    """Whether it has changed more than the marker."""
     hashed: bool = False
     """Whether the hash of the state after it is recorded."""
 
@@ -61,7 +61,7 @@ class Backlog:
         is_write = bool(keys)
         for table, key, value, _place in tables:
             size += CHANGE_BYTES + len(key) + len(value or b"")
-            is_write = is_write or not is_mark(table, key)
+            is_write = is_write or not is_timeline_marker(table, key)
         # The deletion of a million keys must not cause a gap. Its journal shares the keys with the store.
         size = min(size, self._max_bytes // 2)
         self._entries.append(Applied(changes, time_us, applied_at, size, is_write))

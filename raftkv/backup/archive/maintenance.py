@@ -59,9 +59,9 @@ class ArchiveMaintenance:
         self._ports = ports
         self._status = status
         self._uploaded = uploaded
-        mark = source.mark
-        self._timeline, self._term = mark.timeline, mark.term
-        self.exposed_since_us = mark.exposed_since_us
+        marker = source.marker
+        self._timeline, self._term = marker.timeline, marker.term
+        self.exposed_since_us = marker.exposed_since_us
         """Since when changes cannot be restored, although they are uploaded; 0: they can."""
         self._wanted = asyncio.Event()
         self._attempted: BaseBackup | None = None
@@ -81,7 +81,7 @@ class ArchiveMaintenance:
     async def run(self) -> None:
         """Work until cancelled."""
         options, base_backups = self._options, 0
-        interval = min(options.upkeep_seconds, options.retention_seconds / 4)
+        interval = min(options.maintenance_seconds, options.retention_seconds / 4)
         while True:
             self._wanted.clear()
             if await self._status.persist(self._round):

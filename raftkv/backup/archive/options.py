@@ -14,17 +14,17 @@ class ArchiveOptions:
     retention_seconds: float
     upload_seconds: float = 0.5
     """Pause between two uploads of changes. It adds to what the loss of all members can cost."""
-    mark_seconds: float = 2.0
-    """Pause between two marks while there are writes."""
+    marker_seconds: float = 2.0
+    """Pause between two markers while there are writes."""
     idle_seconds: float = 30.0
-    """The same without writes. These marks tell an idle cluster from a backup that has stopped."""
+    """The same without writes. These markers tell an idle cluster from a backup that has stopped."""
     hash_seconds: float = 10.0
     """Shortest pause between two recorded hashes."""
-    upkeep_seconds: float = 60.0
+    maintenance_seconds: float = 60.0
     """Pause between two listings of the archive."""
-    copy_seconds: float = 24 * 3600.0
+    base_backup_seconds: float = 24 * 3600.0
     """Longest time between two base backups. It is at most half of the retention."""
-    copy_after_bytes: int = 256 << 20
+    base_backup_after_bytes: int = 256 << 20
     """Fewer changes than this never make a base backup due."""
     backlog_bytes: int = 64 << 20
     """Memory for changes that are not archived yet."""

@@ -35,8 +35,8 @@ from raftkv.store.mvcc import Body, Store
 _GRANT_ID: Final = field_tag(rpc_pb2.LeaseGrantResponse, "ID")
 _GRANT_TTL: Final = field_tag(rpc_pb2.LeaseGrantResponse, "TTL")
 
-ARCHIVE_MARK: Final = b"archive_mark"
-"""Name of the newest `raftkvpb.ArchiveMark` in the metadata."""
+TIMELINE_MARKER: Final = b"archive_mark"
+"""Name of the newest `raftkvpb.TimelineMarker` in the metadata."""
 _APPLIED = b"applied"
 _APPLIED_FORMAT = struct.Struct(">QQ")
 
@@ -57,7 +57,7 @@ def set_applied_position(store: Store, index: int, term: int) -> None:
 
 def end_timeline(store: Store) -> None:
     """Let the archive treat what follows as another history, because the original cluster may have gone further."""
-    store.backend.delete(META, ARCHIVE_MARK)
+    store.backend.delete(META, TIMELINE_MARKER)
 
 
 def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.LogIn, index: int) -> str:
@@ -149,7 +149,7 @@ class ReplicatedState:
             "member_attributes": membership.publish,
             "cluster_version_confirmation": self._confirm_cluster_version,
             "state_check": self._check_state,
-            "archive_mark": self._mark_archive,
+            "timeline_marker": self._store_timeline_marker,
             "log_in": lambda request: apply_login(auth, tokens, request, self.index + 1).encode(),
             "auth_enable": lambda _: auth.enable(),
             "auth_disable": lambda _: auth.disable(),
@@ -308,9 +308,9 @@ class ReplicatedState:
         self._after_entry += self._check_listeners
         return (self.index + 1).to_bytes(8, "big")
 
-    def _mark_archive(self, mark: log_pb2.ArchiveMark) -> None:
-        if self._is_current(mark.term):
-            self.store.set_meta(ARCHIVE_MARK, mark.SerializeToString())
+    def _store_timeline_marker(self, marker: log_pb2.TimelineMarker) -> None:
+        if self._is_current(marker.term):
+            self.store.set_meta(TIMELINE_MARKER, marker.SerializeToString())
 
     def _grant_lease(self, request: rpc_pb2.LeaseGrantRequest) -> bytes:
         lease = self.leases.grant(request.ID, request.TTL)

@@ -22,7 +22,7 @@ LeaseSpan = Callable[[int], Interval]
 
 _INTERNAL = frozenset({"member_attributes", "lease_expiry", "lease_checkpoints", "log_in"})
 """Operations that clients cannot request directly. `log_in` is proposed after the password has been checked."""
-_FOR_ROOT = frozenset({"alarm", "compaction", "state_check", "archive_mark", "cluster_version_confirmation"})
+_FOR_ROOT = frozenset({"alarm", "compaction", "state_check", "timeline_marker", "cluster_version_confirmation"})
 _KEYS_PER_UNIT = 8
 """Number of a lease's keys that cost one unit to check."""
 

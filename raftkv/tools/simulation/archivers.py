@@ -25,17 +25,24 @@ AMPLE_BYTES = 64 << 20
 CHOICES: dict[str, tuple[Any, ...]] = {
     "retention_seconds": (3.0, 8.0, 3600.0, 3600.0),
     "upload_seconds": (0.2, 0.5),
-    "mark_seconds": (0.5, 2.0),
+    "marker_seconds": (0.5, 2.0),
     "idle_seconds": (1.5, 4.0),
     "hash_seconds": (0.5, 3.0),
-    "upkeep_seconds": (1.0, 4.0),
-    "copy_seconds": (3.0, 3600.0),
-    "copy_after_bytes": (1000, 1 << 20),
+    "maintenance_seconds": (1.0, 4.0),
+    "base_backup_seconds": (3.0, 3600.0),
+    "base_backup_after_bytes": (1000, 1 << 20),
     "backlog_bytes": (8 << 10, 40 << 10, AMPLE_BYTES, AMPLE_BYTES, AMPLE_BYTES),
     "object_bytes": (4 << 10, 32 << 10, 1 << 20),
     "block_bytes": (300, 1 << 20),
 }
 """The options of the archivers, and their equally probable values."""
+_GENERATOR_NAMES = {
+    "marker_seconds": "mark_seconds",
+    "maintenance_seconds": "upkeep_seconds",
+    "base_backup_seconds": "copy_seconds",
+    "base_backup_after_bytes": "copy_after_bytes",
+}
+"""Names that seed the generators of some options. Another name would change what every seed with a backup does."""
 SKEW_SECONDS = (0.0, 0.2, 2.0)
 """Values for the largest error of a wall clock."""
 
@@ -66,7 +73,10 @@ class Archivers:
     def __init__(self, seed: int, scheduler: Scheduler, committed_at: list[int], fail: Callable[[str], None]) -> None:
         """`committed_at` grows with the time (ns) of each commit. `fail` ends the run with a violation."""
         self.options = ArchiveOptions(
-            **{name: generator(seed, f"archive/{name}").choice(values) for name, values in CHOICES.items()}
+            **{
+                name: generator(seed, f"archive/{_GENERATOR_NAMES.get(name, name)}").choice(values)
+                for name, values in CHOICES.items()
+            }
         )
         self._rng = generator(seed, "archive")
         self._skew_seconds = self._rng.choice(SKEW_SECONDS)

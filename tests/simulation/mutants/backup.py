@@ -17,10 +17,10 @@ from tests.simulation.mutants.registry import replaces, searched
 @searched("I40", "I41", seeds=40, faults="backup,crash")
 @replaces(Archiver, "_follow")
 def followers_trim_too_much(original: Any) -> Any:
-    """At a mark, a follower forgets its whole backlog, including what is not archived yet."""
+    """At a marker, a follower forgets its whole backlog, including what is not archived yet."""
 
-    def follow(self: Any, mark: log_pb2.ArchiveMark) -> None:
-        original(self, mark)
+    def follow(self: Any, marker: log_pb2.TimelineMarker) -> None:
+        original(self, marker)
         if not self._source.leads(self._term):
             self._backlog.trim(self._source.index)
 
@@ -31,7 +31,7 @@ def followers_trim_too_much(original: Any) -> Any:
 @replaces(Archiver, "_help")
 def followers_do_not_help(original: Any) -> Any:
     """Nobody uploads the changes that a new leader lacks."""
-    return lambda self, mark: None
+    return lambda self, marker: None
 
 
 @searched(seeds=2000, faults="backup,crash-all", soak=True)

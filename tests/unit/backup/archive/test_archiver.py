@@ -111,7 +111,7 @@ async def test_an_archive_that_was_emptied_gets_a_new_base_backup(tmp_path: Path
     async with World(tmp_path) as world:
         await world.write(3)
         world.bucket.objects.clear()
-        await asyncio.sleep(world.options.upkeep_seconds)
+        await asyncio.sleep(world.options.maintenance_seconds)
         world.check_restores()
 
 
@@ -219,7 +219,7 @@ async def test_an_interrupted_merge_loses_nothing(tmp_path: Path, operation: str
 
 @in_virtual_time
 async def test_many_changes_make_a_base_backup_due(tmp_path: Path) -> None:
-    async with World(tmp_path, copy_after_bytes=10_000) as world:
+    async with World(tmp_path, base_backup_after_bytes=10_000) as world:
         await world.write(20, value_bytes=1000)
         await asyncio.sleep(60)
         assert [span.base_backups for span in Catalog(world.listing()).spans] == [2]

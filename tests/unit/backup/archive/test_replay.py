@@ -98,7 +98,7 @@ async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(
 @in_virtual_time
 async def test_a_replay_compacts_as_the_cluster_did(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replay, "FLUSH_BYTES", 50_000)
-    async with World(tmp_path, hash_seconds=0, upkeep_seconds=1000) as world:
+    async with World(tmp_path, hash_seconds=0, maintenance_seconds=1000) as world:
         for _ in range(20):
             await world.write(10, pause=0.1, value_bytes=5000)
             await world.entry({"delete_range": {"key": b"k1"}}, {"compaction": {"revision": world.store.revision}})
@@ -154,7 +154,7 @@ async def test_an_error_names_a_moment_that_can_be_restored(
 
 @in_virtual_time
 async def test_an_earlier_base_backup_stands_in_for_a_damaged_one(tmp_path: Path) -> None:
-    async with World(tmp_path, copy_seconds=50) as world:
+    async with World(tmp_path, base_backup_seconds=50) as world:
         await world.write(7, pause=10)
         flip(world, world.timeline.base_backups[1].names[0])
         with world.restored() as found:
@@ -185,7 +185,7 @@ async def test_objects_that_contradict_each_other_are_refused(tmp_path: Path) ->
 async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
     tmp_path: Path, options: dict[str, int], message: str
 ) -> None:
-    async with World(tmp_path, copy_seconds=50, **options) as world:
+    async with World(tmp_path, base_backup_seconds=50, **options) as world:
         await world.write(4, pause=10)
         name = holding(world, 3).name
         world.bucket.objects[name] = rewritten(world.bucket.objects[name], change_value)

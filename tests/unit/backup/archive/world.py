@@ -141,7 +141,7 @@ class World:
     @property
     def timeline(self) -> Timeline:
         """The objects of the member's timeline."""
-        return Catalog(self.listing()).timeline(self.replica.components.archive_source.mark.timeline)
+        return Catalog(self.listing()).timeline(self.replica.components.archive_source.marker.timeline)
 
     def listing(self) -> dict[str, int]:
         return {name: len(data) for name, data in self.bucket.objects.items()}
