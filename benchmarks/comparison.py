@@ -8,8 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from benchmarks.machine.description import describe
 from benchmarks.servers.contenders import ETCD, PLAIN, missing, versions
+from tests.support.load.machine import describe
 
 CONTENDERS = (ETCD, PLAIN)
 

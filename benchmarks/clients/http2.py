@@ -13,7 +13,7 @@ from typing import NamedTuple
 from hpack import Encoder, NeverIndexedHeaderTuple
 
 from benchmarks.clients.grpc_protocol import frame
-from benchmarks.clients.tls import uses_tls
+from tests.support.load.tls import uses_tls
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 ACK = END_STREAM = 1

@@ -6,7 +6,7 @@ A run is only discarded because of the CPU time of other processes, never becaus
 import time
 from collections.abc import Callable
 
-from benchmarks.machine.cpu_time import Processors
+from tests.support.load.cpu_time import Processors
 
 OTHERS_SHARE_MAX = 0.1
 """Maximum part of the CPUs that other processes may use during a valid run."""

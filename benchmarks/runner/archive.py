@@ -6,7 +6,6 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.generators.go_client import Figures, GoClient
 from benchmarks.generators.load import CheckFailed
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.plan import Plan
@@ -15,6 +14,7 @@ from benchmarks.scenarios import archive
 from benchmarks.scenarios.storage import FLAGS, Workload
 from benchmarks.servers.contenders import ETCD, Contender
 from benchmarks.servers.engines import Engine, running, settle
+from tests.support.load.go_client import Figures, GoClient
 
 ARCHIVE = "archive"
 """The name of the workload for `--work`."""

@@ -8,12 +8,12 @@ from pathlib import Path
 import grpc
 
 from benchmarks.generators.load import CheckFailed, Load
-from benchmarks.machine.cpu_time import process_cpu_seconds
 from benchmarks.machine.wait_idle import Patience
 from benchmarks.runner.cell import Cell, Place
 from benchmarks.runner.plan import Plan
 from benchmarks.scenarios.job import Job
 from benchmarks.servers.engines import Engine, EngineError, settle
+from tests.support.load.cpu_time import process_cpu_seconds
 
 
 class Runner:

@@ -5,7 +5,6 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from benchmarks.generators.go_client import Figures, GoClient
 from benchmarks.generators.load import CheckFailed
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.plan import Plan
@@ -13,6 +12,7 @@ from benchmarks.runner.rounds import say
 from benchmarks.scenarios.storage import FLAGS, ROWS, Row, Workload, run_step
 from benchmarks.servers.contenders import ETCD, Contender
 from benchmarks.servers.engines import running, settle
+from tests.support.load.go_client import Figures, GoClient
 
 STORAGE = "storage"
 """The name of the workload for `--work`."""

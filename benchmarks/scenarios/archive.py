@@ -7,10 +7,10 @@ import urllib.request
 from pathlib import Path
 
 from benchmarks import ROOT
-from benchmarks.generators.go_client import Figures, GoClient
 from benchmarks.generators.load import CheckFailed
 from benchmarks.servers.contenders import Contender
 from benchmarks.servers.engines import Engine
+from tests.support.load.go_client import Figures, GoClient
 
 COMPACT_SECONDS = 2.5
 """Time between compactions. A short history keeps the store small, so that a base backup is due soon."""

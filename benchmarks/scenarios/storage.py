@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
-from benchmarks.generators.go_client import Figures, GoClient
 from benchmarks.generators.load import CheckFailed
 from benchmarks.servers.engines import Engine
+from tests.support.load.go_client import Figures, GoClient
 
 STEPS = ("fill", "get", "list", "update", "history", "disk", "restart", "hash", "backup", "delete")
 """The steps, in the order in which they run. README.md describes them."""

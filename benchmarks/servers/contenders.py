@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks import ROOT
-from benchmarks.servers import etcd_build
 from raftkv.testing import Program
+from tests.support import etcd_build
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,12 +7,12 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from benchmarks.clients.grpc_channel import Channel
-from benchmarks.clients.tls import certificates
-from benchmarks.machine import usage
-from benchmarks.machine.cpu_time import process_cpu_seconds
 from benchmarks.servers.contenders import ETCD, Contender
 from raftkv.client._core.tls import ClientTls
 from raftkv.testing import MemberExited, MemberGroup, MemberProcess
+from tests.support.load import usage
+from tests.support.load.cpu_time import process_cpu_seconds
+from tests.support.load.tls import certificates
 
 SETTLE_SECONDS = 3.0
 SETTLE_WINDOW_SECONDS = 0.05

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.machine.cpu_time import process_cpu_seconds
 from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.testing.program import RAFTKV, Program
 from tests.support import etcd_programs
+from tests.support.load.cpu_time import process_cpu_seconds
 from tests.support.paths import ROOT
 from tests.support.processes import cluster
 

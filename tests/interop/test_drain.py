@@ -8,9 +8,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from benchmarks.clients.tls import certificates
-from benchmarks.generators import go_client
-from benchmarks.generators.steady_puts import STEADY, steady_puts
 from benchmarks.servers.contenders import PLAIN
 from benchmarks.servers.engines import tls_flags
 from raftkv.client._core.tls import ClientTls
@@ -18,6 +15,9 @@ from raftkv.pb import rpc_pb2
 from raftkv.testing import Cluster
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 from tests.integration.cluster.store_files import flip_bit
+from tests.support.load import go_client
+from tests.support.load.steady_puts import STEADY, steady_puts
+from tests.support.load.tls import certificates
 
 DRAIN_SECONDS = 4.0
 """Time for which the clients write afterwards. They return to the member about once a second."""

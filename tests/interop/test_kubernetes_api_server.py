@@ -17,12 +17,12 @@ import yaml
 from raftctl.kubernetes.compression import decompress
 from raftctl.kubernetes.yaml import dump
 from raftkv.client._core.tls import ClientTls
-from tests.interop.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 from tests.support.certificates import Authority
 from tests.support.kubernetes import AMBIGUOUS_TEXTS, ApiServer, Object
 from tests.support.processes import START_SECONDS, Cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.restoring import raftctl, restore_flags
+from tests.support.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 
 pytestmark = pytest.mark.timeout(1800)
 """The first run on a machine builds the server."""

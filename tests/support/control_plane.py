@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from benchmarks.servers.etcd_build import CACHE
 from raftkv.testing import until
 from tests.support.certificates import Authority
+from tests.support.etcd_build import CACHE
 from tests.support.processes import START_SECONDS, free_ports
 
 VERSION = "1.34.3"

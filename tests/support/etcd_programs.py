@@ -1,4 +1,4 @@
-"""Runs the programs of etcd 3.7, for comparison. `benchmarks.servers.etcd_build` provides them."""
+"""Runs the programs of etcd 3.7, for comparison. `tests.support.etcd_build` provides them."""
 
 import contextlib
 import shutil
@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from benchmarks.servers.etcd_build import CACHE, build, find, missing
 from raftkv.testing import MemberGroup, MemberProcess, Program
+from tests.support.etcd_build import CACHE, build, find, missing
 
 __all__ = ["ETCD", "etcd_cluster", "find", "missing", "older", "required", "run", "serving"]
 

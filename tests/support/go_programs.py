@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.servers.etcd_build import CACHE
 from scripts.go import BUILD_FLAGS, GoError, go
+from tests.support.etcd_build import CACHE
 
 
 def module(name: str, version: str) -> Path:

@@ -18,8 +18,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.servers.etcd_build import CACHE
 from raftkv.testing import Program
+from tests.support.etcd_build import CACHE
 from tests.support.paths import ROOT
 from tests.support.processes import STABLE_LEADER, Cluster, cluster
 from tests.support.raftctl import LONG_TIMEOUTS

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.servers.etcd_build import CACHE
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.s3 import S3Bucket
 from raftkv.testing import until
 from raftkv.testing.program import spawn
+from tests.support.etcd_build import CACHE
 from tests.support.processes import free_ports
 
 WEED = shutil.which("weed", path=CACHE / "seaweedfs-4.18/bin") or shutil.which("weed")

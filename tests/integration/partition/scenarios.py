@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
-from benchmarks.servers.syncs import syncs
 from raftkv.client import Alarm, Client, ClientError
 from raftkv.testing import CLIENTS, MemberProcess, until
 from raftkv.testing.cluster import ELECTION_MS
@@ -19,6 +18,7 @@ from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
 from raftkv.testing.workload.recorder import Recorder
 from tests.integration.partition.cluster import FaultyCluster, in_background
 from tests.integration.partition.disks import Ext4, Small
+from tests.support.syncs import syncs
 
 WRITES = 20
 """Number of acknowledged writes that prove that the cluster accepts writes."""

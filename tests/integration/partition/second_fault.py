@@ -5,11 +5,11 @@ import random
 import threading
 from collections.abc import Callable, Iterator
 
-from benchmarks.servers.syncs import NotPermitted
 from raftkv.client import ClientError
 from raftkv.testing import MemberExited, MemberProcess
 from tests.integration.partition.cluster import FaultyCluster, in_background
 from tests.integration.partition.starving import starve
+from tests.support.syncs import NotPermitted
 
 LOST = 0.03
 KILL_SECONDS = 2.0

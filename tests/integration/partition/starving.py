@@ -22,8 +22,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Protocol
 
-from benchmarks.servers.syncs import NotPermitted, Target
 from tests.integration.partition.disks import PREFIX
+from tests.support.syncs import NotPermitted, Target
 
 RUN_MS, OF_MS = 20, 200
 ADJUST_SECONDS = 0.4

@@ -15,7 +15,7 @@ from tests.support.processes import START_SECONDS
 
 RUN = """
 import os, pathlib, sys, tempfile
-from benchmarks.servers.syncs import NotPermitted
+from tests.support.syncs import NotPermitted
 from tests.integration.partition.cluster import faulty_cluster
 from tests.integration.partition.disks import PREFIX
 from tests.integration.partition.scenarios import small_disk

@@ -14,7 +14,6 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.servers.syncs import NotPermitted
 from raftkv.client import ClientError
 from raftkv.pb import rpc_pb2, v3lock_pb2
 from raftkv.testing import MemberExited, until
@@ -30,6 +29,7 @@ from tests.integration.partition.disks import PREFIX, remove_leftovers
 from tests.integration.partition.scenarios import SCENARIOS, wait_writes
 from tests.integration.partition.second_fault import second_fault
 from tests.integration.partition.starving import remove_left_groups
+from tests.support.syncs import NotPermitted
 
 ALWAYS_RUN = {("paused leader", 3), ("snapshot installed", 3), ("power cut", 3), ("messages in any order", 3)}
 """Scenarios that `make test` runs. `make partition` runs all of them."""

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.servers.syncs import NotPermitted
 from raftkv.store.wal import Wal, votes
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
 from tests.integration.partition.disks import Ext4
 from tests.support.crashes import SHORT_LOG, check_and_compact, crash_under_load, reboot
 from tests.support.processes import Cluster, Process, wait_log
+from tests.support.syncs import NotPermitted
 
 ROUNDS = 30
 WAITS = "is still recovering, and there is no leader"

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.servers.syncs import NotPermitted
 from raftkv.testing import until
 from tests.integration.partition import starving
 from tests.integration.partition.disks import PREFIX
+from tests.support.syncs import NotPermitted
 
 SECONDS = 2.0
 

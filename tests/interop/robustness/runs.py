@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.servers.etcd_build import build_program
 from raftkv.pb import log_pb2
 from raftkv.raft import EntryKind
 from raftkv.system import mortal_prefix
@@ -25,6 +24,7 @@ from raftkv.testing.checkers.violation import Violation
 from raftkv.testing.program import RAFTKV
 from raftkv.testing.workload.verdict import common_log
 from tests.integration.partition.cluster import WHOLE_LOG
+from tests.support.etcd_build import build_program
 from tests.support.processes import CALL_SECONDS
 
 SOURCES = Path(__file__).with_name("checker")

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.servers.etcd_build import build_program
 from raftkv.testing import Cluster, Program
 from raftkv.testing.checkers.violation import Violation
 from scripts.go import GoError, go
 from tests.interop.robustness import runs
 from tests.interop.robustness.runs import FAULTS, FULL, LIGHT, TRAFFIC, Inconclusive, Load, Phase
+from tests.support.etcd_build import build_program
 from tests.support.paths import ROOT
 
 SOAK_ROUNDS = 8

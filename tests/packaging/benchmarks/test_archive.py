@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.generators import go_client
 from benchmarks.reports import table
 from benchmarks.runner import archive
-from tests.packaging.benchmarks.tiny import bench, needs_h2load
+from tests.support.benchmark_command import bench, needs_h2load
+from tests.support.load import go_client
 
 TINY = ("--keys=2500", "--duration=0.4")
 pytestmark = [needs_h2load, pytest.mark.etcd]

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks import ROOT
-from benchmarks.compare import interval, main, verdict
-from tests.packaging.benchmarks.tiny import needs_h2load
+from benchmarks.commands.compare import interval, main, verdict
+from tests.support.benchmark_command import needs_h2load
 
 needs_git = pytest.mark.skipif(not (ROOT / ".git").exists(), reason="not a git repository")
 TINY = ["--load=1x1", "--requests=20", "--rounds=5"]

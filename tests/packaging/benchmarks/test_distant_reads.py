@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from benchmarks.distant_reads import measure
+from benchmarks.commands.distant_reads import measure
 from benchmarks.servers.contenders import PLAIN
 
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from benchmarks.failover import fail_over
+from benchmarks.commands.failover import fail_over
 from benchmarks.servers.contenders import PLAIN
 from benchmarks.servers.engines import running
 

@@ -19,7 +19,7 @@ from benchmarks.scenarios.stored_keys import store_many, store_mixed
 from benchmarks.scenarios.watch import CROWD_SIZES
 from benchmarks.servers.engines import Engine
 from raftkv.pb import rpc_pb2 as pb
-from tests.packaging.benchmarks.tiny import bench, needs_h2load
+from tests.support.benchmark_command import bench, needs_h2load
 
 
 @needs_h2load
@@ -29,7 +29,7 @@ def test_the_other_benchmarks_measure_both_engines(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(phases, "VALUE_BYTES", (10, 1_000_000))
     monkeypatch.setattr(phases, "CROWD_SIZES", CROWD_SIZES[:2])
     monkeypatch.setattr(phases, "POINTS", (Load(1, 1), Load(2, 5)))
-    monkeypatch.setattr("benchmarks.__main__.CURVE", (Load(1, 1), Load(2, 5)))
+    monkeypatch.setattr("benchmarks.commands.run.CURVE", (Load(1, 1), Load(2, 5)))
     monkeypatch.setattr(phases, "OVERLOAD", Load(4, 5))
     monkeypatch.setattr(repeated_request, "PEAK", Load(1, 5))
     monkeypatch.setattr(repeated_request, "OVERLOAD", Load(4, 5))

@@ -16,7 +16,7 @@ from benchmarks.runner.cell import Cell
 from benchmarks.scenarios.watch import Shape
 from benchmarks.servers.engines import Engine
 from raftkv.pb import rpc_pb2 as pb
-from tests.packaging.benchmarks.tiny import bench, needs_h2load
+from tests.support.benchmark_command import bench, needs_h2load
 
 SMALL = (
     Shape(title="key", load=Load(2, 3), watchers=2, keys=1, window=3),

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from benchmarks.servers.etcd_build import CACHE
+from tests.support.etcd_build import CACHE
 from tests.support.paths import ROOT
 from tests.support.processes import START_SECONDS
 

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 import yaml
 
-from benchmarks.servers.etcd_build import CACHE
 from raftkv.testing import until
 from raftkv.testing.program import spawn
+from tests.support.etcd_build import CACHE
 from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.packaging.benchmarks.tiny import bench, needs_h2load
+from tests.support.benchmark_command import bench, needs_h2load
 
 MAX_SECONDS = 10.0
 MAX_MEMORY_RATIO = 1.5

@@ -18,7 +18,6 @@ from pathlib import Path
 from benchmarks import ROOT
 from benchmarks.argument_types import at_least, count, counts, loads, some_of
 from benchmarks.generators.load import CheckFailed, Load
-from benchmarks.machine.description import describe
 from benchmarks.reports import json_file
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.phases import measure
@@ -26,6 +25,7 @@ from benchmarks.runner.plan import Plan
 from benchmarks.scenarios.repeated_request import WORKS
 from benchmarks.servers.contenders import missing, sources
 from benchmarks.servers.engines import EngineError
+from tests.support.load.machine import describe
 
 HERE = "."
 """Stands for the working tree, including uncommitted changes."""

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.generators.go_client import SOURCES
 from benchmarks.generators.load import CheckFailed
-from benchmarks.servers.etcd_build import build_program
+from tests.support.etcd_build import build_program
+from tests.support.load.go_client import SOURCES
 
 STEADY = SOURCES / "steady"
 TIMEOUT_SECONDS = 5.0

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from benchmarks.__main__ import main
+from benchmarks.commands.run import main
 from benchmarks.servers.contenders import missing
 
 needs_h2load = pytest.mark.skipif(bool(missing()), reason=missing())

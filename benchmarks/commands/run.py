@@ -11,9 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.argument_types import count, counts, loads, some_of
-from benchmarks.generators import go_client
 from benchmarks.generators.load import CheckFailed
-from benchmarks.machine.description import describe
 from benchmarks.reports import json_file, plots, table
 from benchmarks.runner.archive import ARCHIVE, measure_archive
 from benchmarks.runner.cell import Cell
@@ -23,6 +21,8 @@ from benchmarks.runner.storage import STORAGE, measure_storage
 from benchmarks.scenarios.storage import STEPS, Workload
 from benchmarks.servers.contenders import ETCD, FORMS, missing, versions
 from benchmarks.servers.engines import EngineError
+from tests.support.load import go_client
+from tests.support.load.machine import describe
 
 WORKS = (STORAGE, ARCHIVE, *NAMES)
 USUAL = (STORAGE, ARCHIVE, "put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART, PYTHON)

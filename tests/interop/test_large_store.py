@@ -17,15 +17,15 @@ from pathlib import Path
 import pytest
 
 from benchmarks import ROOT
-from benchmarks.generators.go_client import Figures, GoClient
-from benchmarks.machine import usage
-from benchmarks.machine.description import describe
 from benchmarks.reports import plots
 from benchmarks.scenarios.storage import FLAGS, MEBIBYTE, compaction_period
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.system.build_info import COMPILED
 from raftkv.testing import MemberGroup, MemberProcess, until
+from tests.support.load import usage
+from tests.support.load.go_client import Figures, GoClient
+from tests.support.load.machine import describe
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(4 * 3600)]
 

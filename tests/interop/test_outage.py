@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.generators import go_client
-from benchmarks.generators.steady_puts import STEADY
-from benchmarks.outage import CUT_OFF, STALLED, measure, start
+from benchmarks.commands.outage import CUT_OFF, STALLED, measure, start
 from benchmarks.servers.contenders import PLAIN
-from benchmarks.servers.syncs import NotPermitted
+from tests.support.load import go_client
+from tests.support.load.steady_puts import STEADY
+from tests.support.syncs import NotPermitted
 
 
 @pytest.mark.soak

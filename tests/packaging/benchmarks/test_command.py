@@ -6,11 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.__main__ import main
 from benchmarks.clients.grpc_protocol import PUT
+from benchmarks.commands.run import main
 from benchmarks.generators.load import CheckFailed
 from benchmarks.machine import keep_awake, wait_idle
-from benchmarks.machine.cpu_time import process_cpu_seconds
 from benchmarks.reports import table
 from benchmarks.runner.cell import Cell
 from benchmarks.scenarios.lease_renewal import RENEWALS, RenewJob, grant_many
@@ -20,7 +19,8 @@ from benchmarks.scenarios.stored_keys import store_many
 from benchmarks.servers import contenders
 from benchmarks.servers.engines import Engine, EngineError
 from raftkv.testing import until
-from tests.packaging.benchmarks.tiny import bench, needs_h2load
+from tests.support.benchmark_command import bench, needs_h2load
+from tests.support.load.cpu_time import process_cpu_seconds
 
 TINY = ("--load=1x1,10x10", "--requests=40", "--rounds=2")
 

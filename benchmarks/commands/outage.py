@@ -13,15 +13,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from benchmarks.clients.tls import certificates
 from benchmarks.comparison import CONTENDERS, Report, run
-from benchmarks.generators import go_client
-from benchmarks.generators.steady_puts import STEADY, Puts, steady_puts
 from benchmarks.servers.contenders import Contender
 from benchmarks.servers.engines import tls_flags
-from benchmarks.servers.syncs import NotPermitted, syncs
 from raftkv.client._core.tls import ClientTls
 from raftkv.testing import Cluster
+from tests.support.load import go_client
+from tests.support.load.steady_puts import STEADY, Puts, steady_puts
+from tests.support.load.tls import certificates
+from tests.support.syncs import NotPermitted, syncs
 
 CUT_OFF, STALLED = "cut off", "stalled disk"
 DEFAULT_TIMEOUTS = ("--heartbeat-interval=100", "--election-timeout=1000")

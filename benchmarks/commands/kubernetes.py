@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.clients.tls import certificates
 from benchmarks.servers import engines
 from benchmarks.servers.contenders import ETCD, FORMS
-from tests.interop.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 from tests.support import etcd_programs
 from tests.support.certificates import Authority
 from tests.support.kubernetes import ADMINISTRATOR, ApiServer
+from tests.support.load.tls import certificates
 from tests.support.processes import CALL_SECONDS
+from tests.support.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 
 pytestmark = [pytest.mark.soak, etcd_programs.required, pytest.mark.timeout(1800)]
 

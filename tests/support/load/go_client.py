@@ -5,10 +5,10 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.clients.tls import certificates, uses_tls
 from benchmarks.generators.load import CheckFailed
-from benchmarks.servers.etcd_build import build_program
 from scripts.go import GoError
+from tests.support.etcd_build import build_program
+from tests.support.load.tls import certificates, uses_tls
 
 SOURCES = Path(__file__).with_name("storage_client")
 

@@ -13,17 +13,16 @@ from typing import Any
 import grpc
 import pytest
 
-from benchmarks.generators import go_client
-from benchmarks.generators.go_client import GoClient
 from benchmarks.generators.load import CheckFailed
-from benchmarks.machine import usage
 from benchmarks.reports import table
 from benchmarks.runner.cell import Cell
 from benchmarks.scenarios.storage import ROWS
 from benchmarks.servers import engines
 from benchmarks.servers.contenders import ETCD, PLAIN
 from raftkv.pb import rpc_pb2 as pb
-from tests.packaging.benchmarks.tiny import bench, needs_h2load
+from tests.support.benchmark_command import bench, needs_h2load
+from tests.support.load import go_client, usage
+from tests.support.load.go_client import GoClient
 
 TINY = ("--keys=300", "--duration=0.4")
 MEBIBYTE = 2**20

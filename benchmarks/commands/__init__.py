@@ -1,0 +1,1 @@
+"""The subcommands. Each module has `EXAMPLES`, `add_arguments` and `main`, and its docstring is its help."""
