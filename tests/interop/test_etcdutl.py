@@ -163,14 +163,9 @@ def test_a_snapshot_is_hashed_in_a_temporary_directory(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_restore_explains_what_it_takes_instead_of_an_old_store_or_a_directory(tmp_path: Path) -> None:
-    old = tmp_path / "store/data.mdb"
-    old.parent.mkdir()
-    old.write_bytes(bytes(8192))
-    earlier = "earlier version of raftkv: start that version, run `raftctl snapshot save FILE`"
-    for path, message in ((old, earlier), (old.parent, earlier), (tmp_path, "the directory member/store")):
-        done = raftctl("snapshot", "restore", str(path), "--data-dir", str(tmp_path / "new"))
-        assert (done.status, message in done.stderr) == (1, True), done.stderr
+def test_a_restore_explains_what_it_takes_instead_of_a_directory(tmp_path: Path) -> None:
+    done = raftctl("snapshot", "restore", str(tmp_path), "--data-dir", str(tmp_path / "new"))
+    assert (done.status, "the directory member/store" in done.stderr) == (1, True), done.stderr
     assert not (tmp_path / "new").exists()
 
 

@@ -81,7 +81,6 @@ class DataDir:
         """
         try:
             system.require_unix("a command that uses a data directory")
-            self.check_format()
             self._check_not_etcd()
             if not read_only:
                 self._make()
@@ -99,17 +98,6 @@ class DataDir:
         except StartError:
             self.close()
             raise
-
-    def check_format(self) -> None:
-        """Raise StartError if a version of raftkv whose store was an LMDB file has written the directory."""
-        # The earliest versions had no subdirectory.
-        for directory in (self.path, self.root):
-            if os.path.lexists(path := os.path.join(directory, "store", "data.mdb")):
-                raise StartError(
-                    f"{path} has the format of an earlier version of raftkv, and was left untouched. Start that "
-                    "version, and run `raftctl snapshot save FILE`. Then run `raftctl snapshot restore FILE` of this "
-                    "version, with a new --data-dir"
-                )
 
     def close(self) -> None:
         """Release the directory, and remove what this process created if there is no log. Safe to call twice."""

@@ -131,7 +131,6 @@ def _stopped_member(path: str) -> Iterator[tuple[DataDir, Backend]]:
             raise OfflineError(
                 f"{path} holds etcd's data: use etcd's own etcdutl, or import it (docs/guides/backup.md)"
             )
-        data_dir.check_format()
         if not path or not data_dir.has_log():
             raise OfflineError(f"{path!r} is not a data directory of raftkv: give the --data-dir of a stopped member")
         data_dir.lock()

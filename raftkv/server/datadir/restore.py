@@ -118,12 +118,7 @@ def _is_store(path: str) -> bool:
 
 
 def _check_is_snapshot(path: str) -> None:
-    """Raise OfflineError for the paths that are easily mistaken for a snapshot or a store."""
-    if os.path.basename(path) == "data.mdb" or os.path.isfile(os.path.join(path, "data.mdb")):
-        raise OfflineError(
-            f"{path} has the format of an earlier version of raftkv: start that version, run `raftctl snapshot save "
-            "FILE`, and restore that file"
-        )
+    """Raise OfflineError for a directory, which is easily mistaken for a snapshot or a store."""
     if os.path.isdir(path):
         raise OfflineError(
             f"{path} is a directory without a {MANIFEST}: give a snapshot file, or the directory member/store of a "

@@ -89,18 +89,6 @@ def test_the_data_of_etcd_is_refused_beside_that_of_raftkv(new_one: Cluster) -> 
     assert "`raftctl snapshot restore " in line
 
 
-@pytest.mark.parametrize("place", ["member", "."])
-def test_the_data_of_versions_with_lmdb_is_refused_with_the_commands_that_move_it(new_one: Cluster, place: str) -> None:
-    """The earliest versions had no directory `member`."""
-    member = new_one.members[0]
-    create(member.data / place, "store/data.mdb", "store/lock.mdb", f"wal/{ETCD_SEGMENT}", "known-peers")
-    line = refusal(member)
-    assert member.log() == f"{line}\n"
-    assert line.startswith(f"raftkv: {member.data / place}/store/data.mdb has the format of an earlier version")
-    assert "`raftctl snapshot save FILE`" in line
-    assert "`raftctl snapshot restore FILE`" in line
-
-
 def test_a_member_without_file_descriptors_names_the_limit_and_restarts_intact(new_one: Cluster) -> None:
     member = new_one.members[0]
     new_one.start()
