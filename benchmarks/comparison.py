@@ -1,4 +1,4 @@
-"""What the commands share that compare etcd and raftkv in one situation: `failover`, `distant_reads` and `outage`."""
+"""The shared part of the commands that compare etcd and raftkv in one situation, such as a failover."""
 
 import argparse
 import json
@@ -17,13 +17,16 @@ Report = tuple[dict[str, Any], list[str]]
 """The results as fields of a JSON object, and as lines of text."""
 
 
-def run(parser: argparse.ArgumentParser, compare: Callable[[argparse.Namespace, Path], Report]) -> int:
-    """Call `compare` with the options and a temporary directory, and print its results. Return the exit status."""
+def add_json_flag(parser: argparse.ArgumentParser) -> None:
+    """Add the flag that `run` reads."""
     parser.add_argument("--json", action="store_true", help="print all results as JSON")
-    options = parser.parse_args()
+
+
+def run(options: argparse.Namespace, compare: Callable[[argparse.Namespace, Path], Report]) -> int:
+    """Call `compare` with the options and a temporary directory, and print its results. Return the exit status."""
     if absent := missing(CONTENDERS):
         print(absent, file=sys.stderr)
-        return 1
+        return 2
     with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as base:
         machine = describe(Path(base), versions(CONTENDERS))
         fields, lines = compare(options, Path(base))

@@ -6,13 +6,12 @@ proxies' timers are late, so results are given in the round trip that was really
 
 import argparse
 import statistics
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.clients.grpc_protocol import RANGE
-from benchmarks.comparison import CONTENDERS, Report, run
+from benchmarks.comparison import CONTENDERS, Report, add_json_flag, run
 from benchmarks.generators.h2load import Call, drive
 from benchmarks.generators.load import Load
 from benchmarks.servers.contenders import Contender
@@ -22,6 +21,7 @@ from raftkv.testing import MemberGroup
 from raftkv.testing.links import MEMBERS
 from raftkv.testing.proxies import Proxies
 
+EXAMPLES = ("--round-trip 10", "--clients 1 20 100")
 READ = Call(path=RANGE, request=pb.RangeRequest(key=b"distant").SerializeToString(), writes=False)
 WARM_UP_READS = LONG_ROUNDS + 4
 """Number of reads that are not measured. Rounds overlap only after a member has seen that they are long."""
@@ -77,14 +77,14 @@ def compare(options: argparse.Namespace, base: Path) -> Report:
     return {"reads": fields}, lines
 
 
-def main() -> int:
-    """Run the command."""
-    parser = argparse.ArgumentParser(prog="make distant-reads", description=__doc__)
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of this command."""
     parser.add_argument("--round-trip", type=float, default=40.0, help="round trip between members in ms (40)")
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 20], help="numbers of clients (1 20)")
     parser.add_argument("--reads", type=int, default=200, help="reads of each client (200)")
-    return run(parser, compare)
+    add_json_flag(parser)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def main(options: argparse.Namespace) -> int:
+    """Run the command and return its exit status."""
+    return run(options, compare)

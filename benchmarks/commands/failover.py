@@ -16,16 +16,16 @@ from rich.console import Console
 from rich.progress import MofNCompleteColumn, Progress
 
 from benchmarks.clients.grpc_protocol import PUT
-from benchmarks.comparison import CONTENDERS, Report, run
+from benchmarks.comparison import CONTENDERS, Report, add_json_flag, run
 from benchmarks.servers.contenders import ETCD, PLAIN, Contender
 from benchmarks.servers.engines import Engine, EngineError, Member, running
 from raftkv.pb import rpc_pb2 as pb
 
+EXAMPLES = ("--times 10", "--members 3 --json")
 ATTEMPT_SECONDS = 0.25
 """Timeout of a write, which is then retried."""
 PAUSE_SECONDS = 0.01
 FAILOVER_TIMEOUT_SECONDS = 60.0
-TARGET_RATIO = 0.15
 WRITE = pb.PutRequest(key=b"failover", value=b"accepted").SerializeToString()
 
 
@@ -101,17 +101,17 @@ def compare(options: argparse.Namespace, base: Path) -> Report:
         for name, found in figures.items()
     ]
     for size, ratio in ratios.items():
-        lines.append(f"{size} members: the median is {ratio:.3f} of etcd's (target: at most {TARGET_RATIO})")
+        lines.append(f"{size} members: the median is {ratio:.3f} of etcd's")
     return {"seconds": figures, "median_ratios": ratios}, lines
 
 
-def main() -> int:
-    """Run the command."""
-    parser = argparse.ArgumentParser(prog="make failover", description=__doc__)
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of this command."""
     parser.add_argument("--times", type=int, default=50, help="number of times that the leader is killed (50)")
     parser.add_argument("--members", type=int, nargs="+", default=[3, 5], help="sizes of the clusters (3 5)")
-    return run(parser, compare)
+    add_json_flag(parser)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def main(options: argparse.Namespace) -> int:
+    """Run the command and return its exit status."""
+    return run(options, compare)

@@ -1,8 +1,9 @@
-"""How fast an API server of Kubernetes creates objects on raftkv and on etcd, one after the other.
+"""Measure how fast a Kubernetes API server creates objects, on etcd and on raftkv.
 
-All connections use TLS. The compiled form is included if `make compiled` was run before.
+All connections use TLS. The compiled form is included if it has been built.
 """
 
+import argparse
 import contextlib
 import http.client
 import json
@@ -11,19 +12,16 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import pytest
-
+from benchmarks.comparison import Report, add_json_flag, run
 from benchmarks.servers import engines
 from benchmarks.servers.contenders import ETCD, FORMS
-from tests.support import etcd_programs
 from tests.support.certificates import Authority
 from tests.support.kubernetes import ADMINISTRATOR, ApiServer
 from tests.support.load.tls import certificates
 from tests.support.processes import CALL_SECONDS
 from tests.support.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 
-pytestmark = [pytest.mark.soak, etcd_programs.required, pytest.mark.timeout(1800)]
-
+EXAMPLES = ("--members 3",)
 CLIENTS, OBJECTS, ROUNDS = 8, 3000, 3
 
 
@@ -47,17 +45,18 @@ def create(server: ApiServer, namespace: str) -> float:
     return OBJECTS / (time.perf_counter() - started)
 
 
-@pytest.mark.parametrize("members", [1, 3])
-def test_objects_created_per_second(tmp_path: Path, members: int) -> None:
-    authority = Authority(tmp_path / "pki")
+def measure(members: int, directory: Path) -> dict[str, list[tuple[float, float]]]:
+    """Return each engine's rounds: the objects per second, and the members' CPU time per object in µs."""
+    directory.mkdir()
+    authority = Authority(directory / "pki")
     contenders = [ETCD, *(form for form in FORMS.values() if form.directory.exists())]
     with contextlib.ExitStack() as stack:
         servers = {}
         for one in contenders:
-            engine = stack.enter_context(engines.running(one, members, tmp_path / one.name, tls=True))
+            engine = stack.enter_context(engines.running(one, members, directory / one.name, tls=True))
             endpoints = ",".join(member.endpoint for member in engine.members)
             trust = f"--etcd-cafile={certificates() / 'ca.pem'}"
-            server = servers[engine] = ApiServer(tmp_path / f"server-{one.name}", authority, endpoints, trust)
+            server = servers[engine] = ApiServer(directory / f"server-{one.name}", authority, endpoints, trust)
             stack.enter_context(server.running())
             assert server.call("POST", DEFINITIONS, DEFINITION)[0] == 201
             server.wait_for(WIDGETS.format("default"))
@@ -69,10 +68,32 @@ def test_objects_created_per_second(tmp_path: Path, members: int) -> None:
                 before = engine.cpu_seconds()
                 rate = create(server, f"round-{number}")
                 figures[engine.kind].append((rate, (engine.cpu_seconds() - before) / OBJECTS * 1e6))
-    print()
-    for name, found in figures.items():
-        rates, cpu = zip(*found, strict=True)
-        print(
-            f"{name}, cluster of {members}: {statistics.median(rates):.0f} objects/s "
-            f"({min(rates):.0f} to {max(rates):.0f}), {statistics.median(cpu):.0f} µs of the members' CPU time each"
+    return figures
+
+
+def compare(options: argparse.Namespace, base: Path) -> Report:
+    """Measure all engines in clusters of each size."""
+    figures = {
+        f"{name}, cluster of {size}": rounds
+        for size in options.members
+        for name, rounds in measure(size, base / str(size)).items()
+    }
+    lines = []
+    for name, rounds in figures.items():
+        rates, cpu = zip(*rounds, strict=True)
+        lines.append(
+            f"{name}: {statistics.median(rates):.0f} objects/s ({min(rates):.0f} to {max(rates):.0f}), "
+            f"{statistics.median(cpu):.0f} µs of the members' CPU time each"
         )
+    return {"rounds": figures}, lines
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of this command."""
+    parser.add_argument("--members", type=int, nargs="+", default=[1, 3], help="sizes of the clusters (1 3)")
+    add_json_flag(parser)
+
+
+def main(options: argparse.Namespace) -> int:
+    """Run the command and return its exit status."""
+    return run(options, compare)

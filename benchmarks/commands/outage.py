@@ -8,23 +8,22 @@ import argparse
 import contextlib
 import itertools
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from benchmarks.comparison import CONTENDERS, Report, run
+from benchmarks.comparison import CONTENDERS, Report, add_json_flag, run
 from benchmarks.servers.contenders import Contender
 from benchmarks.servers.engines import tls_flags
 from raftkv.client._core.tls import ClientTls
 from raftkv.testing import Cluster
 from tests.support.load import go_client
-from tests.support.load.steady_puts import STEADY, Puts, steady_puts
+from tests.support.load.outage import CUT_OFF, DEFAULT_TIMEOUTS, STALLED, measure
+from tests.support.load.steady_puts import STEADY
 from tests.support.load.tls import certificates
-from tests.support.syncs import NotPermitted, syncs
+from tests.support.syncs import NotPermitted
 
-CUT_OFF, STALLED = "cut off", "stalled disk"
-DEFAULT_TIMEOUTS = ("--heartbeat-interval=100", "--election-timeout=1000")
+EXAMPLES = ("--seconds 10", "--leader --json")
 
 
 def start(contender: Contender, directory: Path, *, tls: bool) -> Cluster:
@@ -32,25 +31,6 @@ def start(contender: Contender, directory: Path, *, tls: bool) -> Cluster:
     flags = [*DEFAULT_TIMEOUTS, *(tls_flags(contender) if tls else ())]
     trust = ClientTls(ca=certificates() / "ca.pem") if tls else None
     return Cluster(3, flags=flags, program=contender.server, directory=directory, tls=trust, peer_tls=tls)
-
-
-def measure(cluster: Cluster, fault: str, *, seconds: float, rate: int, leader: bool) -> Puts:
-    """Write while a fault affects the leader or a follower for `seconds`.
-
-    Raises:
-        NotPermitted: strace cannot stall the disk.
-    """
-    victim = cluster.leader() if leader else cluster.followers()[0]
-    scheme = victim.client_url.partition(":")[0]
-    urls = [f"{scheme}://{member.direct_endpoint}" for member in cluster.members]
-    with contextlib.ExitStack() as during:
-        puts = during.enter_context(
-            steady_puts(urls, rate, ca=certificates() / "ca.pem" if scheme == "https" else None)
-        )
-        # strace takes microseconds, and releases the sync when it ends.
-        with cluster.isolate(victim) if fault == CUT_OFF else syncs(victim, f"delay_enter={int(2e6 * seconds)}"):
-            time.sleep(seconds)
-    return puts
 
 
 def compare(options: argparse.Namespace, base: Path) -> Report:
@@ -93,14 +73,14 @@ def compare(options: argparse.Namespace, base: Path) -> Report:
     return {"puts": figures}, lines
 
 
-def main() -> int:
-    """Run the command."""
-    parser = argparse.ArgumentParser(prog="make outage", description=__doc__)
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of this command."""
     parser.add_argument("--seconds", type=float, default=30.0, help="duration of the fault (30)")
     parser.add_argument("--rate", type=int, default=15, help="puts per second (15)")
     parser.add_argument("--leader", action="store_true", help="let the fault affect the leader instead of a follower")
-    return run(parser, compare)
+    add_json_flag(parser)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def main(options: argparse.Namespace) -> int:
+    """Run the command and return its exit status."""
+    return run(options, compare)

@@ -1,18 +1,18 @@
-"""Compare etcd and raftkv under the same load, and print the results. Progress is printed to stderr."""
+"""Compare etcd and raftkv under the same load, and print the results.
+
+Progress is printed to stderr. benchmarks/README.md describes each workload.
+"""
 
 import argparse
 import os
-import shlex
-import signal
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from benchmarks.argument_types import count, counts, loads, some_of
-from benchmarks.generators.load import CheckFailed
-from benchmarks.reports import json_file, plots, table
+from benchmarks.reports import json_file, plots, summary, table
 from benchmarks.runner.archive import ARCHIVE, measure_archive
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.phases import CLI, FAN_OUT, NAMES, PYTHON, RESTART, measure
@@ -22,16 +22,24 @@ from benchmarks.scenarios.storage import STEPS, Workload
 from benchmarks.servers.contenders import ETCD, FORMS, missing, versions
 from benchmarks.servers.engines import EngineError
 from tests.support.load import go_client
+from tests.support.load.errors import CheckFailed
 from tests.support.load.machine import describe
 
+EXAMPLES = (
+    "--quick",
+    "--work storage --keys 100000 --duration 20 --summary summary.svg",
+    "--forms compiled --tls on --work txn --load 66x1",
+    "--members 1,3,5,7 --work put,range --json figures.json",
+    "--work values,keyspace,watchers --members 1 --plots plots",
+)
 WORKS = (STORAGE, ARCHIVE, *NAMES)
 USUAL = (STORAGE, ARCHIVE, "put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART, PYTHON)
 TLS = ("off", "on")
 ENGINES = {ETCD.name: ETCD, **FORMS}
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of this command."""
     parser.add_argument("--quick", action="store_true", help="use fewer keys, and fewer and shorter rounds")
     parser.add_argument("--members", type=counts, default=(1, 3), help="sizes of the clusters (1,3)")
     parser.add_argument(
@@ -58,17 +66,19 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="measure 1 to 1,024 requests in flight, and write SVG plots here",
     )
-    parser.add_argument("--write", action="store_true", help="write the tables to benchmarks/README.md")
+    parser.add_argument("--summary", type=Path, metavar="FILE", help="draw all ratios to etcd in one SVG bar chart")
+    parser.add_argument(
+        "--write", action="store_true", help="write the tables of storage and archive to benchmarks/README.md"
+    )
     storage = parser.add_argument_group(
         "storage workload",
-        "It runs with the last of --forms and the first of --tls, and ignores --load to --let-sleep. "
+        "It runs with the last of --forms and the first of --tls, and ignores --load to --let-sleep.\n"
         "So does --work archive, but without TLS and steps, and with a 25th of the keys.",
     )
     storage.add_argument("--steps", type=some_of(STEPS), default=STEPS, help=f"some of {', '.join(STEPS)} (all)")
     storage.add_argument("--keys", type=count, help="number of keys; three members get a tenth (500000; quick: 20000)")
     storage.add_argument("--duration", type=float, metavar="SECONDS", help="duration of the updates (40; quick: 4)")
     storage.add_argument("--runs", type=count, default=1, help="number of runs per engine (1)")
-    return parser
 
 
 def _plan(arguments: argparse.Namespace) -> Plan:
@@ -96,16 +106,13 @@ def _workload(arguments: argparse.Namespace) -> Workload:
     return Workload(keys=keys, seconds=seconds, steps=arguments.steps, runs=arguments.runs)
 
 
-def main(argv: Sequence[str] | None = None) -> int:
-    """Run the benchmark and return the exit status: 1 if a response was wrong or an engine failed, 2 if a program is
-    missing."""
-    argv = sys.argv[1:] if argv is None else argv
-    arguments = _parser().parse_args(argv)
+def main(arguments: argparse.Namespace) -> int:
+    """Run the command and return its exit status."""
     plan = _plan(arguments)
     if absent := missing(plan.contenders) or ({STORAGE, ARCHIVE} & {*plan.works} and go_client.missing()):
         print(absent, file=sys.stderr)
         return 2
-    command = f"make bench ARGS={shlex.quote(shlex.join(argv))}" if argv else "make bench"
+    command = arguments.command_line
     with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=arguments.dir) as name:
         directory = Path(name).resolve()
         properties = describe(directory, versions(plan.contenders))
@@ -124,26 +131,21 @@ def main(argv: Sequence[str] | None = None) -> int:
                     storage_text = table.storage_markdown(rows, properties, command)
                     print(storage_text, end="\n\n", flush=True)
                     if arguments.write:
-                        table.write_readme(storage_text, markers=table.markers(work))
+                        table.write_readme(work, storage_text)
             properties["CPUs"] = "may sleep" if arguments.let_sleep else "kept awake"
             cells.extend(measure(plan, directory))
             complete = True
         except (EngineError, CheckFailed, KeyboardInterrupt) as error:
             print(f"The table is incomplete: {str(error) or 'interrupted'}", file=sys.stderr)
     if cells:
-        text = table.markdown(cells, properties, command)
-        print(text)
-        if arguments.write and complete:
-            table.write_readme(text)
+        print(table.markdown(cells, properties, command))
     if arguments.json is not None:
         json_file.write(arguments.json, storage + cells, properties, command)
     if arguments.plots is not None:
         for path in plots.write(cells, arguments.plots):
             print(path, file=sys.stderr)
-    return 1 if not complete or any(cell.failure is not None for cell in storage + cells) else 0
-
-
-if __name__ == "__main__":
-    # On SIGTERM, stop the servers and remove their data before exiting.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    sys.exit(main())
+    if not complete or any(cell.failure is not None for cell in storage + cells):
+        return 1
+    if arguments.summary is not None:
+        summary.write(storage + cells, properties, arguments.summary)
+    return 0

@@ -6,7 +6,7 @@ from contextlib import closing
 from google.protobuf.message import Message
 
 from benchmarks.clients.http2 import END_STREAM, HEADERS, RST_STREAM, Connection
-from benchmarks.generators.load import CheckFailed
+from tests.support.load.errors import CheckFailed
 
 IN_FLIGHT = 200
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from benchmarks import ROOT
-from benchmarks.generators.load import CheckFailed
+from tests.support.load.errors import CheckFailed
+from tests.support.paths import ROOT
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance

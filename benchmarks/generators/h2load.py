@@ -13,7 +13,8 @@ from pathlib import Path
 
 from benchmarks.clients.grpc_channel import Channel
 from benchmarks.clients.grpc_protocol import FRAME_HEAD_BYTES, frame
-from benchmarks.generators.load import CheckFailed, Load, p50_and_p99_ms
+from benchmarks.generators.load import Load, p50_and_p99_ms
+from tests.support.load.errors import CheckFailed
 
 RUN_SECONDS_MAX = 180.0
 
@@ -53,12 +54,22 @@ def drive(endpoint: str, call: Call, load: Load, requests: int, body: Path, time
         else:
             expected = requests * (FRAME_HEAD_BYTES + len(channel.call(call.path, call.request)))
             output = _h2load(endpoint, call.path, load, requests, body, times)
-            received = _number(DATA, output)
-            if received != expected:
-                raise CheckFailed(f"{requests} reads received {received} bytes of messages, not {expected}")
+            _check_received(output, requests, expected)
     if _number(CODES, output) != requests or _number(OUTCOME, output, 2) != requests:
         raise CheckFailed(f"not all of {requests} requests succeeded:\n{output}")
     return float(_find(RATE, output, 1))
+
+
+def _check_received(output: str, requests: int, expected: int) -> None:
+    """Check that h2load's output reports `expected` bytes of messages. A gRPC error has none.
+
+    >>> _check_received("traffic: 90B (90) total, 40B (40) data", 5, 50)
+    Traceback (most recent call last):
+    tests...CheckFailed: 5 reads received 40 bytes of messages, not 50
+    """
+    received = _number(DATA, output)
+    if received != expected:
+        raise CheckFailed(f"{requests} reads received {received} bytes of messages, not {expected}")
 
 
 def read_latency_ms(times: Path, requests: int) -> tuple[float, float]:

@@ -1,11 +1,7 @@
-"""What all load generators share: the shape of a load, percentiles, and the error for wrong responses."""
+"""What all load generators share: the shape of a load, and percentiles."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-
-
-class CheckFailed(Exception):
-    """A response was missing or wrong, so the run does not count."""
 
 
 @dataclass(frozen=True, slots=True)

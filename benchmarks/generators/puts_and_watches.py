@@ -11,7 +11,7 @@ import contextlib
 import selectors
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from benchmarks.clients.grpc_protocol import PUT, WATCH, unframe
@@ -255,20 +255,36 @@ def judge(plan: Watching, listeners: list[Listener]) -> tuple[int, int, "array.a
                 latencies.append(arrived - sent)
                 begin = sent if number == 0 else begin
                 end = max(end, arrived)
-    _compare(plan, revisions, by_watcher)
+    _compare(plan.puts, plan.keys, revisions, by_watcher)
     return begin, end, array.array("q", sorted(latencies))
 
 
-def _compare(plan: Watching, revisions: dict[int, int], by_watcher: list["array.array[int]"]) -> None:
-    if sorted(revisions) != list(range(plan.puts)):
-        raise BadResponse(f"only {len(revisions)} of {plan.puts} puts caused events")
-    expected = [
-        array.array("q", sorted(revisions[number] for number in range(key, plan.puts, plan.keys)))
-        for key in range(plan.keys)
-    ]
+def _compare(puts: int, keys: int, revisions: dict[int, int], by_watcher: Sequence[Sequence[int]]) -> None:
+    """Check the revisions that each watcher received against those of the puts, which write the keys in turn.
+
+    A lost event fails the run, and so does one that is repeated, out of order, or of another key:
+
+    >>> revisions = {0: 12, 1: 11, 2: 13, 3: 14}
+    >>> _compare(4, 2, revisions, [[12, 13], [11, 14]])
+    >>> _compare(5, 2, revisions, [[12, 13], [11, 14]])
+    Traceback (most recent call last):
+    benchmarks...BadResponse: only 4 of 5 puts caused events
+    >>> _compare(4, 2, revisions, [[12, 13, 13], [11, 14]])
+    Traceback (most recent call last):
+    benchmarks...BadResponse: watcher 0 received 3 events, not the 2 of its key in order
+    >>> _compare(4, 2, revisions, [[13, 12], [11, 14]])
+    Traceback (most recent call last):
+    benchmarks...BadResponse: watcher 0 received 2 events, not the 2 of its key in order
+    >>> _compare(4, 2, revisions, [[11, 13], [11, 14]])
+    Traceback (most recent call last):
+    benchmarks...BadResponse: watcher 0 received 2 events, not the 2 of its key in order
+    """
+    if sorted(revisions) != list(range(puts)):
+        raise BadResponse(f"only {len(revisions)} of {puts} puts caused events")
+    expected = [sorted(revisions[number] for number in range(key, puts, keys)) for key in range(keys)]
     for watcher, received in enumerate(by_watcher):
-        if received != expected[watcher % plan.keys]:
-            wanted = len(expected[watcher % plan.keys])
+        if list(received) != expected[watcher % keys]:
+            wanted = len(expected[watcher % keys])
             raise BadResponse(
                 f"watcher {watcher} received {len(received)} events, not the {wanted} of its key in order"
             )

@@ -94,7 +94,22 @@ class Driver:
         return self._acknowledged[number]
 
     def end(self, request: PendingRequest, body: bytes) -> None:
-        """Check a response.
+        """Check a response. In this example, key 1 is read as of revision 8:
+
+        >>> from benchmarks.clients.grpc_protocol import frame
+        >>> driver = Driver(Mix(endpoint="", connections=1, streams=1, keys=3, value_bytes=2, reads=0.5, requests=9))
+        >>> response = pb.RangeResponse(kvs=[{"key": key_of(1), "value": b"vv", "mod_revision": 8}])
+        >>> body = frame(response.SerializeToString())
+        >>> driver.end(PendingRequest(1, True, 0, floor=8), body)
+        >>> driver.end(PendingRequest(1, True, 0, floor=9), body)
+        Traceback (most recent call last):
+        benchmarks...BadResponse: ... was put at revision 9, then read as of 8
+        >>> driver.end(PendingRequest(2, True, 0, floor=8), body)
+        Traceback (most recent call last):
+        benchmarks...BadResponse: ... was read as ...
+        >>> driver.end(PendingRequest(1, True, 0, floor=8), b"")
+        Traceback (most recent call last):
+        benchmarks...BadResponse: request 4 was refused
 
         Raises:
             BadResponse: the request was refused, or a read is wrong or stale.

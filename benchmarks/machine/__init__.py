@@ -1,1 +1,1 @@
-"""The machine that runs the benchmarks: its description, and control of what would distort the results."""
+"""Keeps the machine from distorting the results: its CPUs stay awake, and runs wait for other processes."""

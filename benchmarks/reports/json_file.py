@@ -25,7 +25,6 @@ def write(path: Path, cells: list[Cell], machine: dict[str, str], command: str) 
                 "saturated": cell.saturated,
                 "requests": cell.requests,
                 "ratios": cell.ratios,
-                "target": cell.target,
                 "others": cell.others,
                 "repeated": cell.repeated,
                 "elections": cell.elections,

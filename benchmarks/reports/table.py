@@ -2,18 +2,11 @@
 
 import statistics
 from collections.abc import Iterable
-from pathlib import Path
 
-from benchmarks import ROOT
 from benchmarks.runner.cell import Cell
+from tests.support.paths import ROOT
 
 README = ROOT / "benchmarks" / "README.md"
-BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
-
-
-def markers(work: str) -> tuple[str, str]:
-    """Return the lines of README.md that enclose the table of a workload."""
-    return f"<!-- {work}: begin -->", f"<!-- {work}: end -->"
 
 
 def markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
@@ -26,46 +19,43 @@ def markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
 
 
 def storage_markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
-    """Return the command, the properties of the machine, and a workload's results with their targets."""
+    """Return the command, the properties of the machine, and a workload's results."""
     kinds = cells[0].kinds
     head = ["measurement", "cluster", *kinds]
     if len(kinds) > 1:
-        head += [f"{kinds[1]} ÷ {kinds[0]}", "target", "met"]
+        head += [f"{kinds[1]} ÷ {kinds[0]}"]
     lines = [*_heading(machine, command), "", f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
     for cell in cells:
-        row = [cell.title, f"{cell.cluster}, {cell.load}", *_against_target(cell)]
+        row = [cell.title, f"{cell.cluster}, {cell.load}", *_figures_and_ratio(cell)]
         lines.append(f"| {' | '.join(row)} |" + " |" * (len(head) - len(row)))
     return "\n".join(lines)
 
 
-def write_readme(text: str, readme: Path = README, markers: tuple[str, str] = (BEGIN, END)) -> None:
-    """Replace the text between the markers in README.md.
+def write_readme(work: str, text: str) -> None:
+    """Replace the table of a workload in README.md, which is between two marker comments.
 
     Raises:
         ValueError: the markers are missing.
     """
-    head, begin, rest = readme.read_text().partition(markers[0])
+    markers = f"<!-- {work}: begin -->", f"<!-- {work}: end -->"
+    head, begin, rest = README.read_text().partition(markers[0])
     _, end, tail = rest.partition(markers[1])
     if not begin or not end:
-        raise ValueError(f"{readme} has no {' … '.join(markers)}")
-    readme.write_text(f"{head}{begin}\n{text}\n{end}{tail}")
+        raise ValueError(f"{README} has no {' … '.join(markers)}")
+    README.write_text(f"{head}{begin}\n{text}\n{end}{tail}")
 
 
 def _heading(machine: dict[str, str], command: str) -> list[str]:
     return [f"`{command}`", "", *(f"- {name}: {value}" for name, value in machine.items())]
 
 
-def _against_target(cell: Cell) -> Iterable[str]:
+def _figures_and_ratio(cell: Cell) -> Iterable[str]:
     if cell.failure is not None:
         yield _failed(cell.failure)
         return
     yield from (_figure(cell, kind) for kind in cell.kinds)
     for ratio in cell.ratios.values():
         yield f"**{ratio:.2f}**"
-        if cell.target is not None:
-            is_rate = cell.unit == "/s"
-            yield f"at {'least' if is_rate else 'most'} {cell.target:g}"
-            yield "yes" if (ratio >= cell.target if is_rate else ratio <= cell.target) else "no"
 
 
 def _failed(reason: str) -> str:

@@ -6,20 +6,20 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.generators.load import CheckFailed
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.plan import Plan
 from benchmarks.runner.rounds import say
 from benchmarks.scenarios import archive
-from benchmarks.scenarios.storage import FLAGS, Workload
+from benchmarks.scenarios.storage import Workload
 from benchmarks.servers.contenders import ETCD, Contender
 from benchmarks.servers.engines import Engine, running, settle
-from tests.support.load.go_client import Figures, GoClient
+from tests.support.load.errors import CheckFailed
+from tests.support.load.go_client import FLAGS, Figures, GoClient
 
 ARCHIVE = "archive"
 """The name of the workload for `--work`."""
 BASELINE, RESULT = "updates without an archive", "result"
-TARGETS = {"sustained updates with an archive": 0.8, "updates that `export` replays": 2.0}
+TITLES = ("sustained updates with an archive", "updates that `export` replays")
 KEYS_DIVISOR = 25
 """The store has this fraction of the keys of the storage workload, because a base backup is due later in a larger
 one."""
@@ -30,7 +30,7 @@ UPDATE_SECONDS_MAX = 160.0
 
 
 def measure_archive(plan: Plan, workload: Workload, directory: Path, *, until_base_backup: bool) -> list[Cell]:
-    """Return a cell for each target, or none if the plan has no raftkv.
+    """Return a cell for each of `TITLES`, or none if the plan has no raftkv.
 
     The last form of raftkv is measured, in a cluster of the first size and without TLS. With `until_base_backup`, the
     updates continue until a base backup has been taken during them.
@@ -42,10 +42,7 @@ def measure_archive(plan: Plan, workload: Workload, directory: Path, *, until_ba
     if contender is ETCD:
         return []
     kinds, load = (BASELINE, RESULT), f"{keys:,} keys, {contender.name}"
-    cells = [
-        Cell(kinds=kinds, members=size, work=ARCHIVE, title=title, load=load, unit="/s", target=target)
-        for title, target in TARGETS.items()
-    ]
+    cells = [Cell(kinds=kinds, members=size, work=ARCHIVE, title=title, load=load, unit="/s") for title in TITLES]
     try:
         for _ in range(workload.runs):
             run = _Run(contender, size, keys, workload.seconds / ROUNDS, directory)

@@ -28,8 +28,8 @@ class Cell:
     unit: str
     tls: bool = False
     place: Place | None = None
-    target: float | None = None
-    """Limit of the ratios: a minimum for rates, otherwise a maximum."""
+    label: str = ""
+    """Name in the summary plot, if it is not the title and the load."""
     kinds: tuple[str, ...]
     """Names of the engines, which are the keys of the following fields."""
     figures: dict[str, list[float]] = field(default_factory=dict)

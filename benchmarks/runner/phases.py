@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
-from benchmarks.generators.load import CheckFailed, Load
+from benchmarks.generators.load import Load
 from benchmarks.machine import keep_awake
 from benchmarks.runner.cell import Cell, Place
 from benchmarks.runner.plan import Plan
@@ -33,6 +33,7 @@ from benchmarks.scenarios.restart import restart, store_small
 from benchmarks.scenarios.stored_keys import store_many, store_mixed
 from benchmarks.scenarios.watch import CROWD_SIZES, ONE_KEY, SHAPES, Shape, WatchJob
 from benchmarks.servers.engines import Engine, EngineError, running, settle
+from tests.support.load.errors import CheckFailed
 
 MIXED, OVERLOADED, BACKGROUND, RENEW = "mixed", "overload", "background", "renew"
 FAN_OUT, WATCH, CLI, MEMORY, RESTART = "fanout", "watch", "cli", "memory", "restart"
@@ -169,7 +170,9 @@ def _watch(runner: Runner, name: str, shapes: Sequence[Shape]) -> Iterator[Cell]
     for shape in shapes:
         if runner.plan.includes(shape.load):
             place = Place("Watch of 1 key", "watchers", shape.fan_out) if name == WATCHERS else None
-            yield runner.fill(runner.cell(name, shape.title, shape.load, place=place), _for_all(WatchJob(shape)))
+            cell = runner.cell(name, shape.title, shape.load, place=place)
+            cell.label = shape.title
+            yield runner.fill(cell, _for_all(WatchJob(shape)))
 
 
 def _renew(runner: Runner, _: list[str]) -> Iterator[Cell]:

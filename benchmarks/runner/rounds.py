@@ -7,13 +7,14 @@ from pathlib import Path
 
 import grpc
 
-from benchmarks.generators.load import CheckFailed, Load
+from benchmarks.generators.load import Load
 from benchmarks.machine.wait_idle import Patience
 from benchmarks.runner.cell import Cell, Place
 from benchmarks.runner.plan import Plan
 from benchmarks.scenarios.job import Job
 from benchmarks.servers.engines import Engine, EngineError, settle
 from tests.support.load.cpu_time import process_cpu_seconds
+from tests.support.load.errors import CheckFailed
 
 
 class Runner:

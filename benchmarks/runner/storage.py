@@ -5,14 +5,14 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from benchmarks.generators.load import CheckFailed
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.plan import Plan
 from benchmarks.runner.rounds import say
-from benchmarks.scenarios.storage import FLAGS, ROWS, Row, Workload, run_step
+from benchmarks.scenarios.storage import ROWS, Row, Workload, run_step
 from benchmarks.servers.contenders import ETCD, Contender
 from benchmarks.servers.engines import running, settle
-from tests.support.load.go_client import Figures, GoClient
+from tests.support.load.errors import CheckFailed
+from tests.support.load.go_client import FLAGS, Figures, GoClient
 
 STORAGE = "storage"
 """The name of the workload for `--work`."""
@@ -50,7 +50,7 @@ def _cell(row: Row, workload: Workload, contenders: Sequence[Contender], *, tls:
         title=row.title,
         load=f"{workload.keys_on(row.members):,} keys",
         unit=row.unit,
-        target=row.target,
+        label=row.label,
     )
 
 

@@ -6,11 +6,11 @@ import time
 import urllib.request
 from pathlib import Path
 
-from benchmarks import ROOT
-from benchmarks.generators.load import CheckFailed
 from benchmarks.servers.contenders import Contender
 from benchmarks.servers.engines import Engine
+from tests.support.load.errors import CheckFailed
 from tests.support.load.go_client import Figures, GoClient
+from tests.support.paths import ROOT
 
 COMPACT_SECONDS = 2.5
 """Time between compactions. A short history keeps the store small, so that a base backup is due soon."""

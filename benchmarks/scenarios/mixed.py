@@ -5,10 +5,11 @@ from dataclasses import dataclass
 
 from benchmarks.clients.grpc_channel import Channel
 from benchmarks.generators.child_process import BUSY_MAX, generate
-from benchmarks.generators.load import CheckFailed, Load
+from benchmarks.generators.load import Load
 from benchmarks.generators.reads_and_puts import Mix, Outcome
 from benchmarks.scenarios.job import Sample
 from benchmarks.scenarios.stored_keys import SMALL
+from tests.support.load.errors import CheckFailed
 
 READS = 0.9
 """Part of the requests that are reads."""

@@ -11,9 +11,9 @@ from typing import Any
 
 import grpc
 
-from benchmarks.generators.load import CheckFailed
 from raftkv.client import AsyncClient, Client, rpcs
 from raftkv.pb import rpc_pb2 as pb
+from tests.support.load.errors import CheckFailed
 
 BARE, CLIENT = "grpcio", "client"
 KEYS, VALUE_BYTES = 1000, 256

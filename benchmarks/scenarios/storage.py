@@ -1,17 +1,15 @@
-"""The storage workload: many large values under sustained updates, as in Kubernetes, with raftkv's targets."""
+"""The storage workload: many large values under sustained updates, as in Kubernetes."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from benchmarks.generators.load import CheckFailed
 from benchmarks.servers.engines import Engine
-from tests.support.load.go_client import Figures, GoClient
+from tests.support.load.errors import CheckFailed
+from tests.support.load.go_client import Figures, GoClient, compaction_period
 
 STEPS = ("fill", "get", "list", "update", "history", "disk", "restart", "hash", "backup", "delete")
 """The steps, in the order in which they run. README.md describes them."""
 CLUSTER_MEMBERS = 3
-CLUSTER_STEPS = ("fill", "update")
-FLAGS = (f"--quota-backend-bytes={32 * 2**30}",)
-"""The only setting that differs from the defaults."""
+CLUSTER_STEPS = ("fill", "get", "list", "update")
 MEBIBYTE = 2**20
 
 
@@ -44,34 +42,29 @@ class Row:
     step: str
     figure: str
     unit: str
-    target: float | None
-    """Limit of the ratio of raftkv to etcd: a minimum for rates, otherwise a maximum."""
+    label: str
+    """Name of the row in the summary plot."""
     members: int = 1
 
 
-ROWS = (
-    Row("anonymous memory after sustained updates", "update", "anonymous_mib", "MiB", 0.5),
-    Row("sustained updates", "update", "per_second", "/s", 2),
-    Row("time to restart", "restart", "seconds", "s", 0.33),
-    Row("p99.9 of sustained updates", "update", "p999_ms", "ms", 0.5),
-    Row("sustained updates", "update", "per_second", "/s", 1.5, CLUSTER_MEMBERS),
-    Row("time to list at an older revision", "history", "seconds", "s", 0.5),
-    Row("time to list at the newest revision", "list", "seconds", "s", 0.5),
-    Row("random gets", "get", "per_second", "/s", 2),
-    Row("size on disk", "disk", "disk_mib", "MiB", 1),
-    Row("time of a backup", "backup", "seconds", "s", 1),
-    Row("time of HashKV", "hash", "seconds", "s", 3),
-    Row("pause of other writes while all keys are deleted", "delete", "pause_seconds", "s", 0.5),
-    Row("time to fill the store", "fill", "seconds", "s", None),
+_REQUEST_ROWS = (
+    Row("time to fill the store", "fill", "seconds", "s", "Put: 50 per transaction"),
+    Row("sustained updates", "update", "per_second", "/s", "Txn: compare and put"),
+    Row("p99.9 of sustained updates", "update", "p999_ms", "ms", "Txn: p99.9 latency"),
+    Row("random gets", "get", "per_second", "/s", "Range: one random key"),
+    Row("time to list at the newest revision", "list", "seconds", "s", "Range: all keys"),
 )
-
-
-def compaction_period(seconds: float) -> float:
-    """Return the seconds between compactions for updates of this duration: a quarter of it, from 1 to 10.
-
-    A shorter period would cancel a watcher that is only briefly delayed.
-    """
-    return min(max(seconds / 4, 1.0), 10.0)
+ROWS = (
+    *_REQUEST_ROWS,
+    Row("time to list at an older revision", "history", "seconds", "s", "Range: all keys, older revision"),
+    Row("anonymous memory after sustained updates", "update", "anonymous_mib", "MiB", "Memory without page cache"),
+    Row("size on disk", "disk", "disk_mib", "MiB", "Disk space"),
+    Row("time to restart", "restart", "seconds", "s", "Restart"),
+    Row("time of a backup", "backup", "seconds", "s", "Snapshot"),
+    Row("time of HashKV", "hash", "seconds", "s", "HashKV"),
+    Row("pause of other writes while all keys are deleted", "delete", "pause_seconds", "s", "Pause in a large delete"),
+    *(replace(row, members=CLUSTER_MEMBERS) for row in _REQUEST_ROWS),
+)
 
 
 def run_step(engine: Engine, client: GoClient, step: str, seconds: float) -> Figures:

@@ -5,10 +5,10 @@ from itertools import islice
 
 from benchmarks.clients.grpc_channel import Channel
 from benchmarks.clients.grpc_protocol import TXN
-from benchmarks.generators.load import CheckFailed
 from benchmarks.generators.reads_and_puts import PREFIX, key_of
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.prefix import prefix_end
+from tests.support.load.errors import CheckFailed
 
 SMALL = b"v" * 256
 """The usual value."""

@@ -8,9 +8,9 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks import ROOT
 from raftkv.testing import Program
 from tests.support import etcd_build
+from tests.support.paths import ROOT
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,5 +50,7 @@ def missing(contenders: Collection[Contender] = ()) -> str:
     if not shutil.which("h2load"):
         return "not installed: h2load (Debian: nghttp2-client)"
     if COMPILED in contenders and not any(COMPILED.directory.rglob("*.so")):
-        return f"{COMPILED.directory} has no compiled modules: run `make compiled`, or use --forms plain"
+        return (
+            f"{COMPILED.directory} has no compiled modules: run `make bench`, which builds them, or use --forms plain"
+        )
     return etcd_build.missing() if ETCD in contenders else ""

@@ -12,7 +12,7 @@ from raftkv.client._core.tls import ClientTls
 from raftkv.testing import MemberExited, MemberGroup, MemberProcess
 from tests.support.load import usage
 from tests.support.load.cpu_time import process_cpu_seconds
-from tests.support.load.tls import certificates
+from tests.support.load.tls import certificates, member_flags
 
 SETTLE_SECONDS = 3.0
 SETTLE_WINDOW_SECONDS = 0.05
@@ -129,9 +129,7 @@ def settle(*engines: Engine) -> None:
 
 def tls_flags(contender: Contender) -> list[str]:
     """Return the flags for TLS on the client port and between the members."""
-    files = {"cert": "server.pem", "key": "server.key"}
-    files |= {"peer-cert": "peer.pem", "peer-key": "peer.key", "peer-trusted-ca": "ca.pem"}
-    flags = ["--peer-client-cert-auth", *(f"--{flag}-file={certificates() / name}" for flag, name in files.items())]
+    flags = member_flags()
     # Without a separate port for HTTP, etcd passes gRPC through Go's HTTP server, which is much slower.
     return [*flags, "--listen-client-http-urls=https://127.0.0.1:0"] if contender is ETCD else flags
 

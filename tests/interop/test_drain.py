@@ -8,8 +8,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from benchmarks.servers.contenders import PLAIN
-from benchmarks.servers.engines import tls_flags
 from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2
 from raftkv.testing import Cluster
@@ -17,7 +15,7 @@ from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 from tests.integration.cluster.store_files import flip_bit
 from tests.support.load import go_client
 from tests.support.load.steady_puts import STEADY, steady_puts
-from tests.support.load.tls import certificates
+from tests.support.load.tls import certificates, member_flags
 
 DRAIN_SECONDS = 4.0
 """Time for which the clients write afterwards. They return to the member about once a second."""
@@ -41,7 +39,7 @@ def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: boo
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
     ca = certificates() / "ca.pem" if tls else None
-    flags = tls_flags(PLAIN) if tls else []
+    flags = member_flags() if tls else []
     trust = ClientTls(ca=ca) if tls else None
     with Cluster(3, flags=flags, tls=trust, peer_tls=tls) as cluster, round_robin(cluster, ca) as channel:
         victim = cluster.followers()[0]
@@ -67,7 +65,7 @@ def test_no_put_fails_because_a_member_is_repaired() -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
     ca, value = certificates() / "ca.pem", b"the value that is damaged on disk"
-    flags = [*tls_flags(PLAIN), "--scrub-interval=200ms"]
+    flags = [*member_flags(), "--scrub-interval=200ms"]
     with Cluster(3, flags=flags, tls=ClientTls(ca=ca), peer_tls=True) as cluster:
         victim = cluster.followers()[0]
         cluster.client().put("bad", value.decode())

@@ -16,20 +16,18 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import ROOT
-from benchmarks.reports import plots
-from benchmarks.scenarios.storage import FLAGS, MEBIBYTE, compaction_period
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.system.build_info import COMPILED
 from raftkv.testing import MemberGroup, MemberProcess, until
-from tests.support.load import usage
-from tests.support.load.go_client import Figures, GoClient
+from tests.support.load import plots, usage
+from tests.support.load.go_client import FLAGS, Figures, GoClient, compaction_period
 from tests.support.load.machine import describe
+from tests.support.paths import ROOT
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(4 * 3600)]
 
-GIBIBYTE = 2**30
+MEBIBYTE, GIBIBYTE = 2**20, 2**30
 STORE_GIB = float(os.environ.get("TEST_SOAK_GIB", "16"))
 STEP_SECONDS = float(os.environ.get("TEST_SOAK_STEP_SECONDS", "8"))
 MEMORY_MIB_MAX = float(os.environ.get("TEST_SOAK_MEMORY_MIB", "1024"))

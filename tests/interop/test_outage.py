@@ -1,13 +1,15 @@
-"""The outage benchmark causes its faults, and counts the puts that fail because of them."""
+"""With the default timeouts, clients soon stop using a member that is cut off or has a stalled disk."""
 
 from pathlib import Path
 
 import pytest
 
-from benchmarks.commands.outage import CUT_OFF, STALLED, measure, start
-from benchmarks.servers.contenders import PLAIN
+from raftkv.client._core.tls import ClientTls
+from raftkv.testing import Cluster
 from tests.support.load import go_client
+from tests.support.load.outage import CUT_OFF, DEFAULT_TIMEOUTS, STALLED, measure
 from tests.support.load.steady_puts import STEADY
+from tests.support.load.tls import certificates, member_flags
 from tests.support.syncs import NotPermitted
 
 
@@ -16,7 +18,8 @@ from tests.support.syncs import NotPermitted
 def test_puts_fail_only_in_the_first_seconds(fault: str, tmp_path: Path) -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
-    with start(PLAIN, tmp_path, tls=True) as cluster:
+    flags, trust = [*DEFAULT_TIMEOUTS, *member_flags()], ClientTls(ca=certificates() / "ca.pem")
+    with Cluster(3, flags=flags, directory=tmp_path, tls=trust, peer_tls=True) as cluster:
         try:
             puts = measure(cluster, fault, seconds=30.0, rate=15, leader=False)
         except NotPermitted as error:

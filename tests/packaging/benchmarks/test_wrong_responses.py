@@ -1,10 +1,6 @@
-"""The storage workload measures every row on both engines, and a lost event or a wrong value invalidates a run."""
+"""The load generators detect wrong responses, which would otherwise look like speed."""
 
 import contextlib
-import mmap
-import os
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,90 +9,31 @@ from typing import Any
 import grpc
 import pytest
 
-from benchmarks.generators.load import CheckFailed
-from benchmarks.reports import table
-from benchmarks.runner.cell import Cell
-from benchmarks.scenarios.storage import ROWS
-from benchmarks.servers import engines
-from benchmarks.servers.contenders import ETCD, PLAIN
 from raftkv.pb import rpc_pb2 as pb
-from tests.support.benchmark_command import bench, needs_h2load
-from tests.support.load import go_client, usage
+from raftkv.testing import MemberGroup
+from tests.support import etcd_build
+from tests.support.benchmark_command import bench, needs_h2load, python
+from tests.support.load import go_client
+from tests.support.load.errors import CheckFailed
 from tests.support.load.go_client import GoClient
-
-TINY = ("--keys=300", "--duration=0.4")
-MEBIBYTE = 2**20
-
-
-@pytest.fixture(autouse=True)
-def _needs_go() -> None:
-    if reason := go_client.missing():
-        pytest.skip(reason)
+from tests.support.paths import ROOT
 
 
 @needs_h2load
 @pytest.mark.etcd
-def test_every_row_is_measured_and_printed_first(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    code, cells = bench(tmp_path, "put,storage", *TINY, "--load=1x1", "--requests=1", "--rounds=1")
-    assert code == 0
-    assert [cell["title"] for cell in cells] == [*(row.title for row in ROWS if row.members == 1), "Put 256 B"]
-    assert all(cell["ratios"]["plain"] > 0 for cell in cells)
-    output = capsys.readouterr().out
-    assert output.index("| etcd | plain | plain ÷ etcd | target | met |") < output.index("Microbenchmarks")
-    assert os.listdir(tmp_path) == ["figures.json"]
+def test_refused_writes_fail_the_command(tmp_path: Path) -> None:
+    """This etcd refuses every put as too large. Like all gRPC errors, the refusal has HTTP status 200."""
+    for name in etcd_build.MODULES:
+        (tmp_path / name).write_text(f'#!/bin/sh\nexec "{etcd_build.find(name)}" "$@" --max-request-bytes=200\n')
+        (tmp_path / name).chmod(0o755)
+    status, cells = bench(tmp_path, "put", "--load=10x10", "--requests=100", TEST_ETCD_BIN=str(tmp_path))
+    assert status == 1
+    assert [(cell["failure"], cell["ratios"]) for cell in cells] == [("etcd: 100 writes made 0 revisions", {})]
 
 
-@needs_h2load
-@pytest.mark.etcd
-def test_a_failed_step_invalidates_all_rows_of_its_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def run(self: GoClient, endpoint: str, step: str, *_: float) -> dict[str, float]:
-        if step == "update":
-            raise CheckFailed("the watcher missed 1 of 9 events")
-        return {"seconds": 1.0}
-
-    monkeypatch.setattr(GoClient, "run", run)
-    code, cells = bench(tmp_path, "storage", "--steps=list,update,disk", *TINY)
-    assert code == 1
-    assert [(cell["failure"], cell["ratios"]) for cell in cells] == [("etcd: the watcher missed 1 of 9 events", {})] * 5
-
-
-@pytest.mark.etcd
-def test_with_tls_etcd_serves_grpc_on_a_port_of_its_own(tmp_path: Path) -> None:
-    with engines.running(ETCD, 1, tmp_path, tls=True) as engine:
-        assert GoClient(directory=tmp_path, keys=60).run(engine.leader().endpoint, "fill")["operations"] == 60
-    assert "single port" not in (tmp_path / "m0.log").read_text()
-
-
-@pytest.mark.parametrize(
-    ("unit", "raftkv", "expected"),
-    [
-        ("/s", 30.0, "10.0/s | 30.0/s | **3.00** | at least 2 | yes"),
-        ("/s", 10.0, "10.0/s | 10.0/s | **1.00** | at least 2 | no"),
-        ("s", 30.0, "10.0 s | 30.0 s | **3.00** | at most 2 | no"),
-        ("s", 10.0, "10.0 s | 10.0 s | **1.00** | at most 2 | yes"),
-    ],
-)
-def test_a_target_is_a_minimum_only_for_rates(unit: str, raftkv: float, expected: str) -> None:
-    figures = {"etcd": [10.0], "plain": [raftkv]}
-    cell = Cell(kinds=(*figures,), members=1, work="", title="T", load="9 keys", unit=unit, target=2, figures=figures)
-    assert table.storage_markdown([cell], {}, "make bench").endswith(f"| T | 1 member, 9 keys | {expected} |")
-
-
-def test_anonymous_memory_includes_children_and_shared_memory_but_no_files(tmp_path: Path) -> None:
-    size = 64 * MEBIBYTE
-    (tmp_path / "file").write_bytes(bytes(size))
-    code = f"import mmap; a = b'x' * {size}; b = mmap.mmap(-1, {size}); b.write(a); print(flush=True); input()"
-    before = usage.anonymous_bytes(os.getpid())
-    with (
-        (tmp_path / "file").open("rb") as file,
-        mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapped,
-        subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child,
-    ):
-        assert mapped.find(b"x") == -1
-        child.stdout.readline()
-        added = usage.anonymous_bytes(os.getpid()) - before
-        child.communicate(b"\n")
-    assert 2 * size - 8 * MEBIBYTE < added < 2.5 * size
+def test_the_doctests_of_the_checks_pass() -> None:
+    files = [str(path) for path in (ROOT / "benchmarks").rglob("*.py") if ">>> " in path.read_text()]
+    assert python("-m", "doctest", "-o", "ELLIPSIS", *files) == 0
 
 
 @contextlib.contextmanager
@@ -139,10 +76,10 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, GoCl
     if reason := go_client.missing():
         pytest.skip(reason)
     directory = tmp_path_factory.mktemp("filled")
-    with engines.running(PLAIN, 1, directory) as engine:
+    with MemberGroup(1, directory=directory) as group:
         client = GoClient(directory=directory, keys=8)
-        client.run(engine.leader().endpoint, "fill")
-        yield engine.leader().endpoint, client
+        client.run(group.leader().client_url, "fill")
+        yield group.leader().client_url, client
 
 
 FAULTS = {

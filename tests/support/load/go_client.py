@@ -5,15 +5,25 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.generators.load import CheckFailed
 from scripts.go import GoError
 from tests.support.etcd_build import build_program
+from tests.support.load.errors import CheckFailed
 from tests.support.load.tls import certificates, uses_tls
 
 SOURCES = Path(__file__).with_name("storage_client")
+FLAGS = (f"--quota-backend-bytes={32 * 2**30}",)
+"""The flags that a member needs for this workload, which exceeds the default quota."""
 
 Figures = dict[str, float]
 """The results of a step. Each name includes its unit."""
+
+
+def compaction_period(seconds: float) -> float:
+    """Return the seconds between compactions for updates of this duration: a quarter of it, from 1 to 10.
+
+    A shorter period would cancel a watcher that is only briefly delayed.
+    """
+    return min(max(seconds / 4, 1.0), 10.0)
 
 
 def missing(sources: Path = SOURCES) -> str:

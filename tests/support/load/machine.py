@@ -8,7 +8,7 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-from benchmarks import ROOT
+from tests.support.paths import ROOT
 
 RECORD_BYTES = 320
 SYNCS = 200

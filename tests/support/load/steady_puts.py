@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.generators.load import CheckFailed
 from tests.support.etcd_build import build_program
+from tests.support.load.errors import CheckFailed
 from tests.support.load.go_client import SOURCES
 
 STEADY = SOURCES / "steady"

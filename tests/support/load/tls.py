@@ -1,4 +1,4 @@
-"""The certificates that all servers and clients of a benchmark share."""
+"""The certificates that all servers and clients under load share."""
 
 import atexit
 import shutil
@@ -8,7 +8,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-from benchmarks import ROOT
+from tests.support.paths import ROOT
 
 
 def uses_tls(endpoint: str) -> bool:
@@ -18,9 +18,16 @@ def uses_tls(endpoint: str) -> bool:
 
 @cache
 def certificates() -> Path:
-    """Return a directory with the files of `make certs`. It is removed when this process exits."""
+    """Return a directory with the files of scripts/certs.py. It is removed when this process exits."""
     directory = tempfile.mkdtemp(prefix="raftkv-certs-")
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
     script = ROOT / "scripts" / "certs.py"
     subprocess.run([sys.executable, script, "--directory", directory], stdout=subprocess.DEVNULL, check=True)
     return Path(directory)
+
+
+def member_flags() -> list[str]:
+    """Return the flags for TLS on the client port and between the members."""
+    files = {"cert": "server.pem", "key": "server.key"}
+    files |= {"peer-cert": "peer.pem", "peer-key": "peer.key", "peer-trusted-ca": "ca.pem"}
+    return ["--peer-client-cert-auth", *(f"--{flag}-file={certificates() / name}" for flag, name in files.items())]
