@@ -46,7 +46,7 @@ MODULES = (
     "transport/grpc/method transport/grpc/multiplexer transport/grpc/requests transport/grpc/stream_responses",
     "transport/grpc/unary_call",
     "transport/http/connection transport/http/frames transport/http/hpack transport/http/http2 transport/http/limits",
-    "transport/http/requests transport/http/stream",
+    "transport/http/connection_drain transport/http/requests transport/http/stream transport/http/unread_responses",
     "transport/peer/codec transport/peer/connection transport/peer/transport",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import rpc_pb2
-from raftkv.transport.grpc.drain import Headers
+from raftkv.transport.grpc.drain import Headers, Rule
 
 WATCH = "/etcdserverpb.Watch/Watch"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -55,7 +55,7 @@ _BY_MESSAGE = {
 }
 
 
-def is_local(path: str) -> bool | Callable[[bytes], bool]:
+def is_local(path: str) -> Rule:
     """Return whether a call needs no quorum, or a function that tells from its request message."""
     return _BY_MESSAGE.get(path) or path in _LOCAL or not path.startswith(_NEED_QUORUM)
 
@@ -65,8 +65,8 @@ def is_leader_stream(path: str, headers: Headers) -> bool:
     return path in _STREAMS and headers.get(b"hasleader") == b"true"
 
 
-def served_when_cut_off(path: str, headers: Headers) -> bool | Callable[[bytes], bool]:
-    """Return `GrpcDrainPolicy.serves` for a member without a leader.
+def served_when_cut_off(path: str, headers: Headers) -> Rule:
+    """Select the calls served by a member without a leader.
 
     A stream that requires a leader is served, so that it ends with `no leader`. That is how a client whose streams were
     ended learns that no other member is better off.
@@ -75,17 +75,17 @@ def served_when_cut_off(path: str, headers: Headers) -> bool | Callable[[bytes],
 
 
 def served_without_replica(path: str, headers: Headers) -> bool:
-    """Return `GrpcDrainPolicy.serves` for a member without a replica. Status is about this member, so it gets the
+    """Select the calls served by a member without a replica. Status is about this member, so it gets the
     error."""
     return path == STATUS
 
 
 def served_when_joining(path: str, headers: Headers) -> bool:
-    """Return `GrpcDrainPolicy.serves` for a joining member. raftkv's client calls the health service before Status."""
+    """Select the calls served by a joining member. raftkv's client calls the health service before Status."""
     return path == STATUS or not path.startswith(_NEED_QUORUM)
 
 
-def served_when_stalled(path: str, headers: Headers) -> bool | Callable[[bytes], bool]:
-    """Return `GrpcDrainPolicy.serves` for a member that has a leader, but a stalled or full disk. Renewals need no
+def served_when_stalled(path: str, headers: Headers) -> Rule:
+    """Select the calls served by a member that has a leader, but a stalled or full disk. Renewals need no
     disk."""
     return path == KEEP_ALIVE or is_local(path)

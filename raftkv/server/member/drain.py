@@ -1,4 +1,8 @@
-"""Sends the clients of a member to the other members, and lets them return. See docs/decisions/0030."""
+"""Drains the clients of a member: makes them use the other members until it can serve again.
+
+A member drains clients in every state but serving. In the state draining it has its data, and still serves the calls
+that need no quorum. See docs/decisions/0030.
+"""
 
 import logging
 from collections.abc import Callable, Iterable
@@ -21,20 +25,20 @@ from raftkv.server.api.drain import (
 )
 from raftkv.server.gateway.metrics import counter, gauge
 from raftkv.transport.grpc import App
-from raftkv.transport.grpc.drain import GrpcDrainPolicy, Headers, Refuses, Serves, refuse
+from raftkv.transport.grpc.drain import GrpcDrainPolicy, Headers, Refuses, Serves
 from raftkv.transport.http.drain import DrainPolicy
 
 logger = logging.getLogger(__name__)
 
 
 class ClientDrain:
-    """Switches the client port between serving its clients and sending them away. It outlives a replica."""
+    """Switches the client port between serving its clients and draining them. It outlives a replica."""
 
     def __init__(self, set_drain_policy: Callable[[DrainPolicy | None], None]) -> None:
         """`set_drain_policy` switches the servers of the client port."""
         self._set_drain_policy = set_drain_policy
-        self._screen: GrpcDrainPolicy | None = None
-        """Set while clients are sent away."""
+        self._policy: GrpcDrainPolicy | None = None
+        """Set while clients are drained."""
         self._logged = False
         self._calls = 0
 
@@ -63,37 +67,39 @@ class ClientDrain:
         *,
         quietly: bool = False,
     ) -> None:
-        """Drain clients, except for the calls that `serves` selects. `refusal` is for raftkv's own client.
+        """Begin to drain clients, or change the policy of the current drain.
 
-        Unless `quietly` is set, the beginning and the end are logged.
+        Args:
+            reason: why the member cannot serve, for the log and for clients.
+            serves: selects the calls that are still served.
+            refusal: returns the error for raftkv's own client and the JSON gateway; by default, it gives the reason.
+            refuses: selects the calls that get an error before a GOAWAY excludes them.
+            quietly: do not log the beginning and the end.
         """
         if not quietly and not self._logged:
             logger.warning("draining clients to the other members, because %s", reason)
             self._logged = True
         text = f"{DRAIN_MESSAGE}, because {reason}"
-        self._screen = GrpcDrainPolicy(serves, refusal or (lambda: StatusError(Code.UNAVAILABLE, text)), self._count)
-        self._set_drain_policy(DrainPolicy(text, self._screen, partial(refuse, refuses)))
+        refusal = refusal or partial(StatusError, Code.UNAVAILABLE, text)
+        self._policy = GrpcDrainPolicy(text, serves, refuses, refusal, self._count)
+        self._set_drain_policy(self._policy)
 
     def end(self) -> None:
         """Serve all clients again. Safe to call twice."""
         if self._logged:
             logger.info("serving all clients again")
-        if self._screen is not None:
-            self._screen, self._logged = None, False
+        if self._policy is not None:
+            self._policy, self._logged = None, False
             self._set_drain_policy(None)
 
-    def screen_json(self, path: str, metadata: Iterable[tuple[bytes, bytes]], request: Message) -> StatusError | None:
-        """Return the error for a call of the JSON gateway, if a gRPC client would be sent away with that call.
+    def json_error(self, path: str, metadata: Iterable[tuple[bytes, bytes]], request: Message) -> StatusError | None:
+        """Return the error for a call of the JSON gateway, if the same gRPC call would be drained.
 
         Its code is UNAVAILABLE, the only one after which clients such as Patroni try another member.
         """
-        if self._screen is None:
+        if self._policy is None:
             return None
-        served = self._screen.serves(path, dict(metadata))
-        if served if isinstance(served, bool) else served(request.SerializeToString()):
-            return None
-        self._count()
-        return self._screen.refusal()
+        return self._policy.error_for(path, dict(metadata), request.SerializeToString)
 
     def _count(self) -> None:
         self._calls += 1
@@ -101,8 +107,8 @@ class ClientDrain:
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4."""
         own = (
-            gauge("raftkv_draining_clients", "1 while clients are sent to the other members.", bool(self._screen)),
-            counter("raftkv_drained_calls_total", "Calls that were sent to the other members.", self._calls),
+            gauge("raftkv_draining_clients", "1 while clients are drained to the other members.", bool(self._policy)),
+            counter("raftkv_drained_calls_total", "Calls that were drained to the other members.", self._calls),
         )
         return "".join(own).encode()
 

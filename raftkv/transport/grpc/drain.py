@@ -12,45 +12,64 @@ from raftkv.transport.http.frames import header_block
 from raftkv.transport.http.stream import Stream
 
 Headers = Mapping[bytes, bytes]
-Serves = Callable[[str, Headers], bool | Callable[[bytes], bool]]
-"""Returns for the path and headers of a call whether it is served, or a function that tells from its message."""
+Rule = bool | Callable[[bytes], bool]
+"""Whether a call is served, or a function that decides this from its request message."""
+Serves = Callable[[str, Headers], Rule]
+"""Returns the rule for the path and headers of a call."""
 Refuses = Callable[[str, Headers], StatusError | None]
 """Returns for the path and headers of a call the status that it gets instead of a GOAWAY; None: there is none."""
 
 
 @dataclass(frozen=True, slots=True)
 class GrpcDrainPolicy:
-    """An `DrainPolicy.screen` that turns gRPC calls away unless they are to be served. Other requests are always
-    served."""
+    """The `DrainPolicy` for gRPC: it drains the calls that `serves` rejects. Other HTTP requests are always served."""
 
+    reason: str
+    """The debug data of GOAWAY frames."""
     serves: Serves
+    refuses: Refuses
     refusal: Callable[[], StatusError]
     """Returns the status for a client that fails over by itself."""
     count: Callable[[], None]
-    """Called for each call that is turned away."""
+    """Called for each call that is drained."""
 
-    def __call__(self, request: Stream, fails_over: bool) -> DrainAction:
+    def decide(self, request: Stream, fails_over: bool) -> DrainAction:
+        """Decide on a request that has not started. If its client `fails_over`, a drained call gets `refusal`."""
         headers = dict(request.scope["headers"])
-        served = not is_grpc(headers.get(b"content-type", b"")) or self.serves(request.scope["path"], headers)
-        if not isinstance(served, bool):
-            if not request.request_ended and request.unread_bytes < MAX_UNDECIDED_BYTES:
-                return DrainAction.UNDECIDED
-            message = _message(request.body, headers.get(b"grpc-encoding", b""))
-            served = message is not None and served(message)
-        if served:
+        if not is_grpc(headers.get(b"content-type", b"")):
             return DrainAction.SERVE
-        self.count()
+        rule = self.serves(request.scope["path"], headers)
+        if callable(rule) and not request.request_ended and request.unread_bytes < MAX_UNDECIDED_BYTES:
+            return DrainAction.UNDECIDED
+        error = self._error(rule, lambda: _message(request.body, headers.get(b"grpc-encoding", b"")))
+        if error is None:
+            return DrainAction.SERVE
         if not fails_over:
             return DrainAction.EXCLUDE
-        request.run(send_status(request.send, self.refusal(), started=False))
+        request.run(send_status(request.send, error, started=False))
         return DrainAction.ANSWERED
 
+    def before_exclusion(self, request: Stream) -> None:
+        """End a call that has not started, if `refuses` has a status for it."""
+        if error := self.refuses(request.scope["path"], dict(request.scope["headers"])):
+            status = ((b"grpc-status", b"%d" % error.code), (b"grpc-message", percent_encode(error.message)))
+            request.try_respond(header_block(((b":status", b"200"), *HEADERS)), b"", header_block(status))
 
-def refuse(refuses: Refuses, request: Stream) -> None:
-    """End a call that has not started, if `refuses` has a status for it. This is an `DrainPolicy.refuse`."""
-    if error := refuses(request.scope["path"], dict(request.scope["headers"])):
-        status = ((b"grpc-status", b"%d" % error.code), (b"grpc-message", percent_encode(error.message)))
-        request.try_respond(header_block(((b":status", b"200"), *HEADERS)), b"", header_block(status))
+    def error_for(self, path: str, headers: Headers, message: Callable[[], bytes]) -> StatusError | None:
+        """Return the error for a call that came through a gateway; None if it is served. `message` encodes it."""
+        return self._error(self.serves(path, headers), message)
+
+    def _error(self, rule: Rule, message: Callable[[], bytes | None]) -> StatusError | None:
+        """Apply a rule to a call, and count the call if it is drained. The message is read only if it is needed."""
+        if isinstance(rule, bool):
+            served = rule
+        else:
+            encoded = message()
+            served = encoded is not None and rule(encoded)
+        if served:
+            return None
+        self.count()
+        return self.refusal()
 
 
 def _message(body: bytes, encoding: bytes) -> bytes | None:

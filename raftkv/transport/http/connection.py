@@ -2,6 +2,9 @@
 
 Frames are parsed, and requests started, in the event-loop iteration that receives them: there is no thread or queue
 between the socket and the application.
+
+This module handles frames, flow control and the life of streams. `connection_drain` moves a client to other servers.
+`unread_responses` and `limits` protect the server from clients that read too little or send too much.
 """
 
 import asyncio
@@ -11,20 +14,14 @@ from collections.abc import Callable
 from raftkv.protocol.drain import FAILOVER_HEADER_BYTES
 from raftkv.transport.http import frames, limits
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
-from raftkv.transport.http.drain import (
-    CLOSE_SECONDS,
-    MAX_DELAYED_BYTES,
-    MAX_UNDECIDED,
-    MAX_UNDECIDED_BYTES,
-    SETTINGS_DELAY_SECONDS,
-    DrainAction,
-    DrainPolicy,
-)
+from raftkv.transport.http.connection_drain import ConnectionDrain, Drainable
+from raftkv.transport.http.drain import DrainPolicy
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.transport.http.limits import BATCH_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
 from raftkv.transport.http.requests import SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
-from raftkv.transport.http.stream import Stream, StreamOwner
+from raftkv.transport.http.stream import Stream
+from raftkv.transport.http.unread_responses import UnreadResponses
 
 logger = logging.getLogger(__name__)
 
@@ -38,10 +35,6 @@ ITERATION_WORK = 128
 unit, and one more per 64 bytes. The remaining data is processed later by the `FairScheduler`."""
 FIRST_READ_WORK = 16
 """The same for the first data of a connection, because a client can open a new connection for every flood."""
-UNREAD_STREAM_BYTES = 4 << 10
-"""Bytes in flight for the stream of a complete response that waits for its client, in addition to its data."""
-MAX_UNREAD_ABOVE_LIMIT = 8
-"""Maximum number of such responses that a connection may add while the limit on bytes in flight is reached."""
 GRPC_GO_BDP_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
 BDP_PING_SECONDS = 0.05
@@ -51,12 +44,16 @@ A client receives at most one window per iteration. grpc-go enlarges its window 
 than ever before. After one fast response from an idle member, the window would stay too small for a busy one."""
 
 
-class Connection(StreamOwner):
+class Connection(Drainable):
     """The server side of a connection.
 
     Invariants:
     1. `_streams` holds exactly the streams whose response is not complete.
     2. `_running` holds exactly the streams whose application has not finished.
+    3. The application never sees a stream above `_last_started`, so a client may repeat what a GOAWAY excludes.
+    4. No stream is opened once `shutting_down` is set.
+    5. `_drain` and `_unread` exist from their first use until the connection is lost. They refer to the connection, and
+       would otherwise keep it in memory until the next garbage collection.
     """
 
     def __init__(
@@ -68,12 +65,19 @@ class Connection(StreamOwner):
         user: str = "",
         load: ServerLoad | None = None,
         ping_seconds: float = 0.0,
-        away: DrainPolicy | None = None,
+        drain_policy: DrainPolicy | None = None,
     ) -> None:
-        """`on_close` is called once the connection is closed and the application has finished all its requests.
+        """Take over an accepted connection, and send the server's SETTINGS.
 
-        `user` is the name in the client's certificate. `ping_seconds` is the minimum time between pings (0: no limit).
-        `away` is given while the server drains its clients.
+        Args:
+            app: the application that handles the requests.
+            transport: the socket, after any TLS handshake.
+            max_concurrent_streams: the number of open streams above which requests are refused.
+            on_close: called once the connection is closed and the application has finished all its requests.
+            user: the name in the client's certificate.
+            load: the limits and counters that all connections of the server share.
+            ping_seconds: the minimum time between the client's pings; 0: no limit.
+            drain_policy: the policy, if the server is draining its clients.
         """
         super().__init__(load or ServerLoad())
         self._transport = transport
@@ -84,7 +88,6 @@ class Connection(StreamOwner):
         self._max_streams = max_concurrent_streams
         self._on_close = on_close
         self._preface_received = False
-        self._shutting_down = False
         self._lost = False
         self._lingering_close: LingeringClose | None = None
         self._complete_reads = 0
@@ -99,21 +102,14 @@ class Connection(StreamOwner):
         self._last_started = 0
         """Last stream that the application may have seen, for GOAWAY."""
         self._running: set[Stream] = set()
-        self._new_requests: list[Stream] = []
         self._receive_window = CONNECTION_WINDOW_BYTES
         self._unacknowledged = 0
-        self._unread_responses: dict[Stream, int] = {}
-        """Complete responses that wait for the client, and their unsent bytes at the last check."""
-        self._unread_above_limit: set[Stream] = set()
-        self._progress_timer: asyncio.TimerHandle | None = None
-        self._drain_policy = away
-        self._delay_timer: asyncio.TimerHandle | None = None
-        """Runs while all output is held back, beginning with our SETTINGS."""
-        self._close_timer: asyncio.TimerHandle | None = None
-        """Runs while a client that was sent away may close the connection itself."""
-        if away is not None:
+        self._unread: UnreadResponses | None = None
+        self._drain: ConnectionDrain | None = None
+        if drain_policy is not None:
             self._corked = True
-            self._delay_timer = self._loop.call_later(SETTINGS_DELAY_SECONDS, self._end_delay)
+            self._drain = ConnectionDrain(self, self._loop)
+            self._drain.begin_with_delay(drain_policy)
         self.write_frames(
             frames.settings(
                 [
@@ -142,10 +138,15 @@ class Connection(StreamOwner):
         self._received = b""
         if self._lingering_close is not None:
             self._lingering_close.closed()
-        for timer in (self._frame_timer, self._progress_timer, self._bdp_timer, self._delay_timer, self._close_timer):
+        for timer in (self._frame_timer, self._bdp_timer):
             if timer is not None:
                 timer.cancel()
-        self._unread_responses.clear()
+        if self._drain is not None:
+            self._drain.close()
+            self._drain = None
+        if self._unread is not None:
+            self._unread.close()
+            self._unread = None
         self._output.clear()
         self._ready.clear()
         self._cancel_all()
@@ -169,11 +170,12 @@ class Connection(StreamOwner):
             self._apply_initial_window()
         except ProtocolError as error:
             self._fail(error)
-        if self._drain_policy is None:
-            self._start_requests()
+        drain = self._drain
+        if drain is None:
+            self.start_requests()
         else:
-            self._screen_requests(self._drain_policy)
-        if self._delay_timer is None:
+            drain.after_read(self._last_stream > 0, self._output_bytes)
+        if drain is None or not drain.delays_output():
             self._corked = False
             self._write_output()
         used = budget - self._budget
@@ -271,7 +273,7 @@ class Connection(StreamOwner):
         if request is None:
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.PROTOCOL_ERROR))
             return
-        if self._shutting_down:
+        if self.shutting_down:
             # Our GOAWAY told the client that this request is not processed; it retries on another connection.
             return
         # A call keeps its headers twice: as they arrived, and as its metadata.
@@ -290,7 +292,7 @@ class Connection(StreamOwner):
         stream.counted_bytes, stream.above_limit = counted, above_limit
         self.load.bytes += counted
         self._streams[stream_id] = stream
-        self._new_requests.append(stream)
+        self.new_requests.append(stream)
         if flags & frames.END_STREAM:
             self._end_request(stream)
 
@@ -335,13 +337,14 @@ class Connection(StreamOwner):
     def _receive_goaway(self, last_stream: int) -> None:
         """Close the connection after the last response, because the client sends no more requests."""
         self.shutdown()
-        self._stop_waiting()
+        if self._drain is not None:
+            self._drain.end_grace_period()
 
     # Requests
 
-    def _start_requests(self) -> None:
+    def start_requests(self) -> None:
         """Run the application for new requests, except for those that the same data reset."""
-        new, self._new_requests = self._new_requests, []
+        new, self.new_requests = self.new_requests, []
         try_inline = self._try_inline
         for stream in new:
             if stream.closed:
@@ -357,8 +360,8 @@ class Connection(StreamOwner):
         self._running.discard(stream)
         if self._lost and not self._running:
             self._on_close(self)
-        if self._shutting_down:
-            self._close_if_finished()
+        if self.shutting_down:
+            self.close_if_finished()
 
     def consume(self, stream: Stream, size: int) -> None:
         """Return the flow-control window for request data that the application has read (WINDOW_UPDATE)."""
@@ -387,36 +390,13 @@ class Connection(StreamOwner):
             self._write_output()
 
     def expect_progress(self, stream: Stream) -> None:
-        """Reset a stream whose response is complete if the client reads none of it for `STALLED_RESPONSE_SECONDS`.
-
-        Above the limit on bytes in flight, reset it at once if too many already wait. A small response to a request
-        that arrived below the limit may always wait, because it is likely to acknowledge a write.
-        """
-        load, size = self.load, stream.unsent_bytes
-        if stream.above_limit or (size > UNREAD_STREAM_BYTES and load.bytes - size >= load.max_bytes):
-            if len(self._unread_above_limit) >= MAX_UNREAD_ABOVE_LIMIT:
-                # Not `reset`, which would cancel the task that is sending this response.
-                self.write_frames(frames.number_frame(frames.RST_STREAM, stream.id, ErrorCode.ENHANCE_YOUR_CALM))
-                self._close_stream(stream)
-                return
-            self._unread_above_limit.add(stream)
-        stream.counted_bytes += UNREAD_STREAM_BYTES
-        load.bytes += UNREAD_STREAM_BYTES
-        self._watch_progress(stream)
-
-    def _watch_progress(self, stream: Stream) -> None:
-        self._unread_responses[stream] = stream.unsent_bytes
-        if self._progress_timer is None:
-            self._progress_timer = self._loop.call_later(limits.STALLED_RESPONSE_SECONDS, self._check_progress)
-
-    def _check_progress(self) -> None:
-        self._progress_timer = None
-        unread, self._unread_responses = self._unread_responses, {}
-        for stream, before in unread.items():
-            if stream.unsent_bytes == before and stream.unsent:
-                self.reset(stream, ErrorCode.CANCEL)
-            elif stream.unsent:
-                self._watch_progress(stream)
+        """Let a complete response wait for the client, or reset its stream if too many already wait."""
+        if self._unread is None:
+            self._unread = UnreadResponses(self._loop, self.load, self.reset)
+        if not self._unread.try_add(stream):
+            # Not `reset`, which would cancel the task that is sending this response.
+            self.write_frames(frames.number_frame(frames.RST_STREAM, stream.id, ErrorCode.ENHANCE_YOUR_CALM))
+            self._close_stream(stream)
 
     def reset(self, stream: Stream, code: ErrorCode, discarded: int = 0) -> None:
         """Reset a stream and cancel its request; `discarded` is the size of data received for it but not kept."""
@@ -440,105 +420,61 @@ class Connection(StreamOwner):
         self.load.bytes -= stream.unsent_bytes + stream.counted_bytes
         if stream.counted_bytes:
             stream.counted_bytes = 0
-            self._unread_responses.pop(stream, None)
-            self._unread_above_limit.discard(stream)
+            if self._unread is not None:
+                self._unread.discard(stream)
         stream.close()
-        if self._shutting_down:
-            self._loop.call_soon(self._close_if_finished)
+        if self.shutting_down:
+            self._loop.call_soon(self.close_if_finished)
 
-    # Sending the client away
+    # Drain
 
-    def set_drain_policy(self, away: DrainPolicy | None) -> None:
-        """Send GOAWAY and screen new requests; None: serve all requests again. Requests that have started continue."""
-        self._drain_policy = away
-        if away is None:
-            self._end_delay()
-            self._start_requests()
-        elif self._delay_timer is None and not self._fails_over():
-            self._go_away(self._new_requests, away.reason)
+    def set_drain_policy(self, policy: DrainPolicy | None) -> None:
+        """Drain the client with this policy; None: serve all requests again. Requests that have started continue."""
+        if self._drain is None:
+            if policy is None or self._lost:
+                return
+            self._drain = ConnectionDrain(self, self._loop)
+        self._drain.set_policy(policy)
 
-    def _fails_over(self) -> bool:
-        """Whether the client has one connection for each server, and chooses another one after an error."""
+    def fails_over(self) -> bool:
         return self._peer_header_bytes == FAILOVER_HEADER_BYTES
 
-    def _end_delay(self) -> None:
-        if self._delay_timer is not None:
-            self._delay_timer.cancel()
-            self._delay_timer = None
-            self._corked = False
-            self._write_output()
+    def add_running(self, stream: Stream) -> None:
+        self._running.add(stream)
 
-    def _screen_requests(self, away: DrainPolicy) -> None:
-        """Start new requests in order, until one must be excluded or needs the rest of its body.
-
-        GOAWAY excludes all streams above one ID, so no request may start before all earlier ones have a verdict.
-        """
-        fails_over = self._fails_over()
-        # A client that does not wait for our SETTINGS, such as a health probe, is not diverted by their delay.
-        if self._last_stream or fails_over or self._output_bytes > MAX_DELAYED_BYTES:
-            self._end_delay()
-        waiting = [stream for stream in self._new_requests if not stream.closed]
-        self._new_requests = []
-        while waiting:
-            verdict = away.screen(waiting[0], fails_over)
-            if verdict is DrainAction.SERVE:
-                self._new_requests.append(waiting.pop(0))
-                self._start_requests()
-            elif verdict is DrainAction.ANSWERED:
-                self._running.add(waiting.pop(0))
-            elif verdict is DrainAction.UNDECIDED and _may_wait(waiting):
-                self._new_requests = waiting
-                return
-            else:
-                for stream in waiting:
-                    away.refuse(stream)
-                self._go_away(waiting, away.reason)
-                return
-
-    def _go_away(self, excluded: list[Stream], reason: str) -> None:
-        """Send a GOAWAY that excludes these requests, which are the last ones and have not started."""
-        if self.closed or (self._shutting_down and not excluded):
-            return
-        if excluded:
-            self._last_started = max(0, excluded[0].id - 2)
-            self._new_requests = []
-        self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR, reason))
-        if not self._shutting_down:
-            self._shutting_down = True
-            self._close_timer = self._loop.call_later(CLOSE_SECONDS, self._stop_waiting)
-        for stream in excluded:
-            self._close_stream(stream)
-
-    def _stop_waiting(self) -> None:
-        """Stop waiting for the client to close the connection."""
-        if self._close_timer is not None:
-            self._close_timer.cancel()
-            self._close_timer = None
-            self._close_if_finished()
+    def uncork(self) -> None:
+        self._corked = False
+        self._write_output()
 
     # Shutdown
 
     def shutdown(self) -> None:
         """Accept no more requests (GOAWAY), and close the connection after the last response."""
-        if self._drain_policy is not None and not self._fails_over():
-            self._end_delay()
-            self._go_away([], self._drain_policy.reason)
-        elif not self._shutting_down and not self.closed:
-            self._shutting_down = True
-            self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR))
-        self._close_if_finished()
+        if self._drain is not None:
+            self._drain.before_shutdown()
+        self.go_away([], "")
+        self.close_if_finished()
 
-    def _close_if_finished(self) -> None:
-        if (
-            self._shutting_down
-            and not self._streams
-            and not self._running
-            and not self.closed
-            and self._close_timer is None
-        ):
+    def go_away(self, excluded: list[Stream], reason: str) -> None:
+        """Send a graceful GOAWAY. A second one is sent only if it excludes more requests."""
+        if self.closed or (self.shutting_down and not excluded):
+            return
+        if excluded:
+            self._last_started = max(0, excluded[0].id - 2)
+            self.new_requests = []
+        self.shutting_down = True
+        self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR, reason))
+        for stream in excluded:
+            self._close_stream(stream)
+
+    def close_if_finished(self) -> None:
+        if self.closed or not self.shutting_down or self._streams or self._running:
+            return
+        if self._drain is None or not self._drain.in_grace_period():
             self._close()
 
     def abort(self) -> None:
+        """Cancel all requests, and close the socket without sending what waits."""
         for stream in tuple(self._running):
             self._cancel(stream)
         if self._transport is not None:
@@ -558,7 +494,3 @@ class Connection(StreamOwner):
         self._budget = 0
         self._cancel_all()
         self._lingering_close = LingeringClose(self._transport)
-
-
-def _may_wait(undecided: list[Stream]) -> bool:
-    return len(undecided) <= MAX_UNDECIDED and sum([one.unread_bytes for one in undecided]) <= MAX_UNDECIDED_BYTES

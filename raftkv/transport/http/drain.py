@@ -1,39 +1,37 @@
-"""What a server needs to know to send its HTTP/2 clients to other servers. docs/decisions/0030 explains the method."""
+"""The policy by which a server drains its HTTP/2 clients: it keeps its port open, but makes them use other servers.
 
-from collections.abc import Callable
-from dataclasses import dataclass
+`connection_drain` applies a policy to one connection. docs/decisions/0030 explains the method.
+"""
+
 from enum import Enum
+from typing import Protocol
 
 from raftkv.transport.http.stream import Stream
 
-SETTINGS_DELAY_SECONDS = 1.0
-"""Delay of the server's SETTINGS on a new connection. gRPC clients use their other connections until it arrives."""
-MAX_DELAYED_BYTES = 1024
-"""Output above which that delay ends early."""
-CLOSE_SECONDS = 1.0
-"""Time that a client has after GOAWAY to close the connection itself. If we closed it first, the requests that cross
-the GOAWAY could be answered with a reset, and the client would not know that it may repeat them."""
 MAX_UNDECIDED = 64
+"""Maximum number of requests on a connection that wait for a decision of the policy."""
 MAX_UNDECIDED_BYTES = 1 << 20
-"""Maximum requests of a connection, and bytes of their bodies, that wait for a `DrainAction`."""
+"""Maximum bytes of their bodies."""
 
 
 class DrainAction(Enum):
-    """What happens to a new request."""
+    """What happens to a request that arrives during a drain."""
 
     SERVE = "the application gets it as usual"
-    ANSWERED = "the screen has started a task that responds"
+    ANSWERED = "the policy has started a task that responds"
     EXCLUDE = "a GOAWAY tells the client that it was not processed"
-    UNDECIDED = "the screen needs the rest of its body"
+    UNDECIDED = "the policy needs the rest of its body"
 
 
-@dataclass(frozen=True, slots=True)
-class DrainPolicy:
-    """How a server drains its clients."""
+class DrainPolicy(Protocol):
+    """Decides which requests a server still serves while it drains its clients."""
 
-    reason: str
-    """The debug data of GOAWAY frames, which some clients show."""
-    screen: Callable[[Stream, bool], DrainAction]
-    """Called before a request starts, with whether its client fails over by itself. Such a client gets no GOAWAY."""
-    refuse: Callable[[Stream], None]
-    """Called for each request that a GOAWAY is about to exclude. It may respond with an error, without a task."""
+    @property
+    def reason(self) -> str:
+        """The debug data of GOAWAY frames, which some clients show."""
+
+    def decide(self, request: Stream, fails_over: bool) -> DrainAction:
+        """Decide on a request that has not started. A client that `fails_over` needs an error instead of a GOAWAY."""
+
+    def before_exclusion(self, request: Stream) -> None:
+        """Optionally respond with an error, without a task, to a request that a GOAWAY is about to exclude."""

@@ -5,7 +5,6 @@ import contextlib
 import gzip
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
-from functools import partial
 
 import pytest
 from h2.errors import ErrorCodes
@@ -14,9 +13,9 @@ from h2.settings import SettingCodes
 from raftkv.protocol.drain import FAILOVER_HEADER_BYTES
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc import App
-from raftkv.transport.grpc.drain import GrpcDrainPolicy, Headers, refuse
-from raftkv.transport.http import HttpServer, connection, listen
-from raftkv.transport.http.drain import MAX_UNDECIDED, DrainPolicy
+from raftkv.transport.grpc.drain import GrpcDrainPolicy, Headers
+from raftkv.transport.http import HttpServer, connection_drain, listen
+from raftkv.transport.http.drain import MAX_UNDECIDED
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, Wire, connect, message
 from tests.unit.transport.grpc.wire_calls import ECHO, TALK, talking
@@ -27,8 +26,8 @@ OWN_CLIENT = {SettingCodes.MAX_HEADER_LIST_SIZE: FAILOVER_HEADER_BYTES}
 
 @pytest.fixture(autouse=True)
 def _no_timers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "SETTINGS_DELAY_SECONDS", NEVER_SECONDS)
-    monkeypatch.setattr(connection, "CLOSE_SECONDS", NEVER_SECONDS)
+    monkeypatch.setattr(connection_drain, "SETTINGS_DELAY_SECONDS", NEVER_SECONDS)
+    monkeypatch.setattr(connection_drain, "CLOSE_SECONDS", NEVER_SECONDS)
 
 
 def serves(path: str, headers: Headers) -> bool | Callable[[bytes], bool]:
@@ -50,8 +49,8 @@ class Site:
         def count() -> None:
             self.drained_calls += 1
 
-        screen = GrpcDrainPolicy(serves, lambda: StatusError(Code.UNAVAILABLE, "go"), count)
-        self.server.set_drain_policy(DrainPolicy("why", screen, partial(refuse, refuses)))
+        policy = GrpcDrainPolicy("why", serves, refuses, lambda: StatusError(Code.UNAVAILABLE, "go"), count)
+        self.server.set_drain_policy(policy)
 
 
 @contextlib.asynccontextmanager
@@ -108,7 +107,7 @@ def test_the_client_may_close_first_but_not_stay_forever(monkeypatch: pytest.Mon
             one.drain()
             assert await last_stream(wire) == 0
             await wire.ping()
-        monkeypatch.setattr(connection, "CLOSE_SECONDS", 0.0)
+        monkeypatch.setattr(connection_drain, "CLOSE_SECONDS", 0.0)
         async with site(draining=False) as (one, wire):
             one.drain()
             await wire.until(lambda: wire.closed)
@@ -131,7 +130,7 @@ def test_settings_are_delayed_until_the_server_serves_again() -> None:
 
 
 def test_the_delay_of_settings_ends_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "SETTINGS_DELAY_SECONDS", 0.01)
+    monkeypatch.setattr(connection_drain, "SETTINGS_DELAY_SECONDS", 0.01)
 
     async def scenario() -> None:
         async with site(draining=True) as (_, wire):

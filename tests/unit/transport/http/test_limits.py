@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftkv.server.config import Config
-from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen
+from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen, unread_responses
 from raftkv.transport.http import limits as patience
 from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES
@@ -26,7 +26,7 @@ from tests.unit.transport.http.sockets import (
 )
 
 CALM = frames.ErrorCode.ENHANCE_YOUR_CALM
-UNREAD = connection.UNREAD_STREAM_BYTES
+UNREAD = unread_responses.UNREAD_STREAM_BYTES
 
 
 def run(scenario: Callable[[], Awaitable[None]]) -> None:
@@ -101,20 +101,20 @@ def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch:
         await run_iterations()
         assert load.bytes == 2 * (1000 + UNREAD)
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
-        client.connection._check_progress()
+        client.connection._unread._check_progress()
         await run_iterations()
         assert client.resets() == [(1, frames.ErrorCode.CANCEL)]
         assert load.bytes == 990 + UNREAD
         for _ in range(5):
             client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
-            client.connection._check_progress()
+            client.connection._unread._check_progress()
         await run_iterations()
         assert client.resets() == []
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 1000))
         assert load.bytes == 0
         assert not client.connection._streams
-        client.connection._check_progress()
-        assert client.connection._progress_timer is None
+        client.connection._unread._check_progress()
+        assert client.connection._unread._timer is None
 
     run(scenario)
 
@@ -159,7 +159,7 @@ def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None
     """Pages and urgent calls are served above the limit. They reach every client that reads, also with a delay."""
 
     async def scenario() -> None:
-        load, allowed = ServerLoad(2 * UNREAD), connection.MAX_UNREAD_ABOVE_LIMIT
+        load, allowed = ServerLoad(2 * UNREAD), unread_responses.MAX_UNREAD_ABOVE_LIMIT
         closed, app = [(frames.INITIAL_WINDOW_SIZE, 0)], App(plain(b"x"))
         idle, slow, prompt = (Client(app, settings=settings, load=load) for settings in (closed, closed, []))
         streams = range(1, 41, 2)
@@ -181,7 +181,7 @@ def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None
     run(scenario)
 
 
-@pytest.mark.parametrize(("size", "kept"), [(UNREAD, 20), (UNREAD + 1, 1 + connection.MAX_UNREAD_ABOVE_LIMIT)])
+@pytest.mark.parametrize(("size", "kept"), [(UNREAD, 20), (UNREAD + 1, 1 + unread_responses.MAX_UNREAD_ABOVE_LIMIT)])
 def test_requests_that_arrived_below_the_limit_cannot_leave_many_large_responses(size: int, kept: int) -> None:
     async def scenario() -> None:
         load = ServerLoad(UNREAD)
