@@ -176,7 +176,7 @@ def watch_for_damage(
 
 
 async def publish(config: Config, replica: Replica, version: str = "") -> None:
-    """Publish this member's name, client URLs, version and cluster version: retry until they have been applied."""
+    """Publish this member's name, client URLs, release and cluster version: retry until they have been applied."""
     attributes = log_pb2.MemberAttributes(
         member_id=replica.node.id,
         name=config.name,
@@ -198,7 +198,7 @@ async def publish(config: Config, replica: Replica, version: str = "") -> None:
 
 
 async def confirm_cluster_versions(replica: Replica) -> None:
-    """After `publish`, confirm each higher cluster version that all members offer, until this version's is in force."""
+    """After `publish`, confirm each higher cluster version that all members offer, until this release's is in force."""
     member, state = replica.node.id, replica.state
     versions = state.membership.versions
     while versions.in_force < cluster_version.SUPPORTED_VERSION:

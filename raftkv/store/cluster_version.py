@@ -1,5 +1,8 @@
 """Cluster versions: which log operations and formats a cluster may use (docs/decisions/0032).
 
+A cluster version is an integer. It is neither the version of a release, such as 1.0.0, nor the version of etcd's API
+that members report to etcd's tools, for example as `clusterVersion` in a snapshot file.
+
 A release that adds an operation or a format raises `SUPPORTED_VERSION`. The cluster version in force is part of the
 replicated state (`raftkv.replica.state.versions`), and rises only when all members support the new one.
 """
@@ -9,7 +12,7 @@ from typing import Final
 BASE_VERSION: Final = 1
 """Cluster version of every new cluster. Messages and stores leave it out."""
 SUPPORTED_VERSION = 1
-"""Highest cluster version of this version, which also supports all lower ones."""
+"""Highest cluster version of this release, which also supports all lower ones."""
 
 _BASE_OPERATIONS = (
     "put delete_range txn compaction alarm lease_grant lease_revoke lease_expiry lease_checkpoints "
@@ -21,7 +24,7 @@ OPERATION_VERSIONS: Final = dict.fromkeys(_BASE_OPERATIONS.split(), BASE_VERSION
 """Cluster version that each operation of `raftkvpb.Proposal` and each change of `raftkvpb.ConfChange` needs."""
 
 META_KEY: Final = b"cluster_version"
-"""Name of the cluster version in force in a store's metadata. No version may change this name or the encoding."""
+"""Name of the cluster version in force in a store's metadata. No release may change this name or the encoding."""
 
 
 def encode(number: int) -> bytes:
@@ -35,7 +38,7 @@ def decode(value: bytes | None) -> int:
 
 
 def too_new(what: str, number: int) -> str | None:
-    """Return cause and remedy if this version cannot use `what`, which has this cluster version; otherwise None."""
+    """Return cause and remedy if this release cannot use `what`, which has this cluster version; otherwise None."""
     if number <= SUPPORTED_VERSION:
         return None
     return (

@@ -60,7 +60,7 @@ class Replay:
 
         Raises:
             Unusable: a part cannot be used. The directory is empty again.
-            ArchiveError, OSError: the archive or the disk fails, or the copy is too new for this version.
+            ArchiveError, OSError: the archive or the disk fails, or the copy is too new for this release.
         """
         self._bucket = bucket
         self._decoder = decoder
@@ -245,7 +245,7 @@ class Replay:
         if problem := _too_new(entry):
             if target.revision == self.store.revision:
                 return False
-            raise ArchiveError(f"{problem}; with this version, {nearest(self.point)}")
+            raise ArchiveError(f"{problem}; with this release, {nearest(self.point)}")
         store, importer, items = self.store, self._importer, deque(entry.items)
         last = _NO_END if target.revision is None else target.revision
         writing = sub = 0
@@ -304,7 +304,7 @@ class Replay:
 
 
 def _too_new(entry: archive_pb2.ArchivedEntry) -> str | None:
-    """Return cause and remedy if an entry puts a cluster version into force that this version does not support."""
+    """Return cause and remedy if an entry puts a cluster version into force that this release does not support."""
     for item in entry.items:
         if (item.table, item.key) == (META, cluster_version.META_KEY):
             return cluster_version.too_new(f"entry {entry.index} of the archive", cluster_version.decode(item.value))

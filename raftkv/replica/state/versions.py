@@ -1,6 +1,6 @@
-"""The versions that the members have published, and the cluster version in force (docs/decisions/0032).
+"""The releases that the members have published, and the cluster version in force (docs/decisions/0032).
 
-The cluster version rises in two rounds. First every member publishes a higher cluster version. Then every member
+The cluster version rises in two rounds. First every member publishes a higher one. Then every member
 confirms it, because one that has published it may have been rolled back since. Everything here is a function of the
 log.
 """
@@ -48,8 +48,7 @@ class Versions:
 
     @property
     def published(self) -> Mapping[NodeId, tuple[str, int]]:
-        """Version and supported cluster version of each member. Before its first start, they are "" and the base
-        version."""
+        """Release and highest cluster version of each member; "" and `BASE_VERSION` before its first start."""
         found = {member: self._published.get(member) or log_pb2.MemberVersion() for member in sorted(self._members)}
         return {
             member: (one.version, one.cluster_version or cluster_version.BASE_VERSION) for member, one in found.items()
@@ -61,8 +60,7 @@ class Versions:
         return min((number for _, number in self.published.values()), default=cluster_version.BASE_VERSION)
 
     def awaits(self, member: NodeId, term: int) -> bool:
-        """Return whether `offered` is above the cluster version in force, and lacks a member's confirmation in this
-        term."""
+        """Return whether `offered` is above `in_force`, and lacks a member's confirmation in this term."""
         return self.offered > self.in_force and not (term == self._term and member in self._confirmed)
 
     def require(self, operation: str) -> None:
@@ -82,8 +80,7 @@ class Versions:
     # Changes
 
     def set_members(self, members: Collection[NodeId], *, anew: bool = False) -> None:
-        """Follow a membership change. With `anew`, they found another cluster with the same data, and so its cluster
-        version."""
+        """Follow a membership change. With `anew`, the members form a new cluster, which keeps the cluster version."""
         self._members = frozenset(members)
         self._published = {member: one for member, one in self._published.items() if member in members and not anew}
         self._start_again()
@@ -93,7 +90,7 @@ class Versions:
         member, version, number = attributes.member_id, attributes.version, attributes.cluster_version
         self._published.pop(member, None)
         if version or number:
-            # A new message, so that fields of later versions never become part of the state.
+            # A new message, so that fields of later releases never become part of the state.
             self._published[member] = log_pb2.MemberVersion(member=member, version=version, cluster_version=number)
         self._start_again()
 
@@ -117,7 +114,7 @@ class Versions:
         self.in_force = number
         self._store.set_meta(cluster_version.META_KEY, cluster_version.encode(number))
         self._start_again()
-        logger.info("cluster version %d is in force: versions that do not support it can no longer be used", number)
+        logger.info("cluster version %d is in force: releases that do not support it can no longer be used", number)
 
     def _start_again(self) -> None:
         self._confirmed, self._term = set(), 0

@@ -1,5 +1,7 @@
-"""The members whose messages this one has ever accepted: recorded durably before the first message, and never removed.
-It also lists the members that this one has witnessed (`raftkv.server.recovery.witnesses`).
+"""Known peers: the members whose messages this one has ever accepted.
+
+Each is recorded durably before its first message is processed, and is never removed.
+The record also lists the members that this one has witnessed (`raftkv.server.recovery.witnesses`).
 
 This record distinguishes a member that starts for the first time from one that has lost its data
 (`raftkv.server.recovery.rejoin_check`). It has a file of its own, written at most once for each other member: 16
@@ -104,7 +106,7 @@ class KnownPeers:
 
         Every member that the store or the log names then counts as a known peer. At worst, one that has never started
         is refused, and must be added again. If a member without a term has no file, its first start was interrupted
-        before it could hear anybody.
+        before it could accept any message.
         """
         if not self._problem:
             return

@@ -24,7 +24,7 @@ class State(Enum):
     SERVING = "serving"
     """Its replica runs, and it answers all calls."""
     DRAINING = "draining"
-    """It has its data, but cannot serve calls that need a quorum, and sends their clients to other members."""
+    """It has its data, but cannot serve calls that need a quorum, so it drains their clients."""
     REPAIRING = "repairing"
     """It has no replica, and replaces its store with that of another member."""
     REJOINING = "rejoining"

@@ -51,7 +51,7 @@ def all_members(known: peer_pb2.KnownMembers) -> list[rpc_pb2.Member]:
 
 
 def check_cluster_version(known: peer_pb2.KnownMembers) -> None:
-    """Raise StartError if this version does not support the cluster version of a cluster."""
+    """Raise StartError if this release does not support the cluster version of a cluster."""
     if problem := cluster_version.too_new(f"cluster {known.cluster_id:x}", known.cluster_version):
         raise StartError(problem)
 

@@ -1,4 +1,4 @@
-"""Marker files: files that say that a log, a store or an empty directory must not be used again.
+"""Marker files, which record that a log, a store or an empty directory must not be used again.
 
 A member can learn from the others that its data is wrong although every checksum is valid. Nothing in the data shows
 that, and the others may be down at the next start. The member therefore writes a marker file before it exits, rejoins

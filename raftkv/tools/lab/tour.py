@@ -120,7 +120,7 @@ def lost_leader(stage: Stage) -> Observations:
 @scene(
     "A minority rejects writes",
     "When the network splits, at most one side has a majority. The other side can neither commit entries nor elect a "
-    "leader. It turns clients away, so the two sides never disagree.",
+    "leader. It refuses its clients, so the two sides never disagree.",
     action="Cut off a minority",
     look_for=(
         "The majority keeps committing writes.",

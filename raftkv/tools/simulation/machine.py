@@ -551,13 +551,13 @@ class Process:
             self.replacements.received(message)
 
     def _check_known_peers(self, membership: Membership, contents: WalContents | None) -> None:
-        """Check that the file `known-peers` has every current member that was ever heard (I37)."""
+        """Check that the file `known-peers` has every current member whose messages were ever accepted (I37)."""
         machine, member = self.machine, self.identity.member_id
         if contents is not None and contents.hard_state[0] and not machine.rolled_back:
             known = KnownPeers(machine.disk.copy(machine.data_dir.path), machine.data_dir.path)
             for peer in sorted(machine.known_peers.get(member, set()) & membership.peers.keys()):
                 if peer not in known:
-                    self._supervisor.fail(f"I37: {member:x} has forgotten that it has heard {peer:x}")
+                    self._supervisor.fail(f"I37: {member:x} has forgotten its known peer {peer:x}")
 
     def _check_repair(self) -> None:
         """Check the files, if a repair has replaced the store since the last call (I34)."""

@@ -6,7 +6,7 @@ metadata:
   labels:
     {{- include "raftkv.labels" . | nindent 4 }}
 spec:
-  # Also for five members, which then survive a failure during a drain.
+  # Also for five members, which then survive a failure during `kubectl drain`.
   maxUnavailable: 1
   selector:
     matchLabels:
