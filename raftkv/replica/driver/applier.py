@@ -32,7 +32,7 @@ class Applier:
 
     Invariants:
     1. `_task` belongs to the first entry of `_committed`.
-    2. No step runs while `watches` is busy.
+    2. No step runs while `watches` is busy. `raftkv.replica.driver.watches` describes how the two take turns.
     """
 
     def __init__(

@@ -1,6 +1,21 @@
-"""Runs the steps of a watch hub on the event loop. The hub itself does not know the loop."""
+"""Runs the tasks of the watch hub on the event loop, in turns with the applier.
+
+The hub has two kinds of task. `notify` sends new events to the synced watchers, and `sync` sends one batch of history
+to the unsynced ones. Either may take several event loop iterations, for a large revision or a cold disk. No entry is
+applied meanwhile, so the hub is never more than one batch of entries behind, and an unsynced watcher can catch up.
+
+`Watches` and `Applier` exclude each other like the users of a fair lock:
+
+1. The applier checks `busy`. If a task has the turn, the applier queues with `when_idle`.
+2. Otherwise it applies entries and calls `notify`. Both happen in one callback, so no task can start in between.
+3. If a `sync` has been waiting, it follows that `notify`. Then the applier is next, so neither starves.
+
+One watcher on a slow disk could stop all writes in this way. A `sync` that takes too long is therefore *parked*: it
+gives up its turn, and continues in a later one.
+"""
 
 import asyncio
+import enum
 from collections.abc import Callable
 
 from raftkv.replica.runtime.fail_stop import FailStop
@@ -12,120 +27,168 @@ from raftkv.store.watch import WatchHub
 WATCH_BUDGET = 8_000
 """Cost of the steps in one event loop iteration. It covers the events of the small writes applied in one iteration."""
 PARK_AFTER_SECONDS = 0.1
-"""Time after which a batch of history lets entries continue, at its next pause."""
+"""Time after which a `sync` is parked, if it waits for the disk or the applier waits for it."""
+
+
+class _Turn(enum.Enum):
+    """The kind of task that keeps the applier waiting."""
+
+    IDLE = enum.auto()
+    NOTIFY = enum.auto()
+    SYNC = enum.auto()
+
+
+class _NextSync(enum.Enum):
+    """The state of the next `sync`, which is the parked one if there is any."""
+
+    NOT_REQUESTED = enum.auto()
+    WAITS_FOR_TURN = enum.auto()
+    WAITS_FOR_DISK = enum.auto()
 
 
 class Watches:
-    """Notifies synced watchers after writes, and gives unsynced ones a batch of history in each event loop iteration.
+    """Decides when the hub's tasks run, and when the applier must wait for them.
 
-    Both may take several iterations, for a large revision or a cold disk. No entry may be applied meanwhile. So the hub
-    is never more than one batch of entries behind, and a watcher that reads history can catch up. The exception is a
-    batch of history that takes long. It is parked, because otherwise one watcher could stop all writes.
+    Invariants:
+    1. `_task` is None exactly if `_turn` is IDLE.
+    2. At most one `sync` exists: it is either `_task` or `_parked`.
+    3. `_next_sync` is WAITS_FOR_DISK exactly while a thread reads for `_parked`.
+    4. While the applier waits, a `sync` starts only directly after a `notify`.
     """
 
     def __init__(
         self, hub: WatchHub, unsynced: Wakeup, *, run_job: RunJob, fail_stop: FailStop, budget: int = WATCH_BUDGET
     ) -> None:
-        """The hub sets `unsynced` when it has history to send."""
+        """Subscribe to `unsynced`.
+
+        Args:
+            hub: creates the tasks.
+            unsynced: set by the hub when it has history to send.
+            run_job: runs the disk reads of a task in a thread.
+            fail_stop: stops the member if a task fails.
+            budget: the cost that a task may spend in one event loop iteration.
+        """
         self._loop = asyncio.get_running_loop()
         self._hub = hub
         self._unsynced = unsynced
         self._run_job = run_job
         self._fail_stop = fail_stop
         self._budget = budget
+        self._turn = _Turn.IDLE
         self._task: Task[None] | None = None
-        self._sync_due = False
-        """Whether unsynced watchers wait for the steps in progress, or for the caller of `when_idle`."""
-        self._park_at = 0.0
-        """Loop time (seconds) from which the batch of history in progress is parked."""
+        """The task that has the turn. Callbacks check it, because theirs may have been parked or abandoned."""
+        self._next_sync = _NextSync.NOT_REQUESTED
         self._parked: Task[None] | None = None
-        """The steps of a batch of history that entries no longer wait for."""
-        self._reading = False
-        """Whether the parked steps wait for the disk."""
-        self._waiting: Callable[[], None] | None = None
-        unsynced.subscribe(self._sync)
+        self._park_at = 0.0
+        """Loop time (seconds) from which the current `sync` may be parked."""
+        self._resume_applier: Callable[[], None] | None = None
+        """The applier's callback, while it waits for its turn."""
+        unsynced.subscribe(self._request_sync)
 
     @property
     def busy(self) -> bool:
-        """Whether steps are in progress."""
+        """Whether a task has the turn, so that no entry may be applied."""
         return self._task is not None
 
     def when_idle(self, then: Callable[[], None]) -> None:
-        """Call `then` once, as soon as the steps in progress have ended, and before others begin."""
-        self._waiting = then
+        """Call `then` once, when entries may be applied again. Call this only while `busy`."""
+        self._resume_applier = then
 
     def notify(self, *, overloaded: bool) -> None:
-        """Start `WatchHub.notify`. No steps may be in progress."""
-        assert self._task is None
-        task = self._task = self._hub.notify(overloaded=overloaded)
-        self._continue(task, True)
+        """Start `WatchHub.notify` for the entries that were just applied. Do not call this while `busy`."""
+        assert self._turn is _Turn.IDLE, "entries were applied out of turn"
+        self._start_turn(_Turn.NOTIFY, self._hub.notify(overloaded=overloaded))
 
     def store_replaced(self) -> None:
-        """Abandon the steps in progress, and call `WatchHub.store_replaced`."""
+        """Abandon all tasks, because a snapshot has replaced the store that they read, and inform the hub."""
         for task in (self._task, self._parked):
             if task is not None:
                 task.close()
-        self._parked, self._reading = None, False
+        self._parked = None
+        if self._next_sync is _NextSync.WAITS_FOR_DISK:
+            self._next_sync = _NextSync.NOT_REQUESTED
         self._hub.store_replaced()
-        self._end()
+        self._end_turn()
 
-    def _sync(self) -> None:
-        if self._reading:
-            return
-        self._sync_due = self._task is not None or self._waiting is not None
-        if not self._sync_due:
-            self._start_sync()
+    # Turns
 
-    def _start_sync(self) -> None:
-        task = self._task = self._parked or self._hub.sync()
-        self._parked, self._sync_due = None, False
-        self._park_at = self._loop.time() + PARK_AFTER_SECONDS
-        self._continue(task, False)
+    def _start_turn(self, turn: _Turn, task: Task[None]) -> None:
+        self._turn, self._task = turn, task
+        self._continue(task)
 
-    def _continue(self, task: Task[None], notifying: bool) -> None:
+    def _continue(self, task: Task[None]) -> None:
         if task is not self._task:
             return
-        if not notifying and self._waiting is not None and self._loop.time() >= self._park_at:
-            self._park(task, False)
-            return
-        left, job = advance(task, self._budget)
-        if job is not None and not notifying:
-            patience = max(0.0, self._park_at - self._loop.time())
-            timer = self._loop.call_later(patience, self._fail_stop.run, self._park, task, True)
-            self._run_job(job, lambda: self._fail_stop.run(self._history_read, task, timer))
-        elif job is not None:
-            self._run_job(job, lambda: self._fail_stop.run(self._continue, task, notifying))
-        elif left is None:
-            self._loop.call_soon(self._fail_stop.run, self._continue, task, notifying)
-        elif notifying and self._sync_due:
-            # History and writes alternate, so that neither starves.
-            self._start_sync()
+        if self._turn is _Turn.NOTIFY:
+            self._advance_notify(task)
+        elif self._resume_applier is not None and self._loop.time() >= self._park_at:
+            self._park(task, _NextSync.WAITS_FOR_TURN)
         else:
-            self._end()
+            self._advance_sync(task)
 
-    def _park(self, task: Task[None], reading: bool) -> None:
-        if task is self._task:
-            self._parked, self._reading, self._sync_due = task, reading, not reading
-            self._end()
-
-    def _history_read(self, task: Task[None], timer: asyncio.TimerHandle) -> None:
-        timer.cancel()
-        if task is self._parked:
-            self._reading = False
-            self._sync()
-        else:
-            self._continue(task, False)
-
-    def _end(self) -> None:
-        self._task = None
-        if self._waiting is not None:
-            self._loop.call_soon(self._fail_stop.run, self._resume_waiter)
+    def _end_turn(self) -> None:
+        self._turn, self._task = _Turn.IDLE, None
+        if self._resume_applier is not None:
+            self._loop.call_soon(self._fail_stop.run, self._run_applier)
         elif self._hub.can_sync:
             self._unsynced.set()
 
-    def _resume_waiter(self) -> None:
-        then, self._waiting = self._waiting, None
-        if then is not None:
-            then()
-        if self._sync_due or self._hub.can_sync:
+    def _run_applier(self) -> None:
+        resume, self._resume_applier = self._resume_applier, None
+        if resume is not None:
+            resume()
+        if self._next_sync is _NextSync.WAITS_FOR_TURN or self._hub.can_sync:
             self._unsynced.set()
+
+    # New events
+
+    def _advance_notify(self, task: Task[None]) -> None:
+        left, job = advance(task, self._budget)
+        if job is not None:
+            self._run_job(job, lambda: self._fail_stop.run(self._continue, task))
+        elif left is None:
+            self._loop.call_soon(self._fail_stop.run, self._continue, task)
+        elif self._next_sync is _NextSync.WAITS_FOR_TURN:
+            self._start_sync()
+        else:
+            self._end_turn()
+
+    # History
+
+    def _request_sync(self) -> None:
+        if self._next_sync is _NextSync.WAITS_FOR_DISK:
+            return
+        if self._turn is _Turn.IDLE and self._resume_applier is None:
+            self._start_sync()
+        else:
+            self._next_sync = _NextSync.WAITS_FOR_TURN
+
+    def _start_sync(self) -> None:
+        task = self._parked or self._hub.sync()
+        self._parked, self._next_sync = None, _NextSync.NOT_REQUESTED
+        self._park_at = self._loop.time() + PARK_AFTER_SECONDS
+        self._start_turn(_Turn.SYNC, task)
+
+    def _advance_sync(self, task: Task[None]) -> None:
+        left, job = advance(task, self._budget)
+        if job is not None:
+            delay = max(0.0, self._park_at - self._loop.time())
+            timer = self._loop.call_later(delay, self._fail_stop.run, self._park, task, _NextSync.WAITS_FOR_DISK)
+            self._run_job(job, lambda: self._fail_stop.run(self._history_read, task, timer))
+        elif left is None:
+            self._loop.call_soon(self._fail_stop.run, self._continue, task)
+        else:
+            self._end_turn()
+
+    def _park(self, task: Task[None], state: _NextSync) -> None:
+        if task is self._task:
+            self._parked, self._next_sync = task, state
+            self._end_turn()
+
+    def _history_read(self, task: Task[None], park_timer: asyncio.TimerHandle) -> None:
+        park_timer.cancel()
+        if task is self._parked:
+            self._next_sync = _NextSync.WAITS_FOR_TURN
+            self._request_sync()
+        else:
+            self._continue(task)
