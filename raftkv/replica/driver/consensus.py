@@ -60,7 +60,11 @@ class Consensus:
         return self._proposals.prepare(operation, request, caller)
 
     def submit(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
-        """Replicate a prepared request, like `propose`."""
+        """Replicate a prepared request, with the result and the errors of `propose`.
+
+        This only queues the proposal and wakes the Ready loop. The write continues in `ReadyLoop.run`, which passes all
+        queued proposals to Raft. `Responder` completes the future once the entry is applied.
+        """
         if self._fail_stop.stopped:
             raise errors.Stopped
         if OPERATION_VERSIONS[proposal.operation] > BASE_VERSION:

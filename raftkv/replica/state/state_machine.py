@@ -77,6 +77,17 @@ def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.
     return token
 
 
+def _finished(body: bytes | None) -> Task[bytes | None]:
+    """Return a task that has no steps left, and whose result is `body`."""
+    yield from []
+    return body
+
+
+def _in_one_step(operation: Callable[[Any], bytes | None], proposal: Proposal) -> Task[bytes | None]:
+    """Apply an operation that never needs to pause, and return its result as a task."""
+    return _finished(operation(proposal.request))
+
+
 class StateSnapshot(NamedTuple):
     """The state as of one applied entry, frozen so that a thread can write it while later entries are applied."""
 
@@ -134,15 +145,7 @@ class ReplicatedState:
         self._listeners: list[Callable[[EntryChanges], None]] = []
         self._check_listeners: list[Callable[[], None]] = []
         self._load()
-        self._writes: dict[str, Callable[[Any], Task[Any]]] = {
-            "put": store.write_put,
-            "delete_range": store.write_delete_range,
-            "txn": store.write_txn,
-            "lease_revoke": lambda request: leases.revoke(request.ID),
-            "lease_expiry": self._expire_leases,
-        }
-        """Applies each operation that may take steps. The result is a `Body` or None."""
-        self._operations: dict[str, Callable[[Any], bytes | None]] = {
+        short: dict[str, Callable[[Any], bytes | None]] = {
             "compaction": lambda request: store.compact(request.revision),
             "lease_grant": self._grant_lease,
             "lease_checkpoints": self._checkpoint_leases,
@@ -167,8 +170,17 @@ class ReplicatedState:
                 request.role, request.key, request.range_end
             ),
         }
-        """Applies each of the others, except `alarm`, which also needs its caller. The functions return the encoded
-        response without its header."""
+        self._operations: dict[str, Callable[[Proposal], Task[Any]]] = {
+            "put": lambda proposal: store.write_put(proposal.request),
+            "delete_range": lambda proposal: store.write_delete_range(proposal.request),
+            "txn": lambda proposal: store.write_txn(proposal.request),
+            "lease_revoke": lambda proposal: leases.revoke(proposal.request.ID),
+            "lease_expiry": lambda proposal: self._expire_leases(proposal.request),
+            "alarm": lambda proposal: _finished(self.alarms.apply_proposal(proposal.message, membership.removed)),
+        }
+        """Creates the task for each operation. Its result is the response without a header: a `Body`, or None."""
+        for name, operation in short.items():
+            self._operations[name] = partial(_in_one_step, operation)
 
     def _load(self) -> None:
         self.index, self.term = applied_position(self.store.backend)
@@ -262,22 +274,18 @@ class ReplicatedState:
                 yield cost
             results.started()
             name, simple = proposal.operation, proposal.compare_and_put
-            body: Body | None = None
             try:
                 if self.auth.enabled:
                     yield from self.authorizer.check_proposal(name, proposal.message)
+                # Only a general transaction can be too large to check in one step.
                 if name == "txn" and simple is None:
                     yield from self.alarms.check_task(name, proposal.message)
                 else:
                     self.alarms.check(name, proposal.message)
-                if simple is not None:
-                    body = store.compare_and_put(simple)
-                if name == "alarm":
-                    body = self.alarms.apply_proposal(proposal.message, self.membership.removed)
-                elif body is None and name in self._writes:
-                    body = yield from self._writes[name](proposal.request)
-                elif body is None:
-                    body = self._operations[name](proposal.request)
+                # The fast path for the transactions of Kubernetes returns None for those that it cannot handle.
+                body: Body | None = None if simple is None else store.compare_and_put(simple)
+                if body is None:
+                    body = yield from self._operations[name](proposal)
             except StoreDamaged:
                 # The other members succeed, so this must not become the result.
                 raise

@@ -56,7 +56,7 @@ def main() -> int:
             return self.store.write_put(rpc_pb2.PutRequest(key=request.key, value=value))
 
         plain_init(self, *arguments, **options)
-        self._writes["append"] = append
+        self._operations["append"] = lambda proposal: append(proposal.request)
 
     def put(self: KVService, request: bytes, context: Any) -> Awaitable[list[bytes]]:
         if rpc_pb2.PutRequest.FromString(request).key == KEY.encode():
