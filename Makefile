@@ -231,8 +231,8 @@ static: $(READY) $(PROTOC)/ready
 # ruff and mypy see neither paths nor the methods that only some event loops have.
 .PHONY: platforms
 platforms: $(READY)
-	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -v '^raftkv/system/__init__.py:' || \
-		{ echo "differences between systems belong in raftkv/system/__init__.py" >&2; exit 1; }
+	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|processes|resources|signals|sockets)\.py:' || \
+		{ echo "differences between systems belong in raftkv/system" >&2; exit 1; }
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p raftkv -p raftctl
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl
 

@@ -14,7 +14,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
-from raftkv import system
 from raftkv.server.config import Config, ConfigError, StartError
 from raftkv.server.config.flags import (
     HelpRequested,
@@ -26,7 +25,7 @@ from raftkv.server.config.flags import (
 )
 from raftkv.server.config.help import help_text, versions
 from raftkv.server.config.tls import tls_warnings
-from raftkv.system import failpoints, logs, systemd
+from raftkv.system import failpoints, logs, platforms, resources, signals, systemd
 from raftkv.system.build_info import VERSION
 from raftkv.system.stdio import run_command
 
@@ -54,13 +53,13 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _main(arguments: Sequence[str]) -> int:
     if arguments and arguments[0] in COMMANDS:
         try:
-            system.require_unix(f"`raftkv {arguments[0]}`")
-        except system.UnsupportedSystem as error:
+            platforms.require_unix(f"`raftkv {arguments[0]}`")
+        except platforms.UnsupportedSystem as error:
             return _refuse(error)
         return COMMANDS[arguments[0]].run(arguments[1:])
     try:
         config = parse(arguments, os.environ)
-        system.require_unix("a member")
+        platforms.require_unix("a member")
         failpoints.armed()
     except HelpRequested:
         return _print(help_text([(f"{name} {one.arguments}", one.summary) for name, one in COMMANDS.items()]))
@@ -77,7 +76,7 @@ def _main(arguments: Sequence[str]) -> int:
         return _refuse(with_sources(f"{problem}: choose a file in a writable directory", config.sources))
     for warning in (*environment_warnings(os.environ), *config.warnings, *tls_warnings(config)):
         logger.warning(warning)
-    system.raise_file_limit()
+    resources.raise_file_limit()
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_run(config))
 
@@ -286,7 +285,7 @@ def _stop_event() -> "asyncio.Future[None]":
         asked.set_result(None)
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        system.on_signal(loop, number, partial(stop, number.name))
+        signals.on_signal(loop, number, partial(stop, number.name))
     return asked
 
 

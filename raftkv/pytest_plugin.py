@@ -67,7 +67,7 @@ def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
 
 
 def _start(kind: type, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
-    from raftkv.system import UnsupportedSystem
+    from raftkv.system.platforms import UnsupportedSystem
 
     marker = request.node.get_closest_marker(request.fixturename)
     try:

@@ -16,9 +16,9 @@ from raftctl.messages import key_value
 from raftctl.printers import Printer
 from raftctl.session import FORMATS, session
 from raftctl.startup import await_without_limit
-from raftkv import system
 from raftkv.client import AsyncClient, AsyncHeldLock, AsyncTerm, ClientError, rpcs
 from raftkv.pb import rpc_pb2
+from raftkv.system import signals
 
 T = TypeVar("T")
 H = TypeVar("H", AsyncHeldLock, AsyncTerm[bytes])
@@ -169,9 +169,9 @@ class Stop:
         self.terminated = asyncio.Event()
         """Set by SIGTERM and SIGHUP. A terminal sends SIGINT to child processes as well."""
         loop = asyncio.get_running_loop()
-        system.on_signal(loop, signal.SIGINT, self.asked.set)
-        for number in system.termination_signals():
-            system.on_signal(loop, number, self._terminate)
+        signals.on_signal(loop, signal.SIGINT, self.asked.set)
+        for number in signals.termination_signals():
+            signals.on_signal(loop, number, self._terminate)
 
     def _terminate(self) -> None:
         self.terminated.set()

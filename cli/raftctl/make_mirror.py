@@ -21,12 +21,12 @@ from raftctl.golang import raw
 from raftctl.ranges import fetch
 from raftctl.session import session
 from raftctl.startup import when_ready
-from raftkv import system
 from raftkv.client import Client, ClientError, Delete, Event, Put, Unavailable, Watch
 from raftkv.client.rpcs import RANGE
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
 from raftkv.protocol.status import Code
+from raftkv.system import signals
 from raftkv.system.progress_bars import progress_bars
 from raftkv.system.stdio import StreamError
 
@@ -91,7 +91,7 @@ def make_mirror(
 
 
 def _run(mirror: "Mirror", rev: int) -> None:
-    for number in system.termination_signals():
+    for number in signals.termination_signals():
         signal.signal(number, signal.default_int_handler)
     ended = threading.Event()
     try:

@@ -4,7 +4,7 @@ import contextlib
 import signal
 from collections.abc import Iterator
 
-from raftkv import system
+from raftkv.system import signals
 
 
 @contextlib.contextmanager
@@ -13,7 +13,9 @@ def unwinding_on_signals() -> Iterator[None]:
 
     Further signals are ignored until the block ends, because they would interrupt the cleanup.
     """
-    numbers = [one for one in (signal.SIGINT, *system.termination_signals()) if signal.getsignal(one) != signal.SIG_IGN]
+    numbers = [
+        one for one in (signal.SIGINT, *signals.termination_signals()) if signal.getsignal(one) != signal.SIG_IGN
+    ]
 
     def end(received: int, _: object) -> None:
         for number in numbers:

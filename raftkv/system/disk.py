@@ -10,8 +10,7 @@ import time
 from collections.abc import Callable
 from typing import Protocol, TypeVar
 
-from raftkv import system
-from raftkv.system import failpoints
+from raftkv.system import failpoints, files
 from raftkv.system.histogram import Histogram
 
 T = TypeVar("T")
@@ -97,16 +96,16 @@ class OsFile:
     def read(self, offset: int, length: int) -> bytes:
         if failpoints.SETTING:
             failpoints.inject(f"{self._purpose}-read")
-        data = system.read_at(self._fd, length, offset)
+        data = files.read_at(self._fd, length, offset)
         # A short read must not be taken for the end of the file.
-        while len(data) < length and (more := system.read_at(self._fd, length - len(data), offset + len(data))):
+        while len(data) < length and (more := files.read_at(self._fd, length - len(data), offset + len(data))):
             data += more
         return data
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
         if failpoints.SETTING and failpoints.is_armed(f"{self._purpose}-read"):
             return None
-        return system.read_cached(self._fd, length, offset)
+        return files.read_cached(self._fd, length, offset)
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size
@@ -125,7 +124,7 @@ class OsFile:
 
     def _write(self, offset: int, view: memoryview) -> None:
         while view:
-            written = system.write_at(self._fd, view, offset)
+            written = files.write_at(self._fd, view, offset)
             offset += written
             view = view[written:]
 
@@ -133,7 +132,7 @@ class OsFile:
         started = time.perf_counter()
         if failpoints.SETTING:
             failpoints.inject(f"{self._purpose}-sync")
-        system.sync_data(self._fd)
+        files.sync_data(self._fd)
         self._times.syncs.observe(time.perf_counter() - started)
 
     def close(self) -> None:
@@ -165,16 +164,16 @@ class OsDisk:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
             if size:
-                system.allocate(fd, size)
+                files.allocate(fd, size)
             if self._owned_like is not None:
-                system.copy_owner(self._owned_like, path)
+                files.copy_owner(self._owned_like, path)
         except BaseException:
             os.close(fd)
             raise
         return OsFile(fd, self.times, self._purpose)
 
     def open(self, path: str, *, writable: bool = True) -> File:
-        flags = os.O_RDWR if writable and not self._opens_read_only else system.READ_ONLY
+        flags = os.O_RDWR if writable and not self._opens_read_only else files.READ_ONLY
         return OsFile(os.open(path, flags), self.times, self._purpose)
 
     def read(self, path: str) -> bytes:
@@ -215,7 +214,7 @@ class OsDisk:
         return int.from_bytes(os.urandom(4), "little")
 
     def boot_id(self) -> bytes | None:
-        return system.boot_id()
+        return files.boot_id()
 
     def pause(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -249,6 +248,6 @@ def fsync(path: str) -> None:
     """Make a file, or the names in a directory, durable."""
     fd = os.open(path, os.O_RDONLY)
     try:
-        system.sync(fd)
+        files.sync(fd)
     finally:
         os.close(fd)

@@ -11,7 +11,7 @@ import re
 import time
 from collections.abc import Callable
 
-from raftkv import system
+from raftkv.system import signals
 
 VARIABLE = "RAFTKV_FAILPOINTS"
 SETTING = os.environ.get(VARIABLE, "")
@@ -70,7 +70,7 @@ def inject(name: str) -> None:
     """Kill the process, sleep or raise OSError if this failpoint is armed."""
     for action in [action for point, action in armed() if point == name]:
         if action == "exit":
-            os.kill(os.getpid(), system.SIGKILL)
+            os.kill(os.getpid(), signals.SIGKILL)
         elif action in _ERRORS:
             raise OSError(_ERRORS[action], os.strerror(_ERRORS[action]))
         else:

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, TextIO
 
-from raftkv import system
+from raftkv.system import terminal
 
 BROKEN_PIPE = 141
 """Exit status after the reader of the output has exited, as if SIGPIPE had killed the process."""
@@ -112,10 +112,10 @@ def run_command(command: Callable[[], int], *, prefix: str) -> int:
 
     def failure_status() -> int:
         error = source.error or output.error or diagnostics.error
-        return 0 if error is None else BROKEN_PIPE if system.is_broken_pipe(error) else 1
+        return 0 if error is None else BROKEN_PIPE if terminal.is_broken_pipe(error) else 1
 
     def report(error: BaseException) -> int:
-        if not system.is_broken_pipe(error.__cause__):
+        if not terminal.is_broken_pipe(error.__cause__):
             print(f"{prefix}{error}", file=sys.stderr)
         return failure_status()
 

@@ -4,7 +4,7 @@ import logging
 import os
 import socket
 
-from raftkv import system
+from raftkv.system import sockets
 
 logger = logging.getLogger(__name__)
 
@@ -16,7 +16,7 @@ def notify_ready() -> None:
     if not address:
         return
     try:
-        with socket.socket(system.unix_family(), socket.SOCK_DGRAM) as manager:
+        with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as manager:
             # The manager's queue may be full for a moment while the machine boots.
             manager.settimeout(30)
             manager.sendto(b"READY=1", "\0" + address[1:] if address.startswith("@") else address)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from raftkv import system
+from raftkv.system import sockets
 
 LOOPBACK = "127.0.0.1"
 
@@ -47,5 +47,5 @@ class Address:
 @contextlib.contextmanager
 def reserved_ports() -> Iterator[Ports]:
     """Reserve two free ports on loopback until the end of the block, so that a member finds them free at each start."""
-    with system.reserve_port() as client, system.reserve_port() as peer:
+    with sockets.reserve_port() as client, sockets.reserve_port() as peer:
         yield Ports(client.getsockname()[1], peer.getsockname()[1])

@@ -12,9 +12,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Literal
 
-from raftkv import system
 from raftkv.client._core.tls import ClientTls
-from raftkv.system import failpoints
+from raftkv.system import failpoints, platforms, signals
 from raftkv.testing.damage import Copy, Damage, damage_file
 from raftkv.testing.faults import ActiveFault
 from raftkv.testing.group import MemberGroup, MemberRef
@@ -70,7 +69,7 @@ class Cluster(MemberGroup):
             OSError: the system is Windows, or namespaces are not available.
             MemberExited: a member refused to start, for example because of a flag.
         """
-        system.require_unix("a test cluster")
+        platforms.require_unix("a test cluster")
         if network not in ("proxies", "namespaces"):
             raise ValueError(f"network={network!r}: choose 'proxies' or 'namespaces'")
         self.seed = random.getrandbits(32) if seed is None else seed
@@ -191,7 +190,7 @@ class Cluster(MemberGroup):
 
         def resume() -> None:
             if len(self._faults_of(victim, "pause")) == 1:
-                victim.signal(system.SIGCONT)
+                victim.signal(signals.SIGCONT)
 
         return self._begin("pause", victim, resume, victim)
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import click
 
-from raftkv import system
+from raftkv.system.signals import termination_signals
 from raftkv.system.stdio import StreamError
 from raftkv.testing import layout
 from raftkv.testing.addresses import Address, Ports
@@ -140,7 +140,7 @@ def _receive_signals() -> list[int]:
             raise KeyboardInterrupt
         received.append(number)
 
-    for number in (signal.SIGINT, *system.termination_signals()):
+    for number in (signal.SIGINT, *termination_signals()):
         signal.signal(number, receive)
     return received
 

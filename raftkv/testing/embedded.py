@@ -5,9 +5,9 @@ import os
 import tempfile
 from collections.abc import Sequence
 
-from raftkv import system
 from raftkv.server.config.flags import parse
 from raftkv.server.member import MemberServer
+from raftkv.system import clocks, platforms
 from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.loop_thread import LoopThread
@@ -26,14 +26,14 @@ class EmbeddedMember(Endpoints):
             ConfigError, StartError: a flag is not valid.
             OSError: the system is Windows.
         """
-        system.require_unix("a member")
+        platforms.require_unix("a member")
         super().__init__()
         try:
             data = self._exit.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))
             ports = self._exit.enter_context(reserved_ports())
             self.port: int = ports.client
             arguments = ["--data-dir", data, *Address(ports).flags(), *flags]
-            member = MemberServer(parse(arguments, {"RAFTKV_CONFIG_FILE": os.devnull}), clock=system.real_monotonic)
+            member = MemberServer(parse(arguments, {"RAFTKV_CONFIG_FILE": os.devnull}), clock=clocks.real_monotonic)
             thread = LoopThread()
             self._exit.callback(thread.stop, member.stop)
             thread.run(_start(member))

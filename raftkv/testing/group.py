@@ -8,10 +8,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
-from raftkv import errors, system
+from raftkv import errors
 from raftkv.client import Client, Member
 from raftkv.client._core.tls import ClientTls
-from raftkv.system import real_monotonic
+from raftkv.system import platforms, signals
+from raftkv.system.clocks import real_monotonic
 from raftkv.testing.addresses import Address
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.links import Loopback, NetworkLayout
@@ -57,7 +58,7 @@ class MemberGroup(Endpoints):
             OSError: the system is Windows.
             MemberExited: a member refused to start, for example because of a flag.
         """
-        system.require_unix("a test cluster")
+        platforms.require_unix("a test cluster")
         super().__init__(tls)
         self._network = network or Loopback()
         self._flags = flags
@@ -123,7 +124,7 @@ class MemberGroup(Endpoints):
         running = [member for member in self.members if member.running()]
         for member in running:
             member.signal(signal.SIGTERM)
-            member.signal(system.SIGCONT)
+            member.signal(signals.SIGCONT)
         for member in running:
             member.wait()
 

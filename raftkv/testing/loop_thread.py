@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from raftkv.system import real_monotonic
+from raftkv.system.clocks import real_monotonic
 
 T = TypeVar("T")
 

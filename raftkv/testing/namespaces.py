@@ -12,7 +12,7 @@ import subprocess
 import threading
 from collections.abc import Collection
 
-from raftkv import system
+from raftkv.system import processes
 from raftkv.testing.addresses import Address, Ports
 from raftkv.testing.links import CLIENTS, MEMBERS, Link, MemberFactory, Undo
 from raftkv.testing.process import MemberProcess
@@ -126,6 +126,6 @@ def _remove_leftovers() -> None:
         ("link", _run("ip", "-o", "link", "show", "type", "bridge"), rf"^\d+: ({_TAG}(\d+)-\d+):"),
     ):
         for name, pid in re.findall(pattern, listing, re.MULTILINE):
-            if not system.process_exists(int(pid)):
+            if not processes.process_exists(int(pid)):
                 with contextlib.suppress(OSError):
                     _run("ip", kind, "del", name)

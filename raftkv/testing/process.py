@@ -13,7 +13,8 @@ from typing import Any
 from raftkv.client import Client, ClientError, Status, rpcs
 from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2
-from raftkv.system import SIGCONT, SIGSTOP, is_stopped
+from raftkv.system.processes import is_stopped
+from raftkv.system.signals import SIGCONT, SIGSTOP
 from raftkv.testing.addresses import Address
 from raftkv.testing.program import RAFTKV, Program, spawn
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until

@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import IO
 
-from raftkv import system
+from raftkv.system import processes
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ def spawn(command: Sequence[str], variables: Mapping[str, str], output: IO[bytes
     # The settings of a member that is installed on this machine must not affect this one.
     env = {name: value for name, value in os.environ.items() if not name.startswith(("RAFTKV_", "ETCD_"))}
     env |= {"RAFTKV_CONFIG_FILE": os.devnull, "RAFTKV_PURE": os.environ.get("RAFTKV_PURE", ""), **variables}
-    command = [*system.mortal_prefix(), *command]
+    command = [*processes.die_with_parent_prefix(), *command]
     started: Future[subprocess.Popen[bytes]] = Future()
 
     def parent() -> None:
@@ -56,7 +56,7 @@ def spawn(command: Sequence[str], variables: Mapping[str, str], output: IO[bytes
             started.set_exception(error)
             return
         started.set_result(process)
-        system.outlive(process.pid)
+        processes.wait_for_child(process.pid)
 
     # The member may depend on the thread that starts it, and the caller's thread may end at any time.
     threading.Thread(target=parent, name="raftkv-member", daemon=True).start()

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import TypeVar
 
-from raftkv import system
+from raftkv.system import sockets
 from raftkv.testing.addresses import Address, Ports, reserved_ports
 from raftkv.testing.links import CLIENTS, Link, MemberFactory, Undo
 from raftkv.testing.loop_thread import LoopThread
@@ -99,7 +99,7 @@ class Proxies:
     async def _owner(self, port: int, target: int) -> MemberProcess | None:
         """Return the member that owns the connection between these two ports."""
         started = {member.pid: member for member in self._members.values() if member.pid}
-        return started.get(await system.connection_owner(started, port, target) or 0)
+        return started.get(await sockets.connection_owner(started, port, target) or 0)
 
     def cut(self, links: Collection[Link]) -> Undo:
         return self._add(self._faults.cuts, links)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from raftkv.client import ClientError
-from raftkv.system import real_monotonic
+from raftkv.system.clocks import real_monotonic
 
 WAIT_TIMEOUT_SECONDS = 120.0
 """Timeout for events that must happen eventually. It is generous, so that a busy machine does not fail a test."""

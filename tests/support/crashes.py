@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from raftkv.client import Client, ClientError
 from raftkv.store.wal import extent
-from raftkv.system import SIGKILL
 from raftkv.system.disk import OsDisk
+from raftkv.system.signals import SIGKILL
 from raftkv.testing import MemberProcess, until
 from tests.support.processes import Cluster
 

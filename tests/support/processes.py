@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from raftkv.client import Client
-from raftkv.system import reserve_port
+from raftkv.system.sockets import reserve_port
 from raftkv.testing import MemberGroup, MemberProcess, until
 from raftkv.testing.addresses import LOOPBACK
 from raftkv.testing.group import MemberRef

@@ -8,8 +8,8 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from raftkv import system
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.system import files
 
 _UNFINISHED = ".unfinished-"
 """Prefix of the files that are still being written."""
@@ -37,13 +37,13 @@ class DirectoryBucket:
                 with open(fd, "wb") as file:
                     file.write(data)
                     file.flush()
-                    system.sync(fd)
+                    files.sync(fd)
                 os.replace(unfinished, path)
             except BaseException:
                 with contextlib.suppress(OSError):
                     os.remove(unfinished)
                 raise
-            system.sync_name(path)
+            files.sync_name(path)
 
     def get(self, name: str) -> bytes:
         with self._explained(f"read {name} from", "check that it is mounted and readable"):
@@ -100,4 +100,4 @@ def _make_directory(path: Path) -> None:
     if not path.exists():
         _make_directory(path.parent)
         path.mkdir(0o700, exist_ok=True)
-        system.sync_name(path)
+        files.sync_name(path)

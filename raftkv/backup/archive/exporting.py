@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from raftkv import system
 from raftkv.backup.archive.block_codec import BlockDecoder
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog
@@ -22,6 +21,7 @@ from raftkv.backup.archive.targets import Target
 from raftkv.backup.snapshot.conversion import ALL_KEYS
 from raftkv.backup.snapshot.etcd_writer import write_snapshot
 from raftkv.store.engine import StoreDamaged, View
+from raftkv.system import resources
 from raftkv.system.disk import OsDisk
 
 _INVALID_METADATA = (
@@ -58,7 +58,7 @@ def scratch_directory(parent: str | None) -> Iterator[str]:
     Raises:
         ArchiveError: it cannot be created, the disk fails while it is used, or the store in it cannot be read.
     """
-    system.raise_file_limit()
+    resources.raise_file_limit()
     try:
         with tempfile.TemporaryDirectory(prefix=".raftkv-restore-", dir=parent) as directory:
             yield directory

@@ -17,7 +17,6 @@ import os
 from collections.abc import Iterable, Iterator, Sized
 from typing import Any
 
-from raftkv import system
 from raftkv.backup.snapshot import bbolt
 from raftkv.backup.snapshot.etcd_file import LEASE_ID, LEASE_REMAINING_TTL, LEASE_TTL
 from raftkv.backup.snapshot.snapshot_file import Progress
@@ -31,6 +30,7 @@ from raftkv.store.auth import stored_auth
 from raftkv.store.engine import Tables, View
 from raftkv.store.lease import stored_leases
 from raftkv.store.mvcc import etcd_history, etcd_history_sizes, stored_compaction
+from raftkv.system import files
 
 Items = Iterator[tuple[bytes, bytes]]
 STORAGE_VERSION = b"3.6.0"
@@ -62,7 +62,7 @@ def write_snapshot(view: View, path: str, progress: Progress) -> int:
             progress(file.tell(), size_bytes)
         file.write(digest.digest())
         file.flush()
-        system.sync(file.fileno())
+        files.sync(file.fileno())
         return file.tell()
 
 

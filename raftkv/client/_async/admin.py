@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import IO
 
-from raftkv import errors, system
+from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client._async.runtime import run_blocking
 from raftkv.client._async.session import AsyncSession
@@ -21,6 +21,7 @@ from raftkv.client.errors import Unavailable
 from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
+from raftkv.system import files
 
 
 class AsyncAdmin:
@@ -156,9 +157,9 @@ class AsyncAdmin:
             with open(descriptor, "wb") as file:
                 snapshot = await self._receive(file, endpoint, progress, timeout)
                 file.flush()
-                await run_blocking(system.sync, descriptor)
+                await run_blocking(files.sync, descriptor)
             os.replace(part, final)
-            await run_blocking(system.sync_name, final)
+            await run_blocking(files.sync_name, final)
         finally:
             Path(part).unlink(missing_ok=True)
         return snapshot

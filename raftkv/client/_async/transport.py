@@ -10,7 +10,6 @@ from typing import Any, Generic
 
 import grpc.aio
 
-from raftkv import system
 from raftkv.client._core.channels import (
     ChannelSettings,
     channel_closed,
@@ -24,6 +23,7 @@ from raftkv.client._process import forks
 from raftkv.client._process.threads import spawn
 from raftkv.client.rpcs import A, Metadata, Q, Rpc
 from raftkv.protocol.status import Code, StatusError
+from raftkv.system import processes
 
 _LINGER_SECONDS = 0.01
 
@@ -122,7 +122,7 @@ class _Channel:
 
     def disown(self) -> None:
         self.inherited = True
-        system.keep_for_ever(self)
+        processes.keep_for_ever(self)
 
     async def close(self) -> None:
         # Exceptions and streams may refer to this object for long, which must not keep `grpc.aio` running.

@@ -19,8 +19,8 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Protocol
 
-from raftkv import system
 from raftkv.client._process.threads import are_greenlets, spawn
+from raftkv.system import clocks, processes
 
 POLL_SECONDS = 0.002
 """Time between checks of a condition, both in a fork and in the calls that wait for it."""
@@ -161,7 +161,7 @@ class Process:
     def after_fork_in_child(self) -> None:
         """Give all clients new connections."""
         self.inheritance = self._bequests.get(threading.get_ident(), Inheritance.DAMAGED)
-        if self.inheritance is Inheritance.RUNNING and len(system.thread_names() or ()) == 1:
+        if self.inheritance is Inheritance.RUNNING and len(processes.thread_names() or ()) == 1:
             # grpcio's own support for forks is disabled.
             self.inheritance = Inheritance.DAMAGED
         self._bequests.clear()
@@ -198,7 +198,7 @@ class Process:
             time.sleep(BRIEF_SECONDS)
         elif self._threads_end():
             return Inheritance.STOPPED
-        return Inheritance.DAMAGED if _SHUTDOWN_THREAD in (system.thread_names() or ()) else Inheritance.RUNNING
+        return Inheritance.DAMAGED if _SHUTDOWN_THREAD in (processes.thread_names() or ()) else Inheritance.RUNNING
 
     def _close_channels(self) -> bool:
         """Close the channels, and return whether that has ended all blocking calls in time."""
@@ -214,7 +214,7 @@ class Process:
         if not _wait(lambda: not _aio_is_running(), POLL_SECONDS):
             # `grpc.aio` runs until its last object is freed, and calls that failed are part of reference cycles.
             gc.collect()
-        if system.thread_names() is None:
+        if processes.thread_names() is None:
             time.sleep(BRIEF_SECONDS)
         ended = _wait(lambda: not _grpc_is_running(), self._patience)
         # Under gevent, grpcio also waits in the thread pool, and takes a lock there when its last channel is closed.
@@ -235,7 +235,7 @@ def _aio_is_running() -> bool:
 
 
 def _grpc_is_running() -> bool:
-    if _aio_is_running() or any(name.startswith(_NATIVE_THREADS) for name in system.thread_names() or ()):
+    if _aio_is_running() or any(name.startswith(_NATIVE_THREADS) for name in processes.thread_names() or ()):
         return True
     # A thread that is finishing a call may hold a lock that all channels share.
     return any(
@@ -247,15 +247,15 @@ def _grpc_is_running() -> bool:
 
 def _wait(condition: Callable[[], bool], seconds: float) -> bool:
     """Wait until a condition holds, and return whether it does. Tests that freeze the clock cannot prolong this."""
-    deadline = system.real_monotonic() + seconds
+    deadline = clocks.real_monotonic() + seconds
     while not condition():
-        if system.real_monotonic() >= deadline:
+        if clocks.real_monotonic() >= deadline:
             return False
         time.sleep(POLL_SECONDS)
     return True
 
 
 PROCESS = Process()
-system.register_at_fork(
+processes.register_at_fork(
     before=PROCESS.before_fork, after_in_parent=PROCESS.after_fork_in_parent, after_in_child=PROCESS.after_fork_in_child
 )

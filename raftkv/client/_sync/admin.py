@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import IO
 
-from raftkv import errors, system
+from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client._core.cluster import Alarm, AlarmKind, KeyHash, Member, Snapshot, Status
 from raftkv.client._core.operations import not_negative
@@ -22,6 +22,7 @@ from raftkv.client.errors import Unavailable
 from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
+from raftkv.system import files
 
 
 class Admin:
@@ -153,9 +154,9 @@ class Admin:
             with open(descriptor, "wb") as file:
                 snapshot = self._receive(file, endpoint, progress, timeout)
                 file.flush()
-                run_blocking(system.sync, descriptor)
+                run_blocking(files.sync, descriptor)
             os.replace(part, final)
-            run_blocking(system.sync_name, final)
+            run_blocking(files.sync_name, final)
         finally:
             Path(part).unlink(missing_ok=True)
         return snapshot

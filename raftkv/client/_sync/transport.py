@@ -15,7 +15,6 @@ from typing import Any, Generic
 
 import grpc
 
-from raftkv import system
 from raftkv.client._core.channels import (
     ChannelSettings,
     channel_closed,
@@ -30,6 +29,7 @@ from raftkv.client._process.threads import are_greenlets, spawn
 from raftkv.client._sync.runtime import Signal
 from raftkv.client.rpcs import A, Metadata, Q, Rpc
 from raftkv.protocol.status import Code, StatusError
+from raftkv.system import processes
 
 _CLOSE_SECONDS = 5.0
 """Maximum time to wait until channels are closed."""
@@ -83,7 +83,7 @@ class _Channel:
 
     def disown(self) -> None:
         self.inherited = True
-        system.keep_for_ever(self)
+        processes.keep_for_ever(self)
 
     def close(self) -> None:
         self.grpc.close()

@@ -13,9 +13,9 @@ import os
 import shutil
 import tempfile
 
-from raftkv import system
 from raftkv.server.config import StartError
 from raftkv.server.datadir import directory_lock
+from raftkv.system import files, platforms
 from raftkv.system.disk import MORE_FILES, Disk, OsDisk
 
 MEMBER = "member"
@@ -80,7 +80,7 @@ class DataDir:
                 Windows. Nothing is changed.
         """
         try:
-            system.require_unix("a command that uses a data directory")
+            platforms.require_unix("a command that uses a data directory")
             self._check_not_etcd()
             if not read_only:
                 self._make()
@@ -88,7 +88,7 @@ class DataDir:
             self._check_contents()
             if not read_only:
                 self._try_to_write()
-        except system.UnsupportedSystem as error:
+        except platforms.UnsupportedSystem as error:
             raise StartError(str(error)) from error
         except OSError as error:
             self.close()
@@ -185,7 +185,7 @@ class DataDir:
             with tempfile.TemporaryFile(dir=self.path) as file:
                 if self.was_empty:
                     # Later starts do not need this space, and a member may have to start in order to free some.
-                    system.allocate(file.fileno(), _FIRST_BYTES)
+                    files.allocate(file.fileno(), _FIRST_BYTES)
         except OSError as error:
             # Name the directory, not the temporary file.
             error.filename = self.path

@@ -11,7 +11,7 @@ It consists of two flocks, which end with their process:
 import contextlib
 import os
 
-from raftkv import system
+from raftkv.system import files
 
 FILE = "lock"
 
@@ -43,7 +43,7 @@ class DirectoryLock:
             BlockingIOError: another process holds the lock.
             OSError: the file cannot be opened, or the file system has no locks (ENOLCK).
         """
-        self._lock(system.open_directory(self._directory), shared=shared)
+        self._lock(files.open_directory(self._directory), shared=shared)
         while True:
             try:
                 fd, created = (os.open(self._path, os.O_RDONLY), False) if shared else self._open_for_writing()
@@ -60,7 +60,7 @@ class DirectoryLock:
         if created:
             # After a command that ran as root, the member could not open the file otherwise. NFS may refuse this.
             with contextlib.suppress(PermissionError):
-                system.copy_owner(self._directory, self._path)
+                files.copy_owner(self._directory, self._path)
 
     def release(self, *, keep_file: bool) -> None:
         """Release the lock. Unless `keep_file` is set, remove a file that `acquire` has created. Safe to call twice."""
@@ -79,7 +79,7 @@ class DirectoryLock:
     def _lock(self, fd: int, *, shared: bool) -> None:
         self._descriptors.append(fd)
         try:
-            system.lock(fd, shared=shared)
+            files.lock(fd, shared=shared)
         except BlockingIOError:
-            self.holder = system.lock_holder(fd)
+            self.holder = files.lock_holder(fd)
             raise

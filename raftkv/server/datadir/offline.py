@@ -5,7 +5,6 @@ import os
 import tempfile
 from collections.abc import Iterator
 
-from raftkv import system
 from raftkv.backup.snapshot.conversion import convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.backup.snapshot.snapshot_file import OfflineError, has_digest
@@ -16,6 +15,7 @@ from raftkv.server.datadir.first_start import check_store_exists, check_store_fo
 from raftkv.store.engine import MANIFEST, RECEIVED, Backend, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import EtcdHash, Store, hash_as_etcd
 from raftkv.store.wal import RefusedLog, Wal, WalError
+from raftkv.system import platforms, resources
 from raftkv.system.disk import OsDisk
 
 
@@ -95,10 +95,10 @@ def hash_offline(path: str, revision: int = 0) -> EtcdHash:
 @contextlib.contextmanager
 def _temporary_store() -> Iterator[Backend]:
     """Yield an empty store, on disk if this system can write one. Errors of the disk are raised as OfflineError."""
-    if not system.RUNS_MEMBERS:
+    if not platforms.RUNS_MEMBERS:
         yield Backend()
         return
-    system.raise_file_limit()
+    resources.raise_file_limit()
     problem = "cannot use a temporary copy of the snapshot: {}: set TMPDIR to a directory with room for it"
     try:
         with (
@@ -124,7 +124,7 @@ def _hash(backend: Backend, revision: int) -> EtcdHash:
 @contextlib.contextmanager
 def _stopped_member(path: str) -> Iterator[tuple[DataDir, Backend]]:
     """Lock a data directory and open its store. Errors, also those of the block, are raised as OfflineError."""
-    system.raise_file_limit()
+    resources.raise_file_limit()
     data_dir = DataDir(path)
     try:
         if os.path.isdir(os.path.join(data_dir.path, "snap")):

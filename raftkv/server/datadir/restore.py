@@ -16,7 +16,6 @@ import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from raftkv import system
 from raftkv.backup.snapshot.conversion import ALL_KEYS, convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.backup.snapshot.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress
@@ -36,6 +35,7 @@ from raftkv.store.engine import MANIFEST, Backend, Packer, StoreDamaged, Unpacke
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, load_bump
 from raftkv.store.wal import Wal, WalError
+from raftkv.system import resources
 from raftkv.system.disk import OsDisk
 
 RESTORING = "restoring"
@@ -73,7 +73,7 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
     Raises:
         OfflineError: the snapshot cannot be restored. Nothing is changed.
     """
-    system.raise_file_limit()
+    resources.raise_file_limit()
     with contextlib.ExitStack() as stack:
         try:
             config = asyncio.run(with_listed_urls(parse(plan.flags, {})))

@@ -16,7 +16,7 @@ from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector,
 from prometheus_client.core import Metric
 from prometheus_client.utils import floatToGoString
 
-from raftkv import ETCD_API_VERSION, system
+from raftkv import ETCD_API_VERSION
 from raftkv.pb import rpc_pb2
 from raftkv.pb.descriptors import POOL
 from raftkv.protocol.enum_names import enum_name
@@ -27,6 +27,7 @@ from raftkv.replica.wiring import Components
 from raftkv.server.config import Config
 from raftkv.server.config.etcd_flags import ENABLED_GATES, FEATURE_GATES
 from raftkv.server.gateway.health import HealthChecks
+from raftkv.system import resources
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
 from raftkv.transport.grpc import ClientVersionCounter, Method
@@ -315,10 +316,10 @@ class Metrics:
         yield histogram(f"{prefix}_peer_round_trip_time_seconds", "Round-trip times of pings.", round_trips)
 
     def _process(self) -> Iterator[str]:
-        yield gauge("os_fd_limit", "Maximum number of open files.", system.file_limit())
+        yield gauge("os_fd_limit", "Maximum number of open files.", resources.file_limit())
         with contextlib.suppress(OSError):
-            yield gauge("os_fd_used", "Number of open files.", len(system.descriptors()))
-        max_bytes = system.address_space_limit() or 2.0**64
+            yield gauge("os_fd_used", "Number of open files.", len(resources.descriptors()))
+        max_bytes = resources.address_space_limit() or 2.0**64
         yield gauge("process_virtual_memory_max_bytes", "Maximum amount of virtual memory.", max_bytes)
         scrapes = [({"code": "200"}, self._scrapes), ({"code": "500"}, 0), ({"code": "503"}, 0)]
         yield counter("promhttp_metric_handler_requests_total", "Scrapes by HTTP status.", scrapes)

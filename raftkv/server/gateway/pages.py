@@ -9,12 +9,13 @@ import tempfile
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from raftkv import ETCD_API_VERSION, __version__, system
+from raftkv import ETCD_API_VERSION, __version__
 from raftkv.backup.snapshot.etcd_writer import member_json
 from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.gateway.health import HealthChecks
 from raftkv.server.gateway.router import Page, PageResponse, Query
+from raftkv.system import resources
 from raftkv.transport.http.asgi import ONLY_TEXT
 
 _METRICS = ((b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores"),)
@@ -67,7 +68,7 @@ async def variables_page(replica: ReplicaApi, query: Query) -> PageResponse:
         "raftState": "State" + node.role.name.title().replace("_", ""),
         "applied": replica.state.index,
     }
-    variables = {"file_descriptor_limit": system.file_limit(), "raft.status": status}
+    variables = {"file_descriptor_limit": resources.file_limit(), "raft.status": status}
     return PageResponse(200, json.dumps(variables).encode(), ((b"content-type", b"application/json; charset=utf-8"),))
 
 

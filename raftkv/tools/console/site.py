@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
-from raftkv import system
 from raftkv.client import ClientError, OutcomeUnknown
+from raftkv.system import signals, terminal
 from raftkv.transport.http import HttpServer, listen
 from raftkv.transport.http.asgi import Receive, Scope, Send, respond
 
@@ -228,7 +228,7 @@ async def serve(site: Site, listener: socket.socket, *, browser: bool) -> None:
             print(f"Warning: other machines can reach {server.address}, without encryption", file=sys.stderr)
         print(f"Open http://{address}/{site.token}/ in a browser. Press Ctrl-C to stop.", flush=True)
         # Without a desktop, Python would start a text browser in this terminal.
-        if browser and system.has_desktop():
+        if browser and terminal.has_desktop():
             threading.Thread(target=webbrowser.open, args=[f"http://{address}/{site.ticket()}"], daemon=True).start()
         await asyncio.Future()
     finally:
@@ -240,8 +240,8 @@ def run_until_signal(main: Callable[[], Any]) -> None:
 
     async def run() -> None:
         task = asyncio.create_task(main())
-        for number in (signal.SIGINT, *system.termination_signals()):
-            system.on_signal(asyncio.get_running_loop(), number, lambda: task.cancelling() or task.cancel())
+        for number in (signal.SIGINT, *signals.termination_signals()):
+            signals.on_signal(asyncio.get_running_loop(), number, lambda: task.cancelling() or task.cancel())
         with contextlib.suppress(asyncio.CancelledError):
             await task
 

@@ -6,9 +6,9 @@ import re
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from raftkv import system
 from raftkv.client import ClientTls
 from raftkv.client._core.endpoints import HTTPS, target
+from raftkv.system import sockets
 from raftkv.transport.http.tls import DialTls
 
 _SAMPLE = re.compile(r"^(\w+)(?:\{(.*)\})? (\S+)$", re.MULTILINE)
@@ -69,7 +69,7 @@ async def _connect(
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, str]:
     address = target(endpoint, tls=tls is not None)
     if address.startswith("unix:"):
-        return *await system.open_unix_connection(address.removeprefix("unix:")), "localhost"
+        return *await sockets.open_unix_connection(address.removeprefix("unix:")), "localhost"
     url = urlsplit("//" + address.removeprefix(HTTPS))
     if not address.startswith(HTTPS):
         return *await asyncio.open_connection(url.hostname, url.port), url.netloc

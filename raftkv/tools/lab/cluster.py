@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable, Collection
 from itertools import product
 
-from raftkv import system
+from raftkv.system import sockets
 from raftkv.testing import ActiveFault, Cluster, Damage, Envelope, MemberProcess, Program, until
 from raftkv.tools.console.site import Json
 from raftkv.tools.lab import probe
@@ -129,7 +129,7 @@ class LabCluster(Cluster):
 
     async def record(self) -> None:
         """Record the states of the members and the faults until cancelled."""
-        with socket.socket(system.unix_family(), socket.SOCK_DGRAM) as reports:
+        with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as reports:
             reports.bind(str(self.directory / probe.SOCKET_NAME))
             reports.setblocking(False)
             # The default of macOS, 4 KiB, holds less than one report from each member of a large cluster.

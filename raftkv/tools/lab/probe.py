@@ -11,7 +11,6 @@ import socket
 import sys
 from pathlib import Path
 
-from raftkv import system
 from raftkv.pb.rpc_pb2 import AlarmType
 from raftkv.protocol.enum_names import enum_name
 from raftkv.raft import EntryKind, RaftNode
@@ -19,6 +18,7 @@ from raftkv.server.config import StartError
 from raftkv.server.config.flags import parse
 from raftkv.server.member import MemberServer
 from raftkv.server.member.states import State
+from raftkv.system import sockets
 from raftkv.system.logs import set_up
 
 SOCKET_NAME = "reports"
@@ -76,7 +76,7 @@ async def _run() -> None:
     # The start may include a repair, which must be reported too.
     failed = asyncio.ensure_future(run())
     reported, target = None, str(Path(config.data_dir).with_name(SOCKET_NAME))
-    with socket.socket(system.unix_family(), socket.SOCK_DGRAM) as lab:
+    with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as lab:
         lab.setblocking(False)
         while not failed.done():
             if (started or member.state in _WITHOUT_REPLICA) and (state := _state(member)) != reported:

@@ -7,7 +7,6 @@ import tempfile
 from collections.abc import Callable
 from functools import partial
 
-from raftkv import system
 from raftkv.backup.snapshot.conversion import ALL_KEYS
 from raftkv.backup.snapshot.etcd_writer import write_snapshot
 from raftkv.backup.snapshot.snapshot_file import OfflineError
@@ -26,6 +25,7 @@ from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, U
 from raftkv.store.engine.manifest import decode_manifest, tables_of
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import UnsupportedLog
+from raftkv.system import resources
 from raftkv.system.disk import OsDisk
 from raftkv.tools.salvage.doubts import Doubts
 from raftkv.tools.salvage.log import ReadableLog, Run
@@ -54,7 +54,7 @@ def salvage(
     Raises:
         OfflineError: nothing can be saved safely, or the file cannot be written. No file is left then.
     """
-    system.raise_file_limit()
+    resources.raise_file_limit()
     data_dir, parent = DataDir(source), os.path.dirname(os.path.abspath(path))
     _check_paths(data_dir, path)
     try:

@@ -21,7 +21,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Sequ
 from dataclasses import asdict
 from functools import partial
 
-from raftkv import system
+from raftkv.system import processes
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.simulation.faults import KINDS
 from raftkv.tools.simulation.options import SECONDS, Options, draw
@@ -234,7 +234,7 @@ def _results(options: DrawOptions, seeds: range, jobs: int) -> Generator[Result,
     gc.freeze()
     runs = max(1, min(MAX_RUNS, int(MAX_RUN_SECONDS // options(seeds.start).seconds)))
     # The pool waits for workers that it terminates. With our handler, one that is still starting would ignore SIGTERM.
-    system.register_at_fork(after_in_child=_die_on_sigterm)
+    processes.register_at_fork(after_in_child=_die_on_sigterm)
     with multiprocessing.get_context("fork").Pool(jobs, _start_worker, maxtasksperchild=runs) as pool:
         yield from pool.imap(run, map(options, seeds))
         # Workers exit by themselves, instead of being terminated by the pool.

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from raftkv import system
+from raftkv.system import resources, sockets
 
 UNLIMITED = 1 << 62
 RESERVED_FILES = 128
@@ -200,10 +200,10 @@ def peer_closed(transport: asyncio.BaseTransport) -> bool:
     Linux.
     """
     connection = transport.get_extra_info("socket")
-    return connection is not None and system.peer_has_closed(connection)
+    return connection is not None and sockets.peer_has_closed(connection)
 
 
 def connections_allowed() -> int:
     """Return how many client connections the process's limit on open files allows."""
-    limit = system.file_limit()
+    limit = resources.file_limit()
     return max(limit - max(RESERVED_FILES, min(limit // 4, STORE_FILES)), 16)

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias, cast
 
-from raftkv import system
+from raftkv.system import files, sockets
 from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.http.connection import MAX_STREAMS, Connection
 from raftkv.transport.http.drain import DrainPolicy
@@ -317,11 +317,11 @@ def listen(host: str, port: int) -> socket.socket:
     found = socket.getaddrinfo("::" if both else host or "0.0.0.0", port, type=socket.SOCK_STREAM)
     family, kind, protocol, _, address = min(found, key=lambda one: one[0] != socket.AF_INET)
     listener = socket.socket(family, kind, protocol)
-    system.allow_restart(listener)
+    sockets.allow_restart(listener)
     if both:
         listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     # The server sends no pings.
-    system.detect_dead_peers(listener, _DEAD_PEER_SECONDS)
+    sockets.detect_dead_peers(listener, _DEAD_PEER_SECONDS)
     return _bind(listener, address)
 
 
@@ -335,15 +335,15 @@ def listen_unix(path: str) -> socket.socket:
     # private, because everyone who can read the file could hold the lock.
     with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock:
         try:
-            system.lock(lock.fileno())
+            files.lock(lock.fileno())
         except BlockingIOError:
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE)) from None
         if Path(path).is_socket():
-            with socket.socket(system.unix_family()) as probe:
+            with socket.socket(sockets.unix_family()) as probe:
                 probe.setblocking(False)
                 if probe.connect_ex(path) == errno.ECONNREFUSED:
                     os.unlink(path)
-        return _bind(_UnixListener(system.unix_family()), path)
+        return _bind(_UnixListener(sockets.unix_family()), path)
 
 
 class _UnixListener(socket.socket):

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from raftkv import errors, system
+from raftkv import errors
 from raftkv.client import Client
 from raftkv.store.engine import MANIFEST
+from raftkv.system import signals
 from raftkv.testing import Cluster, MemberGroup, until
 from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.store_files import flip_bit
@@ -160,7 +161,7 @@ def test_tls_and_authentication_down_to_a_lost_quorum(kind: str, tmp_path: Path)
         killed.kill()
         found = problems(doctor(endpoints, *root, "--command-timeout=3s"))
         assert sorted(one.split()[0] for one in found) == ["down", "no-quorum", "unresponsive"]
-        paused.signal(system.SIGCONT)
+        paused.signal(signals.SIGCONT)
 
 
 @pytest.mark.parametrize("kind", KINDS)

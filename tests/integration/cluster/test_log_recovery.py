@@ -15,8 +15,8 @@ import pytest
 from raftkv.raft import EntryKind
 from raftkv.store.wal import format as fmt
 from raftkv.store.wal.reader import Reader
-from raftkv.system import SIGCONT, SIGKILL
 from raftkv.system.disk import OsDisk
+from raftkv.system.signals import SIGCONT, SIGKILL
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
 from raftkv.tools.doctor.remedies import Remedy

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from raftkv.pb import log_pb2
 from raftkv.raft import EntryKind
-from raftkv.system import mortal_prefix
+from raftkv.system.processes import die_with_parent_prefix
 from raftkv.testing import Cluster, MemberProcess, Program, until
 from raftkv.testing.checkers.violation import Violation
 from raftkv.testing.program import RAFTKV
@@ -133,7 +133,7 @@ def record(directory: Path, traffic: str, faults: Sequence[str], load: Load, pro
 @contextlib.contextmanager
 def _traffic(directory: Path, *flags: str) -> Iterator[Callable[[], int]]:
     """Send traffic during the block, which gets the clock of the history."""
-    command = [*mortal_prefix(), str(build_program(SOURCES)), "record", *flags, str(directory / "history")]
+    command = [*die_with_parent_prefix(), str(build_program(SOURCES)), "record", *flags, str(directory / "history")]
     log, pipe = directory / "traffic.log", subprocess.PIPE
     with (
         log.open("w") as errors,

@@ -82,7 +82,7 @@ def test_a_write_is_acknowledged_only_after_a_full_sync(tmp_path: Path) -> None:
 
 
 def test_the_boot_id_is_known() -> None:
-    found = run_on("darwin", "-c", "from raftkv.system import boot_id; print(boot_id().hex())")
+    found = run_on("darwin", "-c", "from raftkv.system.files import boot_id; print(boot_id().hex())")
     assert found.stdout.decode() == Path("/proc/sys/kernel/random/boot_id").read_text().replace("-", "")
 
 
@@ -116,7 +116,7 @@ def test_snapshots_and_defragmented_stores_are_fully_synced(tmp_path: Path) -> N
 
 
 def test_values_are_read_from_the_disk_without_knowing_what_is_cached(tmp_path: Path) -> None:
-    code = "import os, sys; from raftkv.system import read_cached; print(read_cached(os.open(sys.executable, 0), 1, 0))"
+    code = "import os; from raftkv.system import files; print(files.read_cached(os.open(os.__file__, 0), 1, 0))"
     assert run_on("darwin", "-c", code).stdout == b"None\n"
     with on_macos(tmp_path, 1) as cluster:
         cluster.start()

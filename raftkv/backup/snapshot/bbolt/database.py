@@ -8,9 +8,9 @@ causes an error and not a signal.
 import os
 from collections.abc import Iterator
 
-from raftkv import system
 from raftkv.backup.snapshot.bbolt import pages
 from raftkv.backup.snapshot.bbolt.pages import DamagedFile, Element, Meta
+from raftkv.system import files
 
 _PAGE_SIZES = [1 << bits for bits in range(9, 25)]
 
@@ -23,7 +23,7 @@ class Database:
 
     def __init__(self, path: str, size_bytes: int | None = None) -> None:
         """Open a file and use its first `size_bytes` bytes; None: all of it."""
-        self._fd = os.open(path, system.READ_ONLY)
+        self._fd = os.open(path, files.READ_ONLY)
         try:
             self._size_bytes = os.fstat(self._fd).st_size if size_bytes is None else size_bytes
             self._meta = self._newest_meta()
@@ -86,7 +86,7 @@ class Database:
     def _read(self, offset: int, length: int) -> bytes:
         length = max(0, min(length, self._size_bytes - offset))
         parts = []
-        while length and (data := system.read_at(self._fd, length, offset)):
+        while length and (data := files.read_at(self._fd, length, offset)):
             parts.append(data)
             offset, length = offset + len(data), length - len(data)
         return b"".join(parts)

@@ -5,8 +5,8 @@ import gc
 import os
 from typing import Any
 
-from raftkv import system
 from raftkv.client import AsyncClient, Client, rpcs
+from raftkv.system import processes, resources
 from tests.integration.client.programs import WAIT_SECONDS, eventually
 
 CLIENTS = 50
@@ -15,7 +15,7 @@ _for_ever: list[object] = []
 
 def _resources() -> tuple[object, ...]:
     gc.collect()
-    return system.thread_names(), len(system.descriptors())
+    return processes.thread_names(), len(resources.descriptors())
 
 
 def _open(endpoint: str, prefix: str) -> list[Any]:

@@ -7,9 +7,10 @@ paths that contain its text.
 """
 
 import asyncio
+import builtins
 import errno
 import fcntl
-import importlib.util
+import importlib.machinery
 import os
 import resource
 import select
@@ -22,7 +23,7 @@ import sys
 import tempfile
 import types
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 _F_PREALLOCATE, _F_GETPATH, _F_FULLFSYNC = 42, 50, 51
 _LINUX_ONLY = {
@@ -139,6 +140,29 @@ def _emulate_windows() -> None:
         sys.modules[name] = None  # type: ignore[assignment]
 
 
+class _SystemImporter:
+    """An import hook that gives the modules of `raftkv.system` a `sys` with another `platform`."""
+
+    def __init__(self, system: str) -> None:
+        self._sys = types.ModuleType("sys")
+        vars(self._sys).update(platform=system, __getattr__=lambda name: getattr(sys, name))
+
+    def find_spec(self, name: str, path: Any, target: Any = None) -> importlib.machinery.ModuleSpec | None:
+        spec: Any = name.startswith("raftkv.system.") and importlib.machinery.PathFinder.find_spec(name, path)
+        if not spec or b"sys.platform" not in Path(spec.origin).read_bytes():
+            return None
+        spec.loader.create_module = self._create_module
+        return cast(importlib.machinery.ModuleSpec, spec)
+
+    def _create_module(self, spec: importlib.machinery.ModuleSpec) -> types.ModuleType:
+        module = types.ModuleType(spec.name)
+        vars(module).update(__builtins__=vars(builtins) | {"__import__": self._import})
+        return module
+
+    def _import(self, name: str, *arguments: Any) -> types.ModuleType:
+        return self._sys if name == "sys" else __import__(name, *arguments)
+
+
 def _emulate(system: str) -> None:
     # These modules of Linux's standard library need the names that are about to be removed.
     for name in ("multiprocessing.pool", "multiprocessing.popen_fork", "uuid", "getpass"):
@@ -148,18 +172,7 @@ def _emulate(system: str) -> None:
     {"darwin": _emulate_darwin, "win32": _emulate_windows}[system]()
     _remove(_LINUX_ONLY)
     sys.addaudithook(_hide_linux_files)
-    # Without its package, of which pytest would warn that it is already imported.
-    package = importlib.util.find_spec("raftkv")
-    assert package is not None
-    module = sys.modules["raftkv.system"] = types.ModuleType("raftkv.system")
-    source = Path(str(package.origin)).with_name("system") / "__init__.py"
-    module.__path__ = [str(source.parent)]
-    real, sys.platform = sys.platform, system
-    try:
-        exec(compile(source.read_bytes(), source, "exec"), vars(module))
-        vars(module).update(sys=types.SimpleNamespace(**vars(sys)))
-    finally:
-        sys.platform = real
+    sys.meta_path.insert(0, _SystemImporter(system))
 
 
 if __name__ == "sitecustomize":

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv import system
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
 from raftkv.backup.archive.urls import open_bucket
+from raftkv.system import files
 from tests.support.buckets import check_bucket
 
 
@@ -30,7 +30,7 @@ def test_contents_are_synced_before_the_name_appears_and_then_the_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bucket, synced = open_bucket(f"file://{tmp_path}/a"), []
-    monkeypatch.setattr(system, "sync", lambda fd: synced.append((os.fstat(fd), bucket.list())))
+    monkeypatch.setattr(files, "sync", lambda fd: synced.append((os.fstat(fd), bucket.list())))
     bucket.put("x", b"123")
     assert [(status.st_ino, listed) for status, listed in synced] == [
         (tmp_path.stat().st_ino, {}),
@@ -46,7 +46,7 @@ def test_a_failed_put_keeps_the_old_object_and_leaves_no_file(tmp_path: Path, mo
 
     bucket = open_bucket(f"file://{tmp_path}")
     bucket.put("x", b"old")
-    monkeypatch.setattr(system, "sync", full)
+    monkeypatch.setattr(files, "sync", full)
     with pytest.raises(ArchiveError, match=r"cannot write x to .* \(No space left on device\): check"):
         bucket.put("x", b"new")
     assert (os.listdir(tmp_path), bucket.get("x")) == (["x"], b"old")

@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from raftkv import system
 from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.directory_lock import FILE, DirectoryLock
+from raftkv.system import files
 
 
 def test_a_file_that_its_holder_removes_between_open_and_flock_does_not_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path, real = tmp_path / FILE, system.lock
+    path, real = tmp_path / FILE, files.lock
     steps = [lambda: None, path.unlink]
 
     def lock_late(fd: int, *, shared: bool) -> None:
@@ -23,7 +23,7 @@ def test_a_file_that_its_holder_removes_between_open_and_flock_does_not_count(
             steps.pop(0)()
         real(fd, shared=shared)
 
-    monkeypatch.setattr(system, "lock", lock_late)
+    monkeypatch.setattr(files, "lock", lock_late)
     lock = DirectoryLock(str(tmp_path))
     lock.acquire()
     with path.open("a") as other_machine, pytest.raises(BlockingIOError):

@@ -1,4 +1,4 @@
-"""`system.read_cached` on real files."""
+"""`files.read_cached` on real files."""
 
 import os
 import random
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv import system
+from raftkv.system import files
 
 DATA = random.Random(0).randbytes(1 << 20)
 
@@ -33,20 +33,20 @@ def can_tell(fd: int) -> bool:
 
 @pytest.mark.parametrize(("offset", "length"), [(0, 1), (4090, 10), (5, len(DATA) - 5), (len(DATA) - 1, 1)])
 def test_cached_bytes_are_returned_where_the_kernel_can_tell(fd: int, offset: int, length: int) -> None:
-    assert system.read_cached(fd, length, offset) == (DATA[offset : offset + length] if can_tell(fd) else None)
+    assert files.read_cached(fd, length, offset) == (DATA[offset : offset + length] if can_tell(fd) else None)
 
 
 def test_a_read_beyond_the_end_returns_nothing_of_an_earlier_one(fd: int) -> None:
-    system.read_cached(fd, 100, 0)
+    files.read_cached(fd, 100, 0)
     for offset in (len(DATA) - 99, len(DATA), 1 << 40):
-        assert system.read_cached(fd, 100, offset) is None
-    assert system.read_cached(-1, 100, 0) is None
+        assert files.read_cached(fd, 100, offset) is None
+    assert files.read_cached(-1, 100, 0) is None
 
 
 def test_offsets_have_64_bits_and_the_buffer_has_a_limit(fd: int) -> None:
     os.pwrite(fd, DATA * 3, 1 << 32)
-    assert system.read_cached(fd, 10, (1 << 32) + len(DATA) + 7) == (DATA[7:17] if can_tell(fd) else None)
-    assert system.read_cached(fd, 3 * len(DATA), 1 << 32) is None
+    assert files.read_cached(fd, 10, (1 << 32) + len(DATA) + 7) == (DATA[7:17] if can_tell(fd) else None)
+    assert files.read_cached(fd, 3 * len(DATA), 1 << 32) is None
 
 
 def test_evicted_bytes_are_not_waited_for(fd: int) -> None:
@@ -55,7 +55,7 @@ def test_evicted_bytes_are_not_waited_for(fd: int) -> None:
     for _ in range(1000):
         if sys.platform == "linux":
             os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
-        found.add(system.read_cached(fd, len(DATA), 0))
+        found.add(files.read_cached(fd, len(DATA), 0))
         if None in found:
             break
     assert found - {DATA} == {None}

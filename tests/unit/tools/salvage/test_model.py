@@ -218,7 +218,7 @@ def test_salvaged_values_are_never_wrong_or_stale(
 ) -> None:
     # Nothing crashes here, and syncs would take most of the time.
     for name in ("sync", "sync_data"):
-        monkeypatch.setattr(f"raftkv.system.{name}", lambda fd: None)
+        monkeypatch.setattr(f"raftkv.system.files.{name}", lambda fd: None)
     seen: Counter[str] = Counter()
     for seed in seeds:
         try:

@@ -1,0 +1,219 @@
+"""File operations that differ between systems: syncing, allocating, positioned I/O and locking."""
+
+import contextlib
+import errno
+import functools
+import os
+import struct
+import sys
+import threading
+from collections.abc import Callable
+
+from raftkv.system.platforms import UnsupportedSystem
+from raftkv.system.processes import output_of
+
+if sys.platform == "win32":
+    READ_ONLY = os.O_RDONLY | os.O_BINARY
+else:
+    import fcntl
+
+    READ_ONLY = os.O_RDONLY
+    """Flags of `os.open` for reading bytes. Windows would otherwise translate line ends."""
+
+_F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
+_FSTORE = struct.Struct("=Iiqqq")
+"""`fstore_t` of macOS: flags, position mode, offset, length and bytes allocated (fcntl(2))."""
+_RWF_NOWAIT = 8
+_CACHED_READ_BYTES = 2 << 20
+_this_thread = threading.local()
+
+
+def sync(fd: int) -> None:
+    """Make an open file or directory durable, with all its metadata.
+
+    On macOS, fsync(2) leaves the data in the drive's cache, where a power failure loses or reorders it. F_FULLFSYNC
+    flushes that cache. As in Go, fsync is used only where the file system lacks F_FULLFSYNC, never after a failure.
+    """
+    if sys.platform == "darwin":
+        try:
+            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno != errno.ENOTSUP:
+                raise
+            os.fsync(fd)
+    else:
+        os.fsync(fd)
+
+
+def sync_name(path: "os.PathLike[str]") -> None:
+    """Sync the directory of a new or renamed output file, such as a saved snapshot, so that its name is durable.
+
+    As in PostgreSQL, it is no error if the directory cannot be synced at all: Windows cannot open one, a user may lack
+    the permission to read it, and some network file systems refuse.
+    """
+    if sys.platform != "win32":
+        try:
+            fd = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
+            try:
+                sync(fd)
+            finally:
+                os.close(fd)
+        except OSError as error:
+            if error.errno not in (errno.EACCES, errno.EINVAL):
+                raise
+
+
+def sync_data(fd: int) -> None:
+    """Make the contents and the size of an open file durable. Linux can omit other metadata, which is faster."""
+    if sys.platform == "linux":
+        os.fdatasync(fd)
+    else:
+        sync(fd)
+
+
+def allocate(fd: int, size: int) -> None:
+    """Extend an empty file to `size` zero bytes, and allocate their space if the file system can."""
+    if sys.platform == "win32":
+        raise UnsupportedSystem
+    elif sys.platform == "darwin":
+        try:
+            fcntl.fcntl(fd, _F_PREALLOCATE, _FSTORE.pack(_F_ALLOCATEALL, _F_PEOFPOSMODE, 0, size, 0))
+        except OSError as error:
+            if error.errno != errno.ENOTSUP:
+                raise
+        os.ftruncate(fd, size)
+    else:
+        # Not `os.posix_fallocate`: where the file system cannot allocate, glibc writes a byte to every block instead,
+        # which takes minutes on some file servers.
+        while (code := _fallocate()(fd, size)) == errno.EINTR:
+            pass
+        if code in (errno.EOPNOTSUPP, errno.ENOSYS):
+            os.ftruncate(fd, size)
+        elif code:
+            raise OSError(code, os.strerror(code))
+
+
+@functools.cache
+def _fallocate() -> Callable[[int, int], int]:
+    """Return a function that calls fallocate(2) with a descriptor and a size, and returns the errno or 0."""
+    import ctypes
+
+    libc = ctypes.CDLL(None, use_errno=True)
+    # musl has only the second name, and its offsets always have 64 bits.
+    call = getattr(libc, "fallocate64", None) or libc.fallocate
+    call.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
+    return lambda fd, size: ctypes.get_errno() if call(fd, 0, 0, size) else 0
+
+
+def read_at(fd: int, length: int, offset: int) -> bytes:
+    """Read up to `length` bytes at `offset`. On Windows, only one thread at a time may use the descriptor."""
+    if sys.platform == "win32":
+        os.lseek(fd, offset, os.SEEK_SET)
+        return os.read(fd, length)
+    else:
+        return os.pread(fd, length, offset)
+
+
+def read_cached(fd: int, length: int, offset: int) -> bytes | None:
+    """Read exactly `length` bytes at `offset` from the page cache. Return None if they are not there, or on any error.
+
+    Only Linux can tell (RWF_NOWAIT), and not on overlayfs and tmpfs. Elsewhere the result is always None.
+    """
+    read = getattr(_this_thread, "read_cached", None)
+    if read is None:
+        read = _this_thread.read_cached = _cached_reader()
+    data: bytes | None = read(fd, length, offset)
+    return data
+
+
+def _cached_reader() -> Callable[[int, int, int], bytes | None]:
+    """Return a `read_cached` with a buffer of its own.
+
+    `os.preadv` would release the interpreter lock. While another thread runs Python code, getting it back takes a whole
+    switch interval, a hundred times as long as the read. `ctypes.PyDLL` keeps the lock.
+    """
+    if sys.platform == "linux":
+        import ctypes
+        import mmap
+
+        # Where a C `long` has 64 bits, it also holds pointers and file offsets.
+        if ctypes.sizeof(ctypes.c_long) == 8 and (preadv2 := getattr(ctypes.PyDLL(None), "preadv2", None)):
+            buffer = mmap.mmap(-1, _CACHED_READ_BYTES, mmap.MAP_PRIVATE)
+            vector = (ctypes.c_long * 2)(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), 0)
+            position = ctypes.c_long()
+
+            def read(fd: int, length: int, offset: int) -> bytes | None:
+                if length > _CACHED_READ_BYTES:
+                    return None
+                vector[1], position.value = length, offset
+                return buffer[:length] if preadv2(fd, vector, 1, position, _RWF_NOWAIT) == length else None
+
+            return read
+    return lambda fd, length, offset: None
+
+
+def write_at(fd: int, data: memoryview, offset: int) -> int:
+    """Write at `offset`, and return the number of bytes written."""
+    if sys.platform == "win32":
+        raise UnsupportedSystem
+    else:
+        return os.pwrite(fd, data, offset)
+
+
+def boot_id() -> bytes | None:
+    """Return the 16 random bytes that the kernel drew when it booted; None if the system does not reveal them.
+
+    Containers that share the kernel of their host see its ID, unless their runtime replaces it.
+    """
+    try:
+        if sys.platform == "darwin":
+            text = output_of("sysctl", "-n", "kern.bootsessionuuid")
+        else:
+            with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
+                text = file.read()
+        found = bytes.fromhex(text.replace("-", ""))
+    except (OSError, ValueError):
+        return None
+    return found if len(found) == 16 and any(found) else None
+
+
+def open_directory(path: str) -> int:
+    """Return a descriptor of a directory."""
+    if sys.platform == "win32":
+        raise UnsupportedSystem
+    else:
+        return os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+
+
+def lock(fd: int, *, shared: bool = False) -> None:
+    """Lock an open file or directory until it is closed or the process ends. `shared` locks admit each other.
+
+    Raises:
+        BlockingIOError: it is already locked.
+    """
+    if sys.platform == "win32":
+        raise UnsupportedSystem
+    else:
+        fcntl.flock(fd, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+
+
+def lock_holder(fd: int) -> int | None:
+    """Return the ID of the process that has locked an open file. None: unknown, as it always is except on Linux."""
+    if sys.platform == "linux":
+        status = os.fstat(fd)
+        place = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}:{status.st_ino}"
+        with contextlib.suppress(OSError), open("/proc/locks", encoding="ascii") as file:
+            # "1: FLOCK  ADVISORY  WRITE 4711 fe:01:131075 0 EOF"; in the lines of waiting processes, "->" comes second.
+            for fields in map(str.split, file):
+                if fields[1] == "FLOCK" and fields[5] == place and int(fields[4]) > 0:
+                    return int(fields[4])
+    return None
+
+
+def copy_owner(source: str, target: str) -> None:
+    """Give a file the owner and the group of another one, if this process runs as root."""
+    if sys.platform != "win32" and os.geteuid() == 0:
+        original, current = os.stat(source), os.lstat(target)
+        # A member's own files never need this call, which the filter of the systemd unit forbids.
+        if (current.st_uid, current.st_gid) != (original.st_uid, original.st_gid):
+            os.chown(target, original.st_uid, original.st_gid, follow_symlinks=False)

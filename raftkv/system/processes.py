@@ -1,0 +1,119 @@
+"""Fork hooks, children that die with their parent, and the state of processes and threads."""
+
+import contextlib
+import os
+import sys
+from collections.abc import Callable
+
+from raftkv.system.platforms import require_unix
+
+_DIE_WITH_PARENT = """\
+import ctypes, os, sys
+ctypes.CDLL(None).prctl(1, 9)
+if os.getppid() == int(sys.argv[1]):
+    os.execvp(sys.argv[2], sys.argv[2:])
+"""
+"""Executes a command after prctl(PR_SET_PDEATHSIG, SIGKILL), unless the parent has already ended."""
+_GUARDED = """\
+import os, sys, time
+guarded = os.getpid()
+if os.fork():
+    os.execvp(sys.argv[2], sys.argv[2:])
+while os.getppid() == guarded:
+    try:
+        os.kill(int(sys.argv[1]), 0)
+    except OSError:
+        os.kill(guarded, 9)
+    time.sleep(0.1)
+"""
+"""Executes a command, with a child that kills it when the parent has ended."""
+
+
+def _nothing() -> None:
+    pass
+
+
+def register_at_fork(
+    *,
+    before: Callable[[], object] = _nothing,
+    after_in_parent: Callable[[], object] = _nothing,
+    after_in_child: Callable[[], object] = _nothing,
+) -> None:
+    """Call functions around each fork, like `os.register_at_fork`. Do nothing on Windows, which has no fork."""
+    if sys.platform != "win32":
+        os.register_at_fork(before=before, after_in_parent=after_in_parent, after_in_child=after_in_child)
+
+
+def keep_for_ever(inherited: object) -> None:
+    """Never free an object, not even at exit. Its finalizer could close a connection that the parent process uses."""
+    import ctypes
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
+
+
+def thread_names() -> list[str] | None:
+    """Return the names that the system has for the threads of this process. None: unknown, except on Linux."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            names = []
+            for thread in os.listdir("/proc/self/task"):
+                with contextlib.suppress(OSError), open(f"/proc/self/task/{thread}/comm", "rb") as file:
+                    names.append(os.fsdecode(file.read().strip()))
+            return names
+    return None
+
+
+def die_with_parent_prefix() -> list[str]:
+    """Return the words to put before a command so that it is killed when this process ends.
+
+    They start a launcher that replaces itself with the command, so the child's process ID is that of the command.
+    The thread that starts the command must call `wait_for_child` next.
+    """
+    launcher = _DIE_WITH_PARENT if sys.platform == "linux" else _GUARDED
+    return [sys.executable, "-I", "-S", "-c", launcher, str(os.getpid())]
+
+
+def wait_for_child(pid: int) -> None:
+    """Wait for the exit of a child started with `die_with_parent_prefix`, without reaping it.
+
+    Linux kills such a child when the thread that started it ends, so that thread must stay alive. Other systems watch
+    the whole parent process, and there this returns immediately.
+    """
+    if sys.platform == "linux":
+        with contextlib.suppress(ChildProcessError):
+            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+
+
+def process_exists(pid: int) -> bool:
+    """Return whether there is a process with this ID, of any user."""
+    # On Windows, `os.kill` would interrupt the process.
+    require_unix("a test cluster")
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return True
+
+
+def is_stopped(pid: int) -> bool:
+    """Return whether all threads of a process are stopped by a signal."""
+    if sys.platform == "linux":
+        try:
+            for thread in os.listdir(f"/proc/{pid}/task"):
+                with open(f"/proc/{pid}/task/{thread}/status", "rb") as status:
+                    if b"state:\tt" not in status.read().lower():
+                        return False
+        except OSError:
+            return False
+        return True
+    else:
+        return output_of("ps", "-o", "state=", "-p", str(pid)).strip().startswith("T")
+
+
+def output_of(program: str, *arguments: str) -> str:
+    """Return the output of a program of macOS. Ignore its exit status, which is 1 if it finds nothing."""
+    import subprocess
+
+    # lsof is in /usr/sbin, which tools such as tox and cron leave out of PATH.
+    environment = {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin", "LC_ALL": "C"}
+    return subprocess.run([program, *arguments], capture_output=True, text=True, env=environment, check=False).stdout

@@ -1,0 +1,48 @@
+"""The limits of this process on open files and memory, and its open file descriptors."""
+
+import contextlib
+import os
+import sys
+
+if sys.platform != "win32":
+    import resource
+
+_OPEN_MAX = 10_240
+"""A limit on open files that every version of macOS grants (setrlimit(2))."""
+
+
+def raise_file_limit() -> None:
+    """Raise the soft limit on open files as far as possible, as Go does for etcd.
+
+    The usual 1,024, or 256 on macOS, only exists for programs that use select(2).
+    """
+    if sys.platform != "win32":
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        # macOS may refuse its own hard limit, which is infinite.
+        for wanted in (hard, max(soft, _OPEN_MAX)):
+            with contextlib.suppress(ValueError, OSError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                return
+
+
+def file_limit() -> int:
+    """Return the maximum number of open files; `sys.maxsize` if there is no limit."""
+    if sys.platform == "win32":
+        return sys.maxsize
+    else:
+        soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        return sys.maxsize if soft == resource.RLIM_INFINITY else soft
+
+
+def address_space_limit() -> int | None:
+    """Return the maximum size of the virtual memory (bytes), or None if there is no limit."""
+    if sys.platform == "win32":
+        return None
+    else:
+        soft, _ = resource.getrlimit(resource.RLIMIT_AS)
+        return None if soft == resource.RLIM_INFINITY else soft
+
+
+def descriptors() -> list[int]:
+    """Return the open file descriptors. One of them, which was used to list the others, is closed again."""
+    return [int(name) for name in os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd")]
