@@ -45,6 +45,12 @@ class Listening(Protocol):
 class Network(Protocol):
     """The connections between one replica and the other members."""
 
+    def attach(self, replica: Replica, remember: Remember) -> None:
+        """Deliver messages to `replica`, and await `remember` before the first one of each member.
+
+        Call this before `start`. It is a separate step because the replica is built with the network's send functions.
+        """
+
     def start(self) -> None:
         """Begin to connect."""
 
@@ -102,12 +108,8 @@ class Host(Protocol):
         contents: WalContents | None,
         store: Store,
         membership: Membership,
-        remember: Remember,
     ) -> tuple[Replica, Network]:
-        """Build a replica with `raftkv.server.assembly.assemble`, and its network. Neither has been started.
-
-        The network awaits `remember` before it passes on the first message of a member.
-        """
+        """Build a replica with `raftkv.server.assembly.assemble`, and its network. Neither has been started."""
 
     async def serve_clients(self, replica: Replica) -> None:
         """Let the replica answer on the client port, as far as the member's state allows."""

@@ -59,6 +59,48 @@ class OpenData(NamedTuple):
     known_peers: KnownPeers
 
 
+class _Admission:
+    """Holds back the first message of each peer until that peer is recorded, and this member has its witnesses."""
+
+    def __init__(self, known_peers: KnownPeers, fail: Callable[[BaseException], None]) -> None:
+        self._known_peers = known_peers
+        self._fail = fail
+        self._opened = asyncio.Event()
+        self._search: asyncio.Task[None] | None = None
+
+    def open(self) -> None:
+        """Admit peers from now on."""
+        self._opened.set()
+
+    def open_after(self, search: "asyncio.Task[None]") -> None:
+        """Admit peers once the search for witnesses has succeeded."""
+        self._search = search
+        search.add_done_callback(lambda _: self.open())
+
+    async def record(self, peer: NodeId) -> None:
+        """Add a peer to the known peers, durably.
+
+        Raises:
+            Stopped: the disk has failed, which also stops the replica.
+        """
+        try:
+            await self._known_peers.remember(peer)
+        except OSError as error:
+            self._fail(error)
+            raise errors.Stopped from error
+
+    async def admit(self, peer: NodeId) -> None:
+        """Record a peer, and wait until its messages may reach the replica.
+
+        Raises:
+            Stopped: the disk has failed, or the search for witnesses has failed or was cancelled.
+        """
+        await self.record(peer)
+        await self._opened.wait()
+        if self._search is not None and (self._search.cancelled() or self._search.exception()):
+            raise errors.Stopped
+
+
 class Launcher:
     """Opens the data of a member, and starts a replica. Both last until the end of the resource scope."""
 
@@ -95,40 +137,22 @@ class Launcher:
     async def launch(self, data: OpenData) -> Replica:
         """Start a replica, and let it answer on the peer port."""
         closing = self._scope.closing
-
-        witnessed = asyncio.Event()
-        search: asyncio.Task[None] | None = None
-
-        async def record(member: NodeId) -> None:
-            try:
-                await data.known_peers.remember(member)
-            except OSError as error:
-                replica.fail_stop.fail(error)
-                raise errors.Stopped from error
-
-        async def remember(member: NodeId) -> None:
-            await record(member)
-            await witnessed.wait()
-            if search is not None and (search.cancelled() or search.exception()):
-                raise errors.Stopped
-
-        replica, network = self._host.assemble(
-            self.identity, data.wal, data.contents, data.store, data.membership, remember
-        )
+        replica, network = self._host.assemble(self.identity, data.wal, data.contents, data.store, data.membership)
+        admission = _Admission(data.known_peers, replica.fail_stop.fail)
+        network.attach(replica, admission.admit)
         closing.push_async_callback(replica.components.incoming.close)
         closing.push_async_callback(replica.close)
         closing.push_async_callback(replica.components.outgoing.close)
-        self._peers.attach(replica, network, record)
+        self._peers.attach(replica, network, admission.record)
         if data.contents is not None:
             await self._peers.serve(self.identity, data.known_peers)
         # Closed first: the server of the peer port waits for the streams of other members to end.
         closing.push_async_callback(network.close)
         if replica.empty and needs_witnesses(self.identity.member_id, data.membership):
             witnesses = Witnesses(self.identity, data.membership, self._host.caller(), network.announced_urls)
-            search = self._scope.task(witnesses.find())
-            search.add_done_callback(lambda _: witnessed.set())
+            admission.open_after(self._scope.task(witnesses.find()))
         else:
-            witnessed.set()
+            admission.open()
         network.start()
         replica.start()
         self._scope.task(hold_first_election(replica.node, network.is_connected, replica.components.wakeup.set))

@@ -27,7 +27,6 @@ class PeerNetwork:
         self,
         identity: Identity,
         membership: Membership,
-        remember: Remember,
         *,
         dial: Dialer,
         rng: random.Random,
@@ -42,7 +41,7 @@ class PeerNetwork:
             on_messages=lambda *messages: self._replica.inbox.receive(*messages),
             on_unreachable=lambda peer: self._replica.inbox.unreachable(peer),
             on_down=lambda peer: self._replica.inbox.down(peer),
-            admit=remember,
+            admit=lambda peer: self._remember(peer),
             rng=rng,
             on_snapshot=lambda message: self._replica.components.outgoing.send(message),
             is_removed=membership.is_removed,
@@ -51,9 +50,10 @@ class PeerNetwork:
         )
         self.client = PeerClient(identity.cluster_id, identity.member_id, self.transport.url, dial)
 
-    def attach(self, replica: Replica) -> None:
-        """Set the replica that receives the messages."""
+    def attach(self, replica: Replica, remember: Remember) -> None:
+        """Set the receiver of the messages, as `Network.attach` describes."""
         self._replica = replica
+        self._remember = remember
 
     def start(self) -> None:
         self.transport.start()

@@ -24,7 +24,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.volume import DataVolume
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
-from raftkv.server.member.host import Listening, Network, Remember
+from raftkv.server.member.host import Listening, Network
 from raftkv.server.member.peer_network import PeerNetwork
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.recovery.contacts import CallUrl
@@ -114,16 +114,14 @@ class SystemHost:
         contents: WalContents | None,
         store: Store,
         membership: Membership,
-        remember: Remember,
     ) -> tuple[Replica, Network]:
         config, rate = self._config, self._config.snapshot_send_bytes_per_second
         network = self._network = PeerNetwork(
-            identity, membership, remember, dial=self._dial, rng=self._rng, snapshot_bytes_per_second=rate
+            identity, membership, dial=self._dial, rng=self._rng, snapshot_bytes_per_second=rate
         )
         self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))
         replica = assemble(identity, wal, contents, store, membership, self._environment(network), options)
-        network.attach(replica)
         # Closed after the replica, so that its last upload has every applied entry.
         self._backup.attach(replica, self._thread)
         return replica, network

@@ -41,7 +41,7 @@ from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.datadir.volume import DataVolume
-from raftkv.server.member.host import Listening, Network, Remember
+from raftkv.server.member.host import Listening, Network
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
@@ -608,7 +608,6 @@ class Process:
         contents: WalContents | None,
         store: Store,
         membership: Membership,
-        remember: Remember,
     ) -> tuple[Replica, Network]:
         config, drawn = self._config, self.machine.options
         self.identity = identity
@@ -620,7 +619,6 @@ class Process:
             self._supervisor,
             on_wire=drawn.on_wire,
             connects=MEMBER_CHANGES in drawn.faults or config.auto_rejoin,
-            remember=remember,
             on_accepted=self._accepted,
         )
         options = replace(
@@ -643,7 +641,6 @@ class Process:
         replica = assemble(identity, self.wal, contents, store, membership, self._environment(), options, raft_config)
         self.replica, self.has_chosen_to_leave = replica, False
         self.replacements = ReplacementCheck(replica) if config.auto_rejoin else None
-        self.transport.attach(replica)
         replica.components.availability.subscribe(self._outage_changed)
         self._check_known_peers(membership, contents)
         self.machine.replica_started(self)

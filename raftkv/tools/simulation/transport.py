@@ -63,14 +63,13 @@ class SimulatedTransport:
         *,
         on_wire: bool,
         connects: bool,
-        remember: Remember,
         on_accepted: Callable[[Message], None],
     ) -> None:
         """Describe the connections of a machine.
 
         With `on_wire`, messages are encoded and decoded. With `connects`, streams are opened even if there is nothing
-        to send, which matters only if members can be removed or moved. `remember` is awaited before the first message
-        of each member, and `on_accepted` is called with every message just before the replica gets it.
+        to send, which matters only if members can be removed or moved.
+        `on_accepted` is called with every message just before the replica gets it.
         """
         self._number = number
         self._identity = identity
@@ -80,7 +79,6 @@ class SimulatedTransport:
         self._peers = peers
         self._on_wire = on_wire
         self._connects = connects
-        self._remember = remember
         self._on_accepted = on_accepted
         self._closed = False
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -91,9 +89,10 @@ class SimulatedTransport:
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
 
-    def attach(self, replica: Replica) -> None:
-        """Set the replica that receives the messages."""
+    def attach(self, replica: Replica, remember: Remember) -> None:
+        """Set the receiver of the messages, as `Network.attach` describes."""
         self._replica = replica
+        self._remember = remember
 
     def start(self) -> None:
         """Begin to connect."""
@@ -261,7 +260,7 @@ class SimulatedTransport:
     # Calls between members
 
     async def call_peer(self, peer: NodeId, path: str, request: bytes, timeout: float) -> bytes:
-        """Call a method of a peer, as `Ports.call_peer` does."""
+        """Call a method of a peer, as `Environment.call_peer` does."""
         try:
             return await self._call(peer, path, [request], timeout)
         except StatusError as error:
@@ -279,7 +278,7 @@ class SimulatedTransport:
     async def send_snapshot(
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
     ) -> None:
-        """Send a copy of the store, as `Ports.send_snapshot` does."""
+        """Send a copy of the store, as `Environment.send_snapshot` does."""
         parts = [peer_pb2.SnapshotPart(message=codec.encode(message), size=copy.size_bytes)]
         digest = hashlib.sha256()
         offset = 0
