@@ -60,9 +60,10 @@ SIMULATOR = (
     "store/mvcc/attachments store/mvcc/hashing",
     "testing/checkers/history testing/checkers/linearizability testing/checkers/model testing/checkers/responses",
     "tools/simulation/calls tools/simulation/clients tools/simulation/cluster tools/simulation/disk",
+    "tools/simulation/hardware tools/simulation/host",
     "tools/simulation/invariants tools/simulation/machine tools/simulation/network tools/simulation/observed_wal",
     "tools/simulation/rejoin_checks tools/simulation/repair_checks tools/simulation/run tools/simulation/scheduler",
-    "tools/simulation/transport tools/simulation/trigger",
+    "tools/simulation/threads tools/simulation/transport tools/simulation/trigger",
 )
 """Additional modules that a simulation uses. replica/persistence/snapshot_files and tools/simulation/members are
 missing because mypyc 2.4 compiles them incorrectly."""

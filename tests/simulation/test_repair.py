@@ -32,10 +32,11 @@ from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
 from raftkv.tools.simulation.liveness import BeyondRepair, excuse
-from raftkv.tools.simulation.machine import THREADS, Machine, Process
+from raftkv.tools.simulation.machine import Machine, Process
 from raftkv.tools.simulation.options import REJOINS, REPAIRS, Options
 from raftkv.tools.simulation.repair_checks import MARK
 from raftkv.tools.simulation.run import Simulation
+from raftkv.tools.simulation.threads import THREADS
 from raftkv.transport.peer.authentication import call_metadata
 from tests.simulation.calls import begin, call, get, put
 from tests.simulation.mutants import MUTANTS

@@ -5,6 +5,9 @@
     network     links between members and clients
     calls       gRPC calls over these links
     transport   the Raft messages, calls and snapshots of one member
+    hardware    the volumes of one machine, their speed and their faults
+    threads     jobs that take virtual time
+    host        the event loop, threads and ports of one process
     machine     one member: assembled from the production code, killed and restarted
     cluster     all members, and the invariants that are checked after every event
     archivers   the continuous backup, with its `bucket`; `archive_checks` restores it

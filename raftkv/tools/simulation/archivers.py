@@ -12,9 +12,10 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.state.changes import EntryChanges
 from raftkv.store.engine import StoreDamaged
 from raftkv.tools.simulation.bucket import BucketThread, FaultyBucket
-from raftkv.tools.simulation.machine import Process, SimulatedThread
+from raftkv.tools.simulation.machine import Process
 from raftkv.tools.simulation.options import generator
 from raftkv.tools.simulation.scheduler import SECOND, Scheduler
+from raftkv.tools.simulation.threads import SimulatedThread
 
 T = TypeVar("T")
 

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from raftkv.store.wal import votes
 from raftkv.tools.simulation.clients import Clients
 from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.machine import SYNC_SECONDS, Process
+from raftkv.tools.simulation.hardware import SYNC_SECONDS
+from raftkv.tools.simulation.machine import Process
 from raftkv.tools.simulation.options import (
     ADDRESS_CHANGES,
     BACKUP,

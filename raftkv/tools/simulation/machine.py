@@ -1,17 +1,16 @@
 """One member in the simulation: a machine with a disk, and the processes that run on it one after another.
 
-A process runs the lifecycle of a real member (`raftkv.server.member.lifecycle`), and is its `Host`. Work that belongs
-in a thread is an event that takes some time, and the process may die in the middle of it. Opening the data takes no
-time, but a power failure may interrupt it too.
+A process runs the lifecycle of a real member (`raftkv.server.member.lifecycle`), and is its `Host`. Opening the data
+takes no time, but a power failure may interrupt it.
 
-The log and the store are on the simulated disk, which loses unsynced data.
+This module starts and kills processes, and reports what they do to the checks of the cluster. `hardware`, `threads` and
+`host` model what they run on.
 """
 
-import asyncio
 import errno
 import os
 import random
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
@@ -23,10 +22,8 @@ from raftkv.replica.environment import Environment
 from raftkv.replica.integrity.vote_exchange import PEER_VOTE
 from raftkv.replica.replica import Replica
 from raftkv.replica.requests.availability import Outage
-from raftkv.replica.runtime.background import Blocking, Done, Work, in_thread
-from raftkv.replica.runtime.protocols import Volume
+from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.state.membership import Membership
-from raftkv.server.api.services import client_methods
 from raftkv.server.assembly import (
     assemble,
     known_members,
@@ -40,44 +37,33 @@ from raftkv.server.datadir.first_start import (
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
-from raftkv.server.datadir.volume import DataVolume
-from raftkv.server.member.host import Listening, Network
+from raftkv.server.member.host import Network
 from raftkv.server.member.lifecycle import MemberLifecycle
-from raftkv.server.member.resource_scope import ResourceScope
-from raftkv.server.member.states import CurrentState, State
+from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import JoinRefused
 from raftkv.server.recovery.rejoin import Rejoiner, RejoinRefused
 from raftkv.server.recovery.repair_status import RepairStatus
-from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents, WalError
-from raftkv.system import failpoints
-from raftkv.system.disk import Disk
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.calls import Port, Server, SimulatedCaller
+from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
+from raftkv.tools.simulation.hardware import Hardware
+from raftkv.tools.simulation.host import SimulatedHost
 from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.observed_wal import ObservedWal
 from raftkv.tools.simulation.options import MEMBER_CHANGES, Options
 from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
 from raftkv.tools.simulation.repair_checks import RepairChecks, is_intact
-from raftkv.tools.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, ScheduledEvent, Scheduler
+from raftkv.tools.simulation.scheduler import ITERATION_NS, ProcessLoop, Scheduler
 from raftkv.tools.simulation.transport import Peers, SimulatedTransport
 from raftkv.tools.simulation.trigger import Trigger
-from raftkv.transport.grpc import App
-from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.peer.connection import Metadata
 
 T = TypeVar("T")
-
-SYNC_SECONDS = 0.0008
-HELD_SECONDS = 0.02
-"""Interval at which a held thread checks whether it may continue."""
-THREADS = {"wal": 5, "flush": 12, "background": 12, "reclaim": 5, "read": 1, "auth": 1, "repair": 25}
-"""The threads of a process, each with the number of disk operations within which a crash may interrupt its job."""
 
 
 class MachineOwner(Peers, Protocol):
@@ -128,50 +114,7 @@ class MachineOwner(Peers, Protocol):
         """End the run with a violation."""
 
 
-class SimulatedThread:
-    """Runs jobs one after another, each of which takes virtual time."""
-
-    def __init__(self, machine: "Machine", loop: ProcessLoop, name: str, on_job: Callable[[str], None]) -> None:
-        """`on_job` is called with `name` whenever a job begins."""
-        self._machine = machine
-        self._loop = loop
-        self.name = name
-        self._on_job = on_job
-        self.held_until = 0
-        """Time (ns) before which no job ends."""
-        self.jobs: deque[tuple[Work, Done]] = deque()
-
-    def run(self, work: Work, done: Done) -> None:
-        """Run `work` after earlier jobs, and then call `done` in the event loop."""
-        self.jobs.append((work, done))
-        if len(self.jobs) == 1:
-            self._begin()
-
-    def _begin(self) -> None:
-        if not self._loop.dead:
-            when = self._loop.scheduler.now + int(self._machine.disk_seconds() * SECOND)
-            self._loop.scheduler.plan(when, ScheduledEvent(self._loop, self._finish, ()))
-            self._on_job(self.name)
-
-    def _finish(self) -> None:
-        if self._loop.scheduler.now < self.held_until:
-            self._loop.call_later(HELD_SECONDS, self._finish)
-            return
-        work, done = self.jobs.popleft()
-        error: BaseException | None = None
-        try:
-            work()
-        except PowerCut:
-            self._machine.supervisor.kill_and_restart(self._machine.number, 0.5)
-            return
-        except Exception as raised:
-            error = raised
-        if self.jobs:
-            self._begin()
-        done(error)
-
-
-class Machine:
+class Machine(Hardware):
     """A computer that runs at most one process of its member at a time, and what survives the processes."""
 
     def __init__(
@@ -183,20 +126,14 @@ class Machine:
         network: SimulatedNetwork,
         supervisor: MachineOwner,
     ) -> None:
-        self.number = number
+        super().__init__(
+            number, DataDir(config.data_dir), options, scheduler, lambda: supervisor.kill_and_restart(number, 0.5)
+        )
         self.config = config
-        self.data_dir = DataDir(config.data_dir)
         self.url = config.initial_advertise_peer_urls[0]
         """The only address at which other members reach this one."""
-        self.options = options
-        self.scheduler = scheduler
         self.network = network
         self.supervisor = supervisor
-        self.rng = random.Random(f"{options.seed}/machine/{number}")
-        self.disk = FaultyDisk(f"{options.seed}/{number}")
-        self.disk.cold = self.rng.choice((0.0, 0.3, 1.0))
-        self._damaged_before: set[str] = set()
-        """Paths that faults have damaged on this machine's earlier volumes."""
         self.running: Process | None = None
         """The process, in whatever state."""
         self.process: Process | None = None
@@ -207,11 +144,7 @@ class Machine:
         """If the volume is an older copy, and the member has not noticed that: the ID in it. Its messages are lost."""
         self.condemned: set[tuple[FaultyDisk, NodeId]] = set()
         """The older copies that the member has noticed, each with the ID in it."""
-        self.unmounted: FaultyDisk | None = None
-        """The volume with the member's current data, while the machine has another one."""
         self.iteration_ns = ITERATION_NS
-        self._sync_seconds = SYNC_SECONDS
-        self._stall_until = 0
         self.lives = 0
         """Number of processes started so far."""
         self.starts = 0
@@ -220,8 +153,6 @@ class Machine:
         """Number of jobs, by the name of their thread."""
         self.on_store_job: Trigger[Process] = Trigger()
         """Fires when a thread begins to flush, to rewrite a segment or to transfer a snapshot."""
-        self.repairs: list[Callable[[], None]] = []
-        """Undo the current damage to the store."""
         self.needs_repair = False
         """Whether the store may have damage that the simulation does not undo."""
         self.on_repair_job: Trigger[Process] = Trigger()
@@ -232,8 +163,6 @@ class Machine:
         """Number of snapshots received completely."""
         self.on_snapshot_received: Trigger[Process] = Trigger()
         """Fires when a snapshot is complete and about to be installed."""
-        self.flipped: Callable[[], None] | None = None
-        """Restores a flipped bit in the log."""
 
     def start(self) -> None:
         """Start a process, unless one runs. It has a replica when this returns, unless it has refused to start, or
@@ -290,21 +219,10 @@ class Machine:
 
         return call
 
-    def volume(self) -> DataVolume | None:
-        """Return the disk as `Environment.volume` and as the volume of a repair."""
-        reserve = self.options.reserve_bytes
-        return None if reserve is None else DataVolume(self.disk, self.data_dir.path, reserve)
-
-    def mount(self, disk: FaultyDisk) -> None:
-        """Give a stopped machine another volume, and put its own away."""
-        self._damaged_before |= self.disk.damaged | self.disk.briefly_unreadable
-        self.disk.outage, disk.cold = None, self.disk.cold
-        self.disk, self.unmounted = disk, self.disk
-
     def remount(self) -> None:
-        """Undo `mount`."""
-        self._damaged_before |= self.disk.damaged | self.disk.briefly_unreadable
-        self.disk, self.unmounted, self.rolled_back = self.unmounted or self.disk, None, 0
+        """Undo `mount`, which also ends a rollback."""
+        super().remount()
+        self.rolled_back = 0
 
     def rejoiner(self, caller: SimulatedCaller) -> Rejoiner:
         """Return the member's side of a rejoin, with this machine's flags. Its calls come from `caller`."""
@@ -320,33 +238,11 @@ class Machine:
         """Change the address at which other members reach this one."""
         self.url = url
 
-    def stall(self, seconds: float) -> None:
-        """Let the disk finish no job that begins within `seconds` from now before that time is over."""
-        self._stall_until = self.scheduler.now + int(seconds * SECOND)
-
-    def set_sync_seconds(self, seconds: float) -> None:
-        """Set the mean duration of a thread's job."""
-        self._sync_seconds = seconds
-
-    def flip_bit(self, rng: random.Random) -> None:
-        """Flip a random bit in the log."""
-        self.flipped = self.disk.flip_somewhere(rng, self.data_dir.wal)
-
     def restore_bit(self) -> None:
         """Undo `flip_bit`, unless a process has started despite it."""
         flipped, self.flipped = self.flipped, None
         if self.process is None and flipped is not None:
             flipped()
-
-    def repair_store(self) -> None:
-        """Undo all damage to the files of the store."""
-        while self.repairs:
-            self.repairs.pop()()
-
-    def names_damage(self, message: str) -> bool:
-        """Return whether a message names a file of this machine that a fault has damaged."""
-        paths = self.disk.damaged | self.disk.briefly_unreadable | self._damaged_before
-        return any(f"{path} " in message for path in paths)
 
     def explains(self, error: BaseException | None) -> bool:
         """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
@@ -371,11 +267,7 @@ class Machine:
 
     def calm(self) -> None:
         """End all faults of the disk and the processor, except a flipped bit."""
-        self._sync_seconds = SYNC_SECONDS
-        self._stall_until = 0
-        self.disk.calm()
-        self.disk.outage = None
-        self.repair_store()
+        super().calm()
         self.on_store_job.disarm()
         self.on_repair_job.disarm()
         self.on_snapshot_received.disarm()
@@ -387,35 +279,8 @@ class Machine:
         if self.running is not None:
             self.running.loop.set_iteration_ns(iteration_ns)
 
-    def disk_seconds(self) -> float:
-        """Draw the duration of a thread's next job."""
-        seconds = self._sync_seconds * (0.5 + self.rng.random())
-        return seconds + max(0, self._stall_until - self.scheduler.now) / SECOND
 
-    def _interrupt(self, work: Work, operations: int) -> None:
-        """Run all, none or a part of a job."""
-        chance = self.rng.random()
-        if chance < 0.3:
-            return
-        if chance < 0.8:
-            self.disk.cut_power(after=self.rng.randrange(operations))
-            countdown = iter(range(self.rng.randrange(4)))
-
-            def reached(failpoint: str) -> None:
-                if next(countdown, None) is None:
-                    raise PowerCut(failpoint)
-
-            failpoints.on_reached = reached
-        try:
-            work()
-        except (PowerCut, Exception):
-            # The process that would handle it is dead.
-            pass
-        finally:
-            failpoints.on_reached = None
-
-
-class Process:
+class Process(SimulatedHost):
     """One process of a member: the `Host` of its lifecycle, which documents that part of the interface.
 
     `identity`, `replica`, `wal` and `transport` are those of its newest replica.
@@ -427,7 +292,7 @@ class Process:
         self.number = machine.number
         self._supervisor = supervisor
         self._rng = random.Random(f"{machine.rng.getrandbits(64)}")
-        self.loop = ProcessLoop(
+        loop = ProcessLoop(
             machine.scheduler,
             self.number,
             rate=options.rates[self.number % options.nodes],
@@ -436,12 +301,8 @@ class Process:
             on_error=lambda problem: supervisor.fail(f"member {self.number}: {problem}"),
             after_iteration=self._after_iteration,
         )
-        self.server = Server(self.loop)
+        super().__init__(machine, loop, supervisor.flags(machine), self._job_began)
         self._caller = supervisor.caller(self.number, self.loop)
-        self._threads = [SimulatedThread(machine, self.loop, name, self._job_began) for name in THREADS]
-        self.loop.executor = partial(in_thread, self._threads[-1].run)
-        self._client_port = Port(self.server, "client")
-        self._serving = asyncio.Event()
         self.replacements: ReplacementCheck | None = None
         self.booting = True
         """Whether `start` has not returned yet."""
@@ -450,33 +311,13 @@ class Process:
         self._repairing: tuple[int, WalContents] | None = None
         """The number of repairs, and the contents of the log, when the last attempt at a repair began."""
 
-        self.disk: Disk = machine.disk
-        self.store_disk: Disk = machine.disk
-        self.volume: Volume | None = machine.volume()
-        self.segment_bytes = options.segment_bytes
-        self.batch_keys = min(BATCH_ITEMS, options.large_keys)
-        # With a version, every release would change the sizes of entries, and so the runs of all seeds.
-        self.version = ""
-        self.peer_port: Listening = Port(self.server, "peer")
-
-        self._config = supervisor.flags(machine)
-        self._scope, self._current, self._repairs = ResourceScope(), CurrentState(), RepairStatus()
+        self._repairs = RepairStatus()
         self._current.subscribe(self._state_changed)
         self._lifecycle = MemberLifecycle(
             self._config, machine.data_dir, self, self._scope, self._current, self._repairs
         )
 
     # Control and observation by the simulation
-
-    @property
-    def state(self) -> State:
-        """The state of the member."""
-        return self._current.state
-
-    @property
-    def idle(self) -> bool:
-        """Whether no thread has a job."""
-        return not any(thread.jobs for thread in self._threads)
 
     def start(self) -> None:
         """Run the lifecycle until it has a replica, or has to wait."""
@@ -497,18 +338,6 @@ class Process:
     def stopped(self, reason: str, error: BaseException | None = None) -> None:
         """Report that this process stops by itself."""
         self._supervisor.member_stopped(self.number, reason, error)
-
-    def kill(self, interrupt: Callable[[Work, int], None] = lambda work, operations: None) -> None:
-        """Stop immediately. `interrupt` is called with each thread's job in progress."""
-        self.loop.kill()
-        for thread in self._threads:
-            if thread.jobs:
-                interrupt(thread.jobs[0][0], THREADS[thread.name])
-                thread.jobs.clear()
-
-    def hold_flushes(self, seconds: float) -> None:
-        """Let no flush end within `seconds` from now, instead of any earlier such time. Other threads continue."""
-        self._threads[list(THREADS).index("flush")].held_until = self.machine.scheduler.now + int(seconds * SECOND)
 
     def known_members(self) -> peer_pb2.KnownMembers:
         """Return the members as this one describes them to a member that joins."""
@@ -598,9 +427,6 @@ class Process:
     def caller(self) -> CallUrl:
         return self.machine.call_url(self._caller)
 
-    async def look_up(self, name: str) -> list[str]:
-        return [name]
-
     def assemble(
         self,
         identity: Identity,
@@ -646,26 +472,6 @@ class Process:
         self.machine.replica_started(self)
         self._supervisor.member_started(self)
         return replica, self.transport
-
-    async def serve_clients(self, replica: Replica) -> None:
-        methods = client_methods(self._config, replica.api, absence=lambda: self._current.absence)
-        self._scope.closing.push_async_callback(self._client_port.stop)
-        await self._client_port.serve(App(methods))
-        self._serving.set()
-
-    async def _wait_for_replica(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve a call that has arrived during the start."""
-        await self._serving.wait()
-        await self.server.apps["client"](scope, receive, send)
-
-    async def refuse_clients(self) -> None:
-        await self._client_port.stop()
-
-    async def stop_refusing(self) -> None:
-        pass
-
-    def collect_garbage(self) -> None:
-        pass
 
     def _environment(self) -> Environment:
         wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (

@@ -1,0 +1,98 @@
+"""What a simulated process has instead of an operating system: an event loop, threads, ports and a disk."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.background import Work, in_thread
+from raftkv.replica.runtime.protocols import Volume
+from raftkv.server.api.services import client_methods
+from raftkv.server.config import Config
+from raftkv.server.member.host import Listening
+from raftkv.server.member.resource_scope import ResourceScope
+from raftkv.server.member.states import CurrentState, State
+from raftkv.store.cooperative import BATCH_ITEMS
+from raftkv.system.disk import Disk
+from raftkv.tools.simulation.calls import Port, Server
+from raftkv.tools.simulation.hardware import Hardware
+from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop
+from raftkv.tools.simulation.threads import THREADS, SimulatedThread
+from raftkv.transport.grpc import App
+from raftkv.transport.http.asgi import Receive, Scope, Send
+
+
+class SimulatedHost:
+    """The base of `Process`: the methods of `Host` that neither involve other machines nor check an invariant."""
+
+    def __init__(self, hardware: Hardware, loop: ProcessLoop, config: Config, on_job: Callable[[str], None]) -> None:
+        """Create idle threads and closed ports.
+
+        Args:
+            hardware: the machine on which the process runs.
+            loop: the event loop of the process.
+            config: the member's settings.
+            on_job: called with the name of a thread whenever it begins a job.
+        """
+        self.loop = loop
+        self._config = config
+        self._scope, self._current = ResourceScope(), CurrentState()
+        self.server = Server(loop)
+        self._threads = [SimulatedThread(hardware, self.loop, name, on_job) for name in THREADS]
+        self.loop.executor = partial(in_thread, self._threads[-1].run)
+        self._client_port = Port(self.server, "client")
+        self._serving = asyncio.Event()
+
+        self.disk: Disk = hardware.disk
+        self.store_disk: Disk = hardware.disk
+        self.volume: Volume | None = hardware.volume()
+        self.segment_bytes = hardware.options.segment_bytes
+        self.batch_keys = min(BATCH_ITEMS, hardware.options.large_keys)
+        # With a version, every release would change the sizes of entries, and so the runs of all seeds.
+        self.version = ""
+        self.peer_port: Listening = Port(self.server, "peer")
+
+    @property
+    def state(self) -> State:
+        """The state of the member."""
+        return self._current.state
+
+    @property
+    def idle(self) -> bool:
+        """Whether no thread has a job."""
+        return not any(thread.jobs for thread in self._threads)
+
+    def kill(self, interrupt: Callable[[Work, int], None] = lambda work, operations: None) -> None:
+        """Stop immediately. `interrupt` is called with each thread's job in progress."""
+        self.loop.kill()
+        for thread in self._threads:
+            if thread.jobs:
+                interrupt(thread.jobs[0][0], THREADS[thread.name])
+                thread.jobs.clear()
+
+    def hold_flushes(self, seconds: float) -> None:
+        """Let no flush end within `seconds` from now, instead of any earlier such time. Other threads continue."""
+        self._threads[list(THREADS).index("flush")].held_until = self.loop.scheduler.now + int(seconds * SECOND)
+
+    async def look_up(self, name: str) -> list[str]:
+        return [name]
+
+    async def serve_clients(self, replica: Replica) -> None:
+        methods = client_methods(self._config, replica.api, absence=lambda: self._current.absence)
+        self._scope.closing.push_async_callback(self._client_port.stop)
+        await self._client_port.serve(App(methods))
+        self._serving.set()
+
+    async def _wait_for_replica(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a call that has arrived during the start."""
+        await self._serving.wait()
+        await self.server.apps["client"](scope, receive, send)
+
+    async def refuse_clients(self) -> None:
+        await self._client_port.stop()
+
+    async def stop_refusing(self) -> None:
+        pass
+
+    def collect_garbage(self) -> None:
+        pass
