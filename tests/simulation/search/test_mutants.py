@@ -32,7 +32,7 @@ def test_a_known_bug_is_found(mutant: str, search: Search) -> None:
     assert f"to see one: raftkv sim --seed {found['seed']}" in done.stderr
     if search.violations:
         assert found["violation"].startswith(search.violations)
-    else:
+    if search.soak or search.seeds == 1:
         assert sim("--seed", str(found["seed"]), *search.options).returncode == 0, "it also fails without the mutant"
 
 
