@@ -1,18 +1,21 @@
 """Faults of a second kind that continue during a scenario."""
 
 import contextlib
+import os
 import random
+import signal
 import threading
 from collections.abc import Callable, Iterator
 
 from raftkv.client import ClientError
 from raftkv.testing import MemberExited, MemberProcess
 from tests.integration.partition.cluster import FaultyCluster, in_background
-from tests.integration.partition.starving import starve
 from tests.support.syncs import NotPermitted
 
 LOST = 0.03
 KILL_SECONDS = 2.0
+RUN_SECONDS, STOP_SECONDS = 0.02, 0.18
+"""Times for which a starved member runs and is stopped, in turn."""
 
 
 @contextlib.contextmanager
@@ -43,8 +46,21 @@ def second_fault(kind: str, cluster: FaultyCluster) -> Iterator[None]:
 
 
 def _starve(cluster: FaultyCluster, victim: MemberProcess, done: threading.Event) -> None:
-    """Give a member hardly any CPU time."""
-    cluster.methods_used.append(starve(victim, done))
+    """Let a member run for only a tenth of the time, also after a restart.
+
+    A container's CPU quota throttles a process in the same way, but signals need no permissions.
+    """
+    stops = 0
+    while not done.wait(RUN_SECONDS):
+        if victim.running():
+            pid = victim.pid
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGSTOP)
+                stops += 1
+                done.wait(STOP_SECONDS)
+                os.kill(pid, signal.SIGCONT)
+    assert stops, f"{victim} was never stopped"
+    cluster.methods_used.append(f"{victim} was stopped {stops} times")
 
 
 def _slow_disk(cluster: FaultyCluster, victim: MemberProcess, done: threading.Event) -> None:

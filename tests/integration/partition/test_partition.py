@@ -28,7 +28,6 @@ from tests.integration.partition.cluster import KEPT, FaultyCluster, faulty_clus
 from tests.integration.partition.disks import PREFIX, remove_leftovers
 from tests.integration.partition.scenarios import SCENARIOS, wait_writes
 from tests.integration.partition.second_fault import second_fault
-from tests.integration.partition.starving import remove_left_groups
 from tests.support.syncs import NotPermitted
 
 ALWAYS_RUN = {("paused leader", 3), ("snapshot installed", 3), ("power cut", 3), ("messages in any order", 3)}
@@ -48,7 +47,6 @@ CASES = [
 def directory() -> Iterator[Path]:
     """A temporary directory that is removed after each test, because the logs are large."""
     remove_leftovers()
-    remove_left_groups()
     path = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-"))
     yield path
     shutil.rmtree(path, ignore_errors=True)
