@@ -10,7 +10,8 @@ import pytest
 
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2
-from tests.support.membership import FAST, wait_until
+from raftkv.testing import until
+from tests.support.membership import FAST
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 
@@ -79,7 +80,7 @@ def test_etcdctl_adds_promotes_updates_and_removes_a_member(tmp_path: Path) -> N
         running.wait_ready(joining)
         _, output, _ = etcdctl(running, "member", "update", f"{added:x}", f"--peer-urls={joining.peer_url}")
         assert output == f"Member {added:16x} updated in cluster {cluster_id:16x}\n"
-        wait_until(lambda: "started, m1" in etcdctl(running, "member", "list")[1], "m1 does not publish its name")
+        until(lambda: "started, m1" in etcdctl(running, "member", "list")[1], "m1 publishes its name")
         _, output, _ = etcdctl(running, "member", "remove", f"{added:x}")
         assert output == f"Member {added:16x} removed from cluster {cluster_id:16x}\n"
         assert joining.wait() == 0

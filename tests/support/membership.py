@@ -1,22 +1,12 @@
 """Adds members to a running cluster, and waits until they serve."""
 
 import contextlib
-import time
-from collections.abc import Callable
 
 from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2
-from tests.support.processes import START_SECONDS, Cluster, Process
+from tests.support.processes import Cluster, Process
 
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
-
-
-def wait_until(condition: Callable[[], bool], error: str) -> None:
-    """Wait until `condition` is true, or fail with `error`."""
-    deadline = time.monotonic() + START_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, error
-        time.sleep(0.05)
 
 
 def initial_cluster(members: list[rpc_pb2.Member], name: str) -> str:

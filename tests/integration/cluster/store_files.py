@@ -15,6 +15,9 @@ from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import MemberProcess, until
 
+VALUE = b"the s3cret value that is damaged on disk"
+"""The value that `damage_value` looks for. It is marked as a secret, so no log may show it."""
+
 
 def store_of(member: MemberProcess) -> Path:
     return member.data / "member/store"
@@ -65,6 +68,21 @@ def flip_bit(path: Path, offset: int) -> None:
         byte = file.read(1)[0]
         file.seek(-1, os.SEEK_CUR)
         file.write(bytes([byte ^ 1]))
+
+
+def file_with_value(member: MemberProcess) -> Path | None:
+    """Return the segment that holds `VALUE`; None before its flush, or if a rewrite has just removed a segment."""
+    try:
+        return next((path for path in segments(member) if VALUE in path.read_bytes()), None)
+    except FileNotFoundError:
+        return None
+
+
+def damage_value(member: MemberProcess) -> Path:
+    """Flip a bit of `VALUE` once it is flushed, and return its file."""
+    path = until(lambda: file_with_value(member), "a flush")
+    flip_bit(path, path.read_bytes().index(VALUE))
+    return path
 
 
 def change(member: MemberProcess, value: bytes = b"vaLue") -> None:

@@ -11,22 +11,22 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
 from raftkv.store.engine import MANIFEST
 from raftkv.store.engine.files import OVERWRITE_REMEDY
-from raftkv.testing import until
-from tests.integration.cluster.store_files import contents, flip_bit, flush, segments, store_of, wait_tidy
+from tests.integration.cluster.store_files import (
+    VALUE,
+    contents,
+    damage_value,
+    flip_bit,
+    flush,
+    segments,
+    store_of,
+    wait_tidy,
+)
 from tests.support.membership import add
 from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.restoring import raftctl
 from tests.support.watching import Stream
 
-VALUE = b"the value that is damaged on disk"
 REMEDY = "`raftctl member remove"
-
-
-def damage_value(member: Process) -> Path:
-    """Flip a bit of `VALUE` once it is flushed, and return its file."""
-    path = until(lambda: next((one for one in segments(member) if VALUE in one.read_bytes()), None), "a flush")
-    flip_bit(path, path.read_bytes().index(VALUE))
-    return path
 
 
 def check_message(message: str, path: Path) -> None:

@@ -16,7 +16,7 @@ from raftkv.store.wal.dump import dump
 from raftkv.testing import until
 from raftkv.testing.process import reported_leader
 from tests.integration.cluster.http_pages import get
-from tests.support.membership import FAST, add, served, wait_until
+from tests.support.membership import FAST, add, served
 from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
 
 
@@ -64,7 +64,7 @@ def test_a_learner_is_added_and_promoted_and_the_leader_is_removed(stable: Clust
             client.put(f"key-{number}", "v")
         learner, learner_id = add(stable, client, "m3", learner=True)
         with learner.client() as at_learner:
-            wait_until(lambda: served(at_learner, 50), f"the learner is not ready\n{learner.log()}")
+            until(lambda: served(at_learner, 50), f"the learner is ready\n{learner.log()}")
             for refused in (at_learner.admin.members, lambda: at_learner.put("a", "b"), lambda: at_learner.range("a")):
                 with pytest.raises(ClientError, match="etcdserver: rpc not supported for learner"):
                     refused()
@@ -261,7 +261,7 @@ def test_a_single_member_can_grow_but_not_lose_its_last_voter(tmp_path: Path) ->
             client.admin.remove_member(own)
         client.put("key-0", "v")
         learner, _ = add(running, client, "m1", learner=True)
-        wait_until(lambda: not any(m.is_learner for m in client.admin.members()), "the learner is never promoted")
+        until(lambda: not any(m.is_learner for m in client.admin.members()), "the learner is promoted")
         running.wait_ready(learner)
         promoted = ids(client)
         client.admin.remove_member(promoted["m1"])
@@ -300,7 +300,7 @@ def test_a_new_member_does_not_start_if_it_was_not_added_or_lost_its_data(three:
         three.members.remove(not_added)
         member, member_id = add(three, client, "m4")
         three.wait_ready(member)
-        wait_until(lambda: "m4" in ids(client), "the member does not publish its name")
+        until(lambda: "m4" in ids(client), "the member publishes its name")
         member.kill()
         shutil.rmtree(member.data)
         member.start()
@@ -321,8 +321,8 @@ def test_a_learner_that_is_down_is_not_promoted(tmp_path: Path) -> None:
         client.put("key-0", "v")
         learner, learner_id = add(one, client, "m1", learner=True)
         with learner.client() as at_learner:
-            wait_until(lambda: served(at_learner, 1), f"the learner is not ready\n{learner.log()}")
-        wait_until(lambda: "m1" in ids(client), "the member does not publish its name")
+            until(lambda: served(at_learner, 1), f"the learner is ready\n{learner.log()}")
+        until(lambda: "m1" in ids(client), "the member publishes its name")
         one.kill_and_disconnect(learner)
         with pytest.raises(ClientError, match="can only promote a learner member which is in sync with leader"):
             client.admin.promote_member(learner_id)
@@ -336,7 +336,7 @@ def test_a_leader_that_stops_transfers_leadership_to_a_voter_and_not_to_a_learne
     """A leader that stops transfers leadership to a voter, never to a learner, even if the learner has all entries."""
     with three.client() as client:
         learner, _ = add(three, client, "m3", learner=True)
-        wait_until(lambda: learner.log().count("follows leader") > 0, "the learner has no leader")
+        until(lambda: learner.log().count("follows leader") > 0, "the learner has a leader")
         leader = three.leader()
         leader.signal(signal.SIGTERM)
         assert leader.wait() == 0

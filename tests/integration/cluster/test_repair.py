@@ -19,12 +19,21 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
 from raftkv.store.engine import LEASES, MANIFEST, Backend
 from raftkv.testing import until
-from tests.integration.cluster.store_files import Failpoints, change, contents, flip_bit, segments, store_of
+from tests.integration.cluster.store_files import (
+    VALUE,
+    Failpoints,
+    change,
+    contents,
+    damage_value,
+    file_with_value,
+    flip_bit,
+    segments,
+    store_of,
+)
 from tests.support.membership import FAST, add
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, wait_log
 from tests.support.restoring import raftctl
 
-VALUE = b"the value that is damaged on disk"
 REPAIRED = "repaired the store from member"
 SCRUB = ("--scrub-interval=200ms",)
 PERIODIC_CHECK = ("--corrupt-check-time=500ms", "--initial-corrupt-check=false")
@@ -48,19 +57,6 @@ def fill(members: Cluster) -> None:
         client.txn(then=[Put("bad", VALUE), Put("good", "value")])
     for member in members.members:
         until(lambda member=member: file_with_value(member), "a flush")  # type: ignore[misc]
-
-
-def file_with_value(member: Process) -> Path | None:
-    try:
-        return next((path for path in segments(member) if VALUE in path.read_bytes()), None)
-    except FileNotFoundError:
-        return None
-
-
-def damage_value(member: Process) -> Path:
-    path = until(lambda: file_with_value(member), "a flush")
-    flip_bit(path, path.read_bytes().index(VALUE))
-    return path
 
 
 def check_returned(members: Cluster, member: Process, repairs: int = 1) -> None:

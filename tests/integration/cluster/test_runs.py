@@ -5,7 +5,7 @@ import gc
 import os
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -24,6 +24,7 @@ from raftkv.store.engine import MANIFEST, RECEIVED, StoreDamaged
 from raftkv.system import failpoints
 from tests.integration.cluster.store_files import store_of
 from tests.support.processes import Process, cluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.plain_python("looks at the objects of a member")
 
@@ -45,12 +46,6 @@ def config_of(member: Process) -> Config:
 
 def damage(member: MemberServer) -> None:
     member.replica.fail_stop.fail(StoreDamaged(MANIFEST, "fails its checksum"))
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(SECONDS):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 def test_nothing_of_a_replica_or_its_repair_stays_in_memory(stopped: Process) -> None:

@@ -15,7 +15,7 @@ from raftctl.failure import INCOMPLETE
 from raftkv.client import Client, ClientError, Delete, Key, Put
 from raftkv.store.engine.files import SALVAGE_REMEDY
 from raftkv.tools.doctor.remedies import Remedy
-from tests.integration.cluster.store_files import flip_bit, flush, segments
+from tests.integration.cluster.store_files import VALUE, damage_value, flip_bit, flush, segments
 from tests.support import raftctl as programs
 from tests.support.processes import Cluster, Process, wait_log
 from tests.support.remedies import advised
@@ -24,7 +24,6 @@ from tests.support.salvaging import fingerprint
 from tests.support.terminal import FULL_BAR, run_on_terminal
 from tests.support.users import CHEAP, client_of, set_up
 
-VALUE = b"the s3cret value that is damaged on disk"
 KEYS = {f"key-{number:03}": b"value %d" % number for number in range(200)}
 
 READ_ONLY = """
@@ -47,11 +46,6 @@ def fill(client: Client) -> None:
         client.txn(then=[Put(key, KEYS[key]) for key in keys])
     client.put("bad", "older")
     client.put("bad", VALUE)
-
-
-def damage_value(member: Process) -> None:
-    path = next(one for one in segments(member) if VALUE in one.read_bytes())
-    flip_bit(path, path.read_bytes().index(VALUE))
 
 
 def stop_with_a_compare(member: Process, user: str = "") -> None:

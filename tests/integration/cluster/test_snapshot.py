@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
+from raftkv.testing import until
 from tests.integration.cluster.agreement import check_agreement, check_writes
 from tests.integration.cluster.store_files import wait_tidy
-from tests.support.membership import wait_until
 from tests.support.objects import Writers
 from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, wait_log
 from tests.support.watching import Stream
@@ -146,11 +146,11 @@ def test_the_next_leader_sends_a_snapshot_if_a_leader_is_killed_while_sending_on
         three.wait_ready(member)
     follower.start()
     # Either member may be the leader by then.
-    wait_until(lambda: not all(member.running() for member in armed), "no member is killed while it sends a snapshot")
+    until(lambda: not all(member.running() for member in armed), "a member is killed while it sends a snapshot")
     assert {member.wait() for member in armed if not member.running()} == {-signal.SIGKILL}
     if step == SENT_IN_PART:
         # The follower discards the incomplete snapshot.
-        wait_until(lambda: samples("receive_failures", scrape(follower)) >= 1, follower.log())
+        until(lambda: samples("receive_failures", scrape(follower)) >= 1, follower.log())
     for member in armed:
         member.kill()
         arm(member)

@@ -9,13 +9,19 @@ import pytest
 
 from raftkv.store.engine import MANIFEST
 from raftkv.store.engine.files import SALVAGE_REMEDY
-from tests.integration.cluster.store_files import flip_bit, flush, segments, store_of
+from tests.integration.cluster.store_files import (
+    VALUE,
+    damage_value,
+    flip_bit,
+    flush,
+    segments,
+    store_of,
+)
 from tests.support.membership import FAST, add
 from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.raftctl import Result
 from tests.support.remedies import attempt, check_healthy, doctor, follower, quoted, refusal, restore_all, run, write
 
-VALUE = b"the value that is damaged on disk"
 ADD_VOTER = "raftctl member add second --peer-urls http://127.0.0.1:1"
 
 
@@ -32,11 +38,6 @@ def sole(tmp_path: Path) -> Iterator[Cluster]:
         flush(running.members[0])
         wait_log(running.members[0], "compacted the log")
         yield running
-
-
-def damage_value(member: Process) -> None:
-    path = next(one for one in segments(member) if VALUE in one.read_bytes())
-    flip_bit(path, path.read_bytes().index(VALUE))
 
 
 def add_voter(running: Cluster, command: str) -> Result:

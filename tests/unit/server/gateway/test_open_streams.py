@@ -11,6 +11,7 @@ from raftkv.server.gateway import Gateway
 from raftkv.server.gateway.router import PageResponse, Router
 from raftkv.transport.grpc import Multiplexer
 from raftkv.transport.http import HttpServer, ServerLoad, listen
+from tests.support.waiting import until
 from tests.unit.server.gateway.service import LIMIT, Service
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, Wire, connect
 from tests.unit.transport.grpc.wire import Answer as WireAnswer
@@ -42,12 +43,6 @@ async def serving(max_streams: int, **settings: int) -> AsyncIterator[tuple[Serv
         assert load.streams == load.bytes == 0
     finally:
         await server.stop()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(WAIT_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 async def begin(wire: Wire, method: str, path: str) -> int:

@@ -19,8 +19,9 @@ from raftkv.transport.grpc.inflight import BODY_SECONDS, check_response_fits
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.http import HttpServer, ServerLoad, listen
 from tests.support import virtual
+from tests.support.waiting import until
 from tests.unit.transport.grpc.service import Service
-from tests.unit.transport.grpc.wire import WAIT_SECONDS, Answer, Wire, connect, message
+from tests.unit.transport.grpc.wire import Answer, Wire, connect, message
 
 SLOW = "/test.Service/Slow"
 URGENT = "/test.Service/Urgent"
@@ -88,11 +89,6 @@ class World:
             answer.add([SOMETHING] * 100)
         return answer
 
-    async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(WAIT_SECONDS):
-            while not condition():
-                await asyncio.sleep(0.001)
-
 
 @contextlib.asynccontextmanager
 async def serving(max_bytes: int, **settings: int) -> AsyncIterator[tuple[World, Wire]]:
@@ -102,7 +98,7 @@ async def serving(max_bytes: int, **settings: int) -> AsyncIterator[tuple[World,
     try:
         async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
             yield world, wire
-        await world.until(lambda: not world.load.connections)
+        await until(lambda: not world.load.connections)
         assert world.load.bytes == 0, "bytes of finished calls are in flight"
     finally:
         await server.stop()
@@ -123,7 +119,7 @@ def test_calls_are_refused_while_too_many_bytes_are_in_flight() -> None:
             slow = [await wire.open(SLOW) for _ in range(2)]
             for stream in slow:
                 await wire.data(stream, message(b"x" * 600), end=True)
-            await world.until(lambda: world.running == 2)
+            await until(lambda: world.running == 2)
             refused = await wire.call(SLOW, message(b"x"))
             assert refused.status == TOO_MUCH
             assert (await at_once(wire, SLOW, message(b"x"))).status == TOO_MUCH
@@ -148,7 +144,7 @@ def test_open_streams_are_limited_with_a_reserve_for_urgent_calls(most: int, abo
             world.load.max_streams = most
             total = "/test.Service/Total"
             idle = [await wire.open(total if number % 2 else SLOW) for number in range(most)]
-            await world.until(lambda: world.load.streams == most)
+            await until(lambda: world.load.streams == most)
             assert (await wire.call(total, message(b"x"))).status == TOO_MANY
             assert (await at_once(wire, BLOB, message(b"1"))).status == (0, ""), (
                 "a call that has arrived completely is served"
@@ -159,12 +155,12 @@ def test_open_streams_are_limited_with_a_reserve_for_urgent_calls(most: int, abo
                 "whether compressed or not"
             )
             urgent = [await wire.open(URGENT) for _ in range(above)]
-            await world.until(lambda: world.load.streams == most + above)
+            await until(lambda: world.load.streams == most + above)
             assert (await wire.end_of(await wire.open(URGENT))).status == TOO_MANY
             assert world.load.refused_calls == 2
             for stream in (*idle, *urgent):
                 await wire.reset(stream)
-            await world.until(lambda: world.load.streams == 0)
+            await until(lambda: world.load.streams == 0)
             assert (await wire.call(total, message(b"x"))).status == (0, "")
 
     run(scenario)
@@ -177,12 +173,12 @@ def test_an_incomplete_request_counts_as_in_flight() -> None:
             for path in (SLOW, "/test.Service/Total"):
                 half = await wire.open(path)
                 await wire.data(half, whole[:80_000])
-                await world.until(lambda: world.load.bytes == 80_000)
+                await until(lambda: world.load.bytes == 80_000)
                 other = await wire.open(path)
                 await wire.data(other, whole[:40_000])
                 assert (await wire.end_of(other)).status == TOO_MUCH
                 await wire.reset(half)
-                await world.until(lambda: world.load.bytes == 0)
+                await until(lambda: world.load.bytes == 0)
 
     run(scenario)
 
@@ -197,7 +193,7 @@ def test_the_limit_does_not_delay_members() -> None:
             await wire.until(lambda: wire.available_window(stream) > 0)
             slow = await wire.open(SLOW)
             await wire.data(slow, message(b"x" * 900), end=True)
-            await world.until(lambda: world.running == 1)
+            await until(lambda: world.running == 1)
             assert world.load.bytes == 900
             await wire.data(stream, message(b"x" * 5000)[4000:], end=True)
             assert (await wire.end_of(stream)).status == (0, "")
@@ -212,7 +208,7 @@ def test_the_limit_on_open_streams_does_not_apply_to_members() -> None:
         async with serving(1000) as (world, wire):
             world.load.max_streams = 8
             held = [await wire.open(URGENT) for _ in range(9)]
-            await world.until(lambda: world.load.streams == 9)
+            await until(lambda: world.load.streams == 9)
             assert (await wire.end_of(await wire.open(URGENT))).status == TOO_MANY
             stream = await wire.open(TRUSTED)
             await wire.data(stream, message(b"12345"), end=True)
@@ -227,11 +223,11 @@ def test_waiting_requests_of_a_complete_stream_count_as_in_flight() -> None:
     async def scenario() -> None:
         async with serving(1 << 20) as (world, wire):
             plain = [await wire.open(FIRST, body=message(b"x" * 1500) * 10, end=True) for _ in range(2)]
-            await world.until(lambda: world.running == 2)
+            await until(lambda: world.running == 2)
             assert world.load.bytes == 2 * 9 * 1500
             body = b"".join(message(gzip.compress(bytes(30_000)), 1) for _ in range(10))
             small = await wire.open(FIRST, [("grpc-encoding", "gzip")], body=body, end=True)
-            await world.until(lambda: world.load.bytes >= 2 * 9 * 1500 + 9 * 30_000)
+            await until(lambda: world.load.bytes >= 2 * 9 * 1500 + 9 * 30_000)
             world.release.set()
             for stream in (*plain, small):
                 assert (await wire.end_of(stream)).messages == [b"done"]
@@ -287,7 +283,7 @@ def test_unread_large_responses_are_limited_and_time_out(monkeypatch: pytest.Mon
             taken = [await wire.open(BLOB) for _ in range(4)]
             for stream in taken[:2]:
                 await wire.data(stream, message(b"1000000"), end=True)
-            await world.until(lambda: world.load.bytes > 2_000_000)
+            await until(lambda: world.load.bytes > 2_000_000)
             await wire.data(taken[2], message(b"1000000"), end=True)
             assert (await wire.end_of(taken[2])).status == NO_ROOM
             wire.h2.increment_flow_control_window(2_000_000, taken[0])
@@ -312,7 +308,7 @@ def test_responses_that_become_ready_together_are_limited_together() -> None:
             streams = [await wire.open(LATER) for _ in range(20)]
             for stream in streams:
                 await wire.data(stream, message(b"1000000"), end=True)
-            await world.until(lambda: world.running == len(streams))
+            await until(lambda: world.running == len(streams))
             world.all.set_result(None)
             await wire.until(lambda: sum(wire.answers[stream].ended for stream in streams) >= 16)
             assert world.most <= 3 << 20
@@ -332,14 +328,14 @@ def test_a_large_response_is_not_copied_for_a_slow_client() -> None:
             try:
                 stream = await wire.open(MANY)
                 await wire.data(stream, message(b"500"), end=True)
-                await world.until(lambda: world.load.bytes > 50_000_000)
+                await until(lambda: world.load.bytes > 50_000_000)
                 await wire.until(lambda: len(wire.answers[stream].body) > 60_000)
                 _, peak = tracemalloc.get_traced_memory()
             finally:
                 tracemalloc.stop()
             assert peak < 5_000_000, "only some chunks are copied"
             await wire.reset(stream)
-            await world.until(lambda: not world.load.bytes)
+            await until(lambda: not world.load.bytes)
 
     run(scenario)
 

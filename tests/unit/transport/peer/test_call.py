@@ -14,6 +14,7 @@ import uvloop
 
 from raftkv.transport.peer import connection
 from raftkv.transport.peer.connection import ClientStream
+from tests.support.waiting import until
 
 BOUND_SECONDS = 90.0
 
@@ -67,11 +68,6 @@ class Server:
     def flush(self) -> None:
         self.writer.write(self.h2.data_to_send())
 
-    async def until(self, condition: object) -> None:
-        while not condition():  # type: ignore[operator]
-            self.activity.clear()
-            await self.activity.wait()
-
 
 @contextlib.asynccontextmanager
 async def connected(
@@ -109,7 +105,7 @@ def test_messages_arrive_in_order_within_one_grpc_request() -> None:
             call.write(b"one")
             call.write(b"")
             call.write(b"three" * 100)
-            await server.until(lambda: server.body == framed(b"one") + framed(b"") + framed(b"three" * 100))
+            await until(lambda: server.body == framed(b"one") + framed(b"") + framed(b"three" * 100))
             wanted = {":method": "POST", ":path": "/s/M", ":authority": "there", ":scheme": "http", "te": "trailers"}
             assert wanted.items() <= server.headers.items()
             assert server.headers["content-type"] == "application/grpc"
@@ -128,12 +124,12 @@ def test_flow_control_windows_and_frame_sizes_are_respected(window: int, frame: 
             writable.clear()
             call.write(message)
             assert call.congested
-            await server.until(lambda: len(server.body) >= min(window, 65_535))
+            await until(lambda: len(server.body) >= min(window, 65_535))
             assert not writable, "the stream must not become writable while the window is closed"
             while len(server.body) < len(message) + 5:
                 server.widen()
                 before = len(server.body)
-                await server.until(lambda seen=before: len(server.body) > seen)
+                await until(lambda seen=before: len(server.body) > seen)
             assert server.body == framed(message)
             assert max(server.frames) <= frame
             server.widen()
@@ -148,18 +144,18 @@ def test_a_negative_window_pauses_the_stream() -> None:
     async def scenario() -> None:
         async with connected(1000) as (call, server, _):
             call.write(b"x" * 900)
-            await server.until(lambda: len(server.body) == 905)
+            await until(lambda: len(server.body) == 905)
             server.h2.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 10})
             server.flush()
-            await server.until(lambda: server.h2.local_settings.initial_window_size == 10)
+            await until(lambda: server.h2.local_settings.initial_window_size == 10)
             call.write(b"y" * 100)
             server.h2.ping(b"in order")
             server.flush()
-            await server.until(lambda: server.pings_answered == 1)
+            await until(lambda: server.pings_answered == 1)
             assert len(server.body) == 905
             server.h2.increment_flow_control_window(2000, 1)
             server.flush()
-            await server.until(lambda: server.body == framed(b"x" * 900) + framed(b"y" * 100))
+            await until(lambda: server.body == framed(b"x" * 900) + framed(b"y" * 100))
 
     asyncio.run(scenario())
 
@@ -168,7 +164,7 @@ def test_a_negative_window_pauses_the_stream() -> None:
 def test_the_grpc_status_ends_the_call(trailers_only: bool) -> None:
     async def scenario() -> None:
         async with connected() as (call, server, _):
-            await server.until(lambda: server.headers)
+            await until(lambda: server.headers)
             status = [("grpc-status", "9"), ("grpc-message", "not%20you")]
             start = [(":status", "200"), ("content-type", "application/grpc")]
             if trailers_only:
@@ -187,7 +183,7 @@ def test_the_grpc_status_ends_the_call(trailers_only: bool) -> None:
 def test_a_failed_call_has_a_reason() -> None:
     async def scenario() -> None:
         async with connected() as (call, server, _):
-            await server.until(lambda: server.headers)
+            await until(lambda: server.headers)
             server.h2.reset_stream(1, 2)
             server.flush()
             assert await call.ended == (None, "the call was reset with HTTP/2 error 2")
@@ -196,7 +192,7 @@ def test_a_failed_call_has_a_reason() -> None:
             code, text = await call.ended
             assert (code, text.startswith("the connection was lost")) == (None, True)
         async with connected() as (call, server, _):
-            await server.until(lambda: server.headers)
+            await until(lambda: server.headers)
             server.h2.send_headers(1, [(":status", "404")], end_stream=True)
             server.flush()
             assert await call.ended == (None, "HTTP status 404")
@@ -232,7 +228,7 @@ def test_a_call_ends_when_a_ping_is_not_answered(monkeypatch: pytest.MonkeyPatch
 def test_a_call_can_be_closed_after_waiting_for_its_end_has_timed_out() -> None:
     async def scenario() -> None:
         async with connected() as (call, server, _):
-            await server.until(lambda: server.headers)
+            await until(lambda: server.headers)
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(call.ended, 0.01)
             call.close()

@@ -23,6 +23,7 @@ from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO
 from raftkv.transport.peer.connection import Dialer, PeerConnection, UnaryConnection
 from raftkv.transport.peer.unary import ConnectionPool
 from tests.support.certificates import Authority
+from tests.support.waiting import until
 from tests.unit.transport.http.memory import Transport
 
 WAIT_SECONDS = 90.0
@@ -78,11 +79,6 @@ class Peer:
     def flush(self) -> None:
         self.writer.write(self.h2.data_to_send())
 
-    async def until(self, condition: Callable[[], object]) -> None:
-        while not condition():
-            self.activity.clear()
-            await self.activity.wait()
-
     async def answer(self, stream: int, message: bytes) -> None:
         self.h2.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
         rest = framed(message)
@@ -92,7 +88,7 @@ class Peer:
             rest = rest[size:]
             self.flush()
             if rest:
-                await self.until(lambda: self.h2.local_flow_control_window(stream))
+                await until(lambda: self.h2.local_flow_control_window(stream))
         self.h2.send_headers(stream, [("grpc-status", "0")], end_stream=True)
         self.flush()
 
