@@ -59,10 +59,10 @@ REPAIR_TIMEOUT_SECONDS = 15.0
 PAUSE_SECONDS = (0.1, 2.0)
 """Shortest and longest pause after all members have been asked."""
 _WITHOUT_MAJORITY = (
-    "if the others cannot form a majority, as in a cluster of two, stop all members and delete nothing. Salvage "
-    "each (`raftctl snapshot salvage DATA_DIR FILE --assume-committed -w json`), and restore the file with the highest "
-    "lastTerm and then lastEntry, or restore a backup. A file that ends before term %d, entry %d may lack "
-    "acknowledged writes"
+    "if the others are too few for a majority, as in a cluster of two or because some are lost for good, stop all "
+    "members and delete nothing. Salvage each (`raftctl snapshot salvage DATA_DIR FILE --assume-committed -w json`), "
+    "and restore the file with the highest lastTerm and then lastEntry, or restore a backup. A file that ends before "
+    "term %d, entry %d may lack acknowledged writes"
 )
 
 
