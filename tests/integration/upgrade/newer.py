@@ -2,6 +2,8 @@
 
 It supports the next cluster version, with the log operation `append`. A put of the key `appended` uses it, and adds to
 the value instead of replacing it. It also publishes an attribute that this version does not know.
+
+With `raftctl` as its first argument, it is the raftctl of that version.
 """
 
 import sys
@@ -68,6 +70,12 @@ def main() -> int:
         patch.object(KVService, "put", put),
         patch.object(log_pb2, "MemberAttributes", partial(log_pb2.MemberAttributes, zone="north")),  # type: ignore[call-arg]
     ):
+        if sys.argv[1:2] == ["raftctl"]:
+            from raftctl.main import main as raftctl
+
+            del sys.argv[1]
+            raftctl()
+            return 0
         return run()
 
 

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import shutil
+import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,9 +23,12 @@ from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.store_files import append_to_log
 from tests.integration.upgrade.newer import KEY, VERSION
+from tests.support import raftctl as programs
 from tests.support.paths import ROOT
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
 from tests.support.remedies import advised, wait_gone
+from tests.support.salvaging import Source, keys_at
+from tests.support.salvaging import load as load_snapshot
 
 NEWER = Program.python("tests.integration.upgrade.newer", PYTHONPATH=str(ROOT))
 NEW = OLD + 1
@@ -184,16 +188,33 @@ def test_an_older_version_refuses_the_data_and_the_cluster_and_destroys_nothing(
             assert not added.data.exists()
 
 
-@pytest.mark.soak
-def test_a_member_that_meets_an_unknown_entry_applies_it_after_an_upgrade(tmp_path: Path) -> None:
+def unknown_proposal() -> log_pb2.Proposal:
     request = rpc_pb2.PutRequest(key=KEY.encode(), value=b"new").SerializeToString()
     # Field 9999, which only the newer version has.
-    append = log_pb2.Proposal.FromString(b"\xfa\xf0\x04" + bytes([len(request)]) + request)
+    return log_pb2.Proposal.FromString(b"\xfa\xf0\x04" + bytes([len(request)]) + request)
+
+
+@pytest.mark.soak
+def test_a_member_that_meets_an_unknown_entry_applies_it_after_an_upgrade(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as running:
         (member,) = running.members
         member.stop()
-        append_to_log(member, EntryKind.NORMAL, log_pb2.Batch(proposals=[append]).SerializeToString())
+        append_to_log(member, EntryKind.NORMAL, log_pb2.Batch(proposals=[unknown_proposal()]).SerializeToString())
         assert "upgrade this member, and start it with the same data directory" in refusal(member)
         run(member, NEWER)
         with member.client() as client:
             assert client.get(KEY).value == b"new"
+
+
+def test_a_log_with_an_unknown_entry_is_salvaged_by_a_newer_raftctl(tmp_path: Path) -> None:
+    source, file = Source(tmp_path / "data"), tmp_path / "salvaged.db"
+    source.put(KEY.encode(), b"old, ")
+    source.add(unknown_proposal())
+    source.close()
+    command = ("snapshot", "salvage", str(source.root), str(file))
+    assert "use a newer raftctl" in programs.raftctl(*command).stderr
+    assert not file.exists()
+    newer = [sys.executable, "-m", "tests.integration.upgrade.newer", "raftctl"]
+    done = programs.run([*newer, *command], PYTHONPATH=str(ROOT))
+    assert done.status == 0, done.stderr
+    assert keys_at(load_snapshot(file))[KEY.encode()].value == b"old, new"

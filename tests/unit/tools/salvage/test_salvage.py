@@ -368,3 +368,24 @@ def test_paths_that_would_do_harm_are_refused(source: Source, tmp_path: Path) ->
         with pytest.raises(OfflineError, match=words):
             salvage(str(tmp_path / directory), str(tmp_path / file))
     assert fingerprint(tmp_path) == before
+
+
+def test_a_file_on_another_disk_helps_if_the_temporary_copy_is_damaged(
+    source: Source, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source.close()
+    failing, healthy = tmp_path / "failing", tmp_path / "healthy"
+    failing.mkdir()
+    healthy.mkdir()
+    # Otherwise a store as small as this one would be copied only in memory.
+    monkeypatch.setattr("raftkv.tools.salvage.store.FLUSH_BYTES", 1)
+
+    def damage_failing_disk(*_: object) -> None:
+        for segment in failing.rglob("*.seg"):
+            segment.write_bytes(segment.read_bytes().replace(b"intact", b"broken"))
+
+    with pytest.raises(OfflineError, match="choose a FILE on another disk"):
+        salvage(str(source.root), str(failing / "salvaged.db"), progress=damage_failing_disk)
+    assert os.listdir(failing) == []
+    assert salvage(str(source.root), str(healthy / "salvaged.db"), progress=damage_failing_disk).complete
+    assert keys_at(load(healthy / "salvaged.db"))[b"good"].value == b"intact"
