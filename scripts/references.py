@@ -30,12 +30,20 @@ def main() -> int:
         for file in sorted(files)
         if file.is_file() and file.suffix not in (".pyc", ".png", ".so") and ".egg-info" not in str(file)
     }
-    shipped = [ast.parse(text) for name, text in texts.items() if re.fullmatch(r"(raftkv|cli)/.*\.py", name)]
-    nodes = [node for module in shipped for node in ast.walk(module)]
+    shipped = (ast.parse(text) for name, text in texts.items() if re.fullmatch(r"(raftkv|cli)/.*\.py", name))
+    nodes = [node for module in shipped for node in _statements(module)]
     problems = [*missing_paths(texts), *missing_tests(texts), *missing_code(texts, nodes), *wrong_dependencies(nodes)]
     for problem in dict.fromkeys(problems):
         print(problem, file=sys.stderr)
     return 1 if problems else 0
+
+
+def _statements(parent: ast.AST) -> Iterator[ast.AST]:
+    """Yield all nested statements. This is faster than `ast.walk`, because it skips expressions."""
+    for block in ("body", "orelse", "handlers", "finalbody", "cases"):
+        for node in getattr(parent, block, ()):
+            yield node
+            yield from _statements(node)
 
 
 def missing_paths(texts: dict[str, str]) -> Iterator[str]:
@@ -50,14 +58,13 @@ def missing_paths(texts: dict[str, str]) -> Iterator[str]:
 
 
 def missing_tests(texts: dict[str, str]) -> Iterator[str]:
-    """Report test functions that a page names, but that are not in the last test file which it has named."""
+    """Report test functions that a page names after a file which lacks them, as in `FILE` `FUNCTION`, `FUNCTION`."""
     for name, text in texts.items():
         if name.endswith(".md"):
-            file = ""
-            for path, test in re.findall(r"`(tests/[\w/]+\.py)`|`(test_\w+)`", text):
-                file = path or file
-                if test and file in texts and f"def {test}(" not in texts[file]:
-                    yield f"{name}: {file} has no {test}"
+            for file, tests in re.findall(r"`(tests/[\w/]+\.py)`(\s`test_\w+`(?:,\s`test_\w+`)*)", text):
+                for test in re.findall(r"\w+", tests):
+                    if f"def {test}(" not in texts.get(file, ""):
+                        yield f"{name}: {file} has no {test}"
 
 
 def missing_code(texts: dict[str, str], nodes: list[ast.AST]) -> Iterator[str]:
