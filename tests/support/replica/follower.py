@@ -1,25 +1,52 @@
-"""The basic components of a follower, which a test drives by hand."""
+"""The basic components of a follower, which a test drives by hand.
+
+They are real, because compiled code accepts no mocks.
+"""
 
 import asyncio
 import random
+from collections.abc import Callable
+from pathlib import Path
+from typing import NoReturn
 
+import pytest
+
+from raftkv.pb import rpc_pb2
 from raftkv.raft import (
+    ConfState,
     Heartbeat,
+    InstallSnapshot,
     ReadIndex,
+    SnapshotMetadata,
 )
+from raftkv.replica.driver.applier import Applier
+from raftkv.replica.driver.conf_changes import ConfChanges
+from raftkv.replica.driver.consensus import Consensus
+from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.leadership import Leadership
+from raftkv.replica.driver.log_retention import LogRetention
+from raftkv.replica.driver.log_writer import LogWriter
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
+from raftkv.replica.driver.watches import Watches
+from raftkv.replica.persistence.quota import Quota
+from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
-from raftkv.replica.runtime.disk_monitor import DiskMonitor
+from raftkv.replica.runtime.disk_monitor import DiskMonitor, WriteTimer
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal
+from raftkv.store.watch import WatchHub
+from raftkv.system.disk import OsDisk
 from tests.support.replica.alone import new_node, new_state
+from tests.support.replica.threads import Thread
 
 HEARTBEAT = Heartbeat(2, 1, 1, 0, b"")
+SNAPSHOT = InstallSnapshot(2, 1, 1, SnapshotMetadata(index=1, term=1, conf_state=ConfState(voters=(1, 2, 3))))
+PUT = rpc_pb2.PutRequest(key=b"a")
 TIMEOUT_SECONDS = 5.0
 
 
@@ -44,3 +71,70 @@ class Follower:
         ready = self.node.ready()
         self.node.advance(ready)
         return [sent.context for sent in ready.messages if isinstance(sent, ReadIndex)]
+
+
+def unexpected(*arguments: object, **options: object) -> NoReturn:
+    """Stand in for a function that the test must not reach."""
+    pytest.fail(f"unexpected call with {arguments} and {options}")
+
+
+def new_consensus(one: Follower) -> Consensus:
+    return Consensus(one.node, one.state, one.proposals, one.reads, one.fail_stop, one.wakeup)
+
+
+def new_status(one: Follower) -> MemberStatus:
+    changes = ConfChanges(one.node, one.state.membership, set_addresses=lambda book: None, on_removed=unexpected)
+    return MemberStatus(one.node, one.state.store, HeaderEncoder(7, 1), changes, one.disk, one.fail_stop)
+
+
+def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: None) -> Applier:
+    store = one.state.store
+    quota = Quota(
+        one.node,
+        store,
+        one.state.alarms,
+        propose=unexpected,
+        may_raise=lambda: True,
+        max_bytes=-1,
+        volume=None,
+        jobs=one.jobs,
+        thread=unexpected,
+        fail_stop=one.fail_stop,
+    )
+    hub = WatchHub(store, lambda revision: b"", rng=random.Random(1))
+    return Applier(
+        one.node,
+        one.state,
+        budget=1,
+        watches=Watches(hub, Wakeup(one.fail_stop), run_job=unexpected, fail_stop=one.fail_stop),
+        run_job=unexpected,
+        held_back=bool,
+        reads=one.reads,
+        proposals=one.proposals,
+        quota=quota,
+        slow_requests=one.slow,
+        start_compaction=lambda: None,
+        on_puts=on_puts,
+        on_term=lambda term: None,
+        fail_stop=one.fail_stop,
+        wakeup=one.wakeup,
+        clock=float,
+    )
+
+
+def new_writer(one: Follower, directory: Path, thread: Thread) -> LogWriter:
+    return LogWriter(
+        one.node,
+        Wal.create(OsDisk(), str(directory / "wal"), b""),
+        LogRetention(one.node, snapshot_count=10, catch_up_entries=5),
+        send=lambda messages: None,
+        jobs=one.jobs,
+        thread=thread.run,
+        reclaim_thread=thread.run,
+        fail_stop=one.fail_stop,
+        wakeup=one.wakeup,
+        timer=WriteTimer(),
+        clock=float,
+        on_synced=lambda seconds: None,
+        on_compacted=lambda index: None,
+    )

@@ -92,3 +92,18 @@ async def test_one_short_round_ends_the_overlap() -> None:
     _, (context,) = await read(one)
     one.reads.confirmed([ReadState(context, 0)], 0)
     assert [len((await read(one))[1]) for _ in range(2)] == [1, 0]
+
+
+@in_virtual_time
+async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None:
+    one = Follower()
+    first, second = one.reads.wait(), one.reads.wait()
+    (context,) = one.start_round()
+    late = one.reads.wait()
+    one.reads.confirmed([ReadState(context, 3)], 2)
+    assert not first.done()
+    one.reads.applied(3)
+    assert (first.done(), second.done(), late.done()) == (True, True, False)
+    one.start_round()
+    one.reads.confirmed([ReadState(context, 3)], 3)
+    assert not late.done(), "the response belongs to a round that started before this read"

@@ -1,0 +1,30 @@
+"""The applier's budget for one event loop iteration."""
+
+from raftkv.pb import log_pb2
+from raftkv.raft import (
+    AppendEntries,
+    Entry,
+    EntryKind,
+)
+from tests.support.replica.alone import in_virtual_time, settle
+from tests.support.replica.follower import (
+    PUT,
+    Follower,
+    new_applier,
+)
+
+
+@in_virtual_time
+async def test_entries_beyond_the_budget_are_applied_in_later_iterations() -> None:
+    one, puts = Follower(), list[int]()
+    data = log_pb2.Batch(proposals=[log_pb2.Proposal(put=PUT)]).SerializeToString()
+    one.node.step(AppendEntries(2, 1, 1, 0, 0, [Entry(1, index, EntryKind.NORMAL, data) for index in (1, 2, 3)], 3))
+    committed = []
+    while one.node.has_ready():
+        ready = one.node.ready()
+        one.node.advance(ready)
+        committed += ready.committed
+    new_applier(one, puts.append).add(committed)
+    assert (one.state.index, one.node.log.applied) == (1, 1)
+    await settle()
+    assert (one.state.index, one.node.log.applied, puts) == (3, 3, [1, 1, 1])

@@ -1,0 +1,33 @@
+"""The inbox: which messages reach Raft."""
+
+from raftkv.raft import (
+    Heartbeat,
+)
+from raftkv.replica.driver.inbox import Inbox
+from tests.support.replica.alone import in_virtual_time, settle
+from tests.support.replica.follower import (
+    HEARTBEAT,
+    SNAPSHOT,
+    Follower,
+)
+
+
+@in_virtual_time
+async def test_messages_step_raft_and_wake_the_ready_loop_until_the_member_stops() -> None:
+    one, terms = Follower(), list[int]()
+    one.wakeup.subscribe(lambda: terms.append(one.node.term))
+    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup)
+    inbox.receive(HEARTBEAT)
+    await settle()
+    one.fail_stop.close()
+    inbox.receive(Heartbeat(3, 1, 2, 0, b""))
+    assert (terms, one.node.leader) == ([1], 2)
+
+
+@in_virtual_time
+async def test_a_snapshot_message_counts_only_with_its_store() -> None:
+    one = Follower()
+    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup)
+    inbox.receive(SNAPSHOT)
+    assert not one.node.installing
+    assert inbox.offer_snapshot(SNAPSHOT)

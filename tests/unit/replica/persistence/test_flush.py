@@ -1,0 +1,41 @@
+"""A flush of the store while later entries are applied."""
+
+from pathlib import Path
+
+from raftkv.pb import rpc_pb2
+from raftkv.replica.persistence.flush import Flusher
+from raftkv.replica.runtime.background import BackgroundJobs
+from raftkv.replica.runtime.disk_monitor import DiskMonitor
+from raftkv.replica.runtime.fail_stop import FailStop
+from raftkv.replica.state.state_machine import applied_position
+from raftkv.store.mvcc import Store
+from tests.support.replica.alone import apply, in_virtual_time, new_state, settle
+from tests.support.replica.stores import all_keys
+from tests.support.replica.threads import Thread
+from tests.support.store_steps import open_backend
+
+
+@in_virtual_time
+async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path) -> None:
+    backend = open_backend(tmp_path / "store")
+    state, fail_stop, thread, flushed = new_state(Store(backend)), FailStop(1), Thread(), list[int]()
+    flusher = Flusher(
+        state,
+        on_flushed=flushed.append,
+        jobs=BackgroundJobs(fail_stop),
+        thread=thread.run,
+        fail_stop=fail_stop,
+        disk=DiskMonitor(election_ticks=10, tick_seconds=0.1),
+    )
+    apply(state, put=rpc_pb2.PutRequest(key=b"before"))
+    thread.held = True
+    flusher.begin()
+    apply(state, put=rpc_pb2.PutRequest(key=b"after"))
+    assert flushed == []
+    thread.resume()
+    await settle()
+    assert flushed == [1]
+    backend.close()
+    reopened = Store(open_backend(tmp_path / "store"))
+    assert (applied_position(reopened.backend), [kv.key for kv in all_keys(reopened)]) == ((1, 1), [b"before"])
+    reopened.backend.close()

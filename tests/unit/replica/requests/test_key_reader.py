@@ -1,0 +1,46 @@
+"""Serializable and linearizable reads of keys."""
+
+import asyncio
+
+import pytest
+
+from raftkv.pb import rpc_pb2
+from raftkv.raft import (
+    ReadState,
+)
+from raftkv.replica.requests.key_reader import KeyReader
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.replica.runtime.timings import Timings
+from tests.support.replica.alone import apply, in_virtual_time, settle
+from tests.support.replica.follower import (
+    PUT,
+    Follower,
+    new_consensus,
+    new_status,
+)
+
+
+@pytest.mark.parametrize("range_end", [b"", b"z"], ids=["key", "range"])
+@in_virtual_time
+async def test_only_a_serializable_read_is_served_before_the_leader_confirms(range_end: bytes) -> None:
+    one, request = Follower(), rpc_pb2.RangeRequest(key=b"a", range_end=range_end)
+    reader = KeyReader(
+        one.state,
+        new_consensus(one),
+        new_status(one),
+        ReadScheduler(),
+        timings=Timings(),
+        slow_requests=one.slow,
+        clock=float,
+    )
+
+    async def count(*, serializable: bool) -> int:
+        return rpc_pb2.RangeResponse.FromString(b"".join(await reader.read(request, None, serializable))).count
+
+    linearizable = asyncio.create_task(count(serializable=False))
+    await settle()
+    assert await count(serializable=True) == 0
+    apply(one.state, put=PUT)
+    (context,) = one.start_round()
+    one.reads.confirmed([ReadState(context, 1)], 1)
+    assert await linearizable == 1

@@ -1,0 +1,60 @@
+"""A membership change, from its check until it is in force."""
+
+import random
+
+import pytest
+
+from raftkv import errors
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.replica.driver.conf_changes import ConfChanges
+from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.cooperative import finish
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from tests.support.replica.alone import in_virtual_time, new_node
+
+
+@in_virtual_time
+async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> None:
+    node, store = new_node(1), Store(Backend())
+    membership = Membership(store)
+    membership.bootstrap([rpc_pb2.Member(ID=1)])
+    conf_changes = ConfChanges(node, membership, set_addresses=lambda book: None, on_removed=pytest.fail)
+    state = ReplicatedState(store, membership, on_conf_change=conf_changes.applied)
+
+    def drive() -> None:
+        while node.has_ready():
+            ready = node.ready()
+            node.advance(ready)
+            for entry in ready.committed:
+                finish(state.apply(entry))
+            node.applied_to(state.index)
+
+    changes = MemberChanges(
+        node,
+        membership,
+        conf_changes,
+        linearizable=pytest.fail,
+        transfer_leadership=pytest.fail,
+        wake=drive,
+        call_peer=pytest.fail,
+        is_connected=lambda peer: True,
+        is_damaged=lambda: False,
+        scrub=pytest.fail,
+        rng=random.Random(1),
+        timeout_seconds=5.0,
+        strict=True,
+        max_learners=1,
+    )
+
+    def learner(url: str) -> peer_pb2.MemberChange:
+        return peer_pb2.MemberChange(add=rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True))
+
+    node.campaign()
+    drive()
+    changed = await changes.change(learner("http://two:2380"))
+    assert node.conf_state.learners == (changed.member.ID,)
+    with pytest.raises(errors.TooManyLearners):
+        await changes.change(learner("http://three:2380"))
