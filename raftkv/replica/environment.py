@@ -1,7 +1,7 @@
-"""What a replica is given: environment to the outside world, and its options.
+"""The inputs of a replica: its environment and its options.
 
-`raftkv.server.member` fills the environment with sockets, threads and the system's clock; `raftkv.tools.simulation`
-with events of virtual time. The replica cannot tell the difference, so every simulated run tests the production code.
+`raftkv.server.member` builds the environment from sockets, threads and the system's clock, and the simulation from
+events in virtual time. The replica cannot tell the difference, so every simulated run tests the production code.
 """
 
 import random

@@ -1,1 +1,25 @@
-"""Drives the Raft node: feeds it messages, ticks and proposals, and handles each `Ready`."""
+"""Drives the Raft node: feeds it messages, ticks and proposals, and handles each `Ready`.
+
+The path of a write, in order:
+    consensus           the entry point for writes and linearizable reads
+    proposals           queues and batches proposals, and holds the calls that wait for them
+    ready_loop          submits them to Raft, and distributes each `Ready`
+    log_writer          persists entries and votes with group commit
+    applier             applies committed entries, a few milliseconds at a time
+    responder           turns their results into responses
+    headers             encodes the header of a response
+    watches             notifies watchers, in turns with the applier
+
+The other inputs of Raft:
+    inbox               messages from other members
+    ticker              ticks, which also run the periodic work of other components
+    reads               ReadIndex rounds for linearizable reads
+    conf_changes        applied membership changes
+    installer           snapshots that the leader has sent
+
+Leadership and the log:
+    leadership          waits for a leader, and transfers leadership
+    stalled_leader      transfers leadership if the leader's disk stalls
+    log_retention       decides how much of the log is kept
+    log_recovery        tells the operator that this member may have lost acknowledged entries
+"""

@@ -1,4 +1,4 @@
-"""The Ready loop: the loop that drives Raft.
+"""The Ready loop, which drives the Raft node.
 
 Inputs (ticks, messages, proposals, reads) only change memory and wake the Ready loop, which then runs once for all of
 them. It submits the waiting proposals and reads, takes what Raft has ready, sends messages, and passes entries to the

@@ -1,1 +1,13 @@
-"""Requests that need more than one proposal: reads, logins, lease renewals and membership changes."""
+"""Requests that need more than one proposal: reads, logins, lease renewals and membership changes.
+
+Requests:
+    key_reader          ranges and read-only transactions
+    authentication      checks passwords and tokens
+    leases              routes renewals to the leader, and expires leases there
+    member_changes      checks and proposes membership changes
+    replacement         the leader's rules for replacing a member that has lost its data
+
+The member's condition:
+    status              a read-only view for the services and health checks
+    availability        decides when to drain clients to other members
+"""
