@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.protocol.status import StatusError
+from raftkv.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
@@ -30,7 +31,7 @@ class ArchiveStatus:
 
     async def persist(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat an attempt until it succeeds. No error of the backup may end the member, or the backup."""
-        pause, failed = FIRST_RETRY_SECONDS, False
+        backoff, failed = Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS), False
         while True:
             try:
                 result = await attempt()
@@ -47,5 +48,4 @@ class ArchiveStatus:
                     logger.info("the backup has resumed")
                     self.problem = ""
                 return result
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, MAX_RETRY_SECONDS)
+            await asyncio.sleep(backoff.next_delay())

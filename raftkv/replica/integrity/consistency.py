@@ -22,6 +22,7 @@ from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.replica.runtime.protocols import CallPeer, Proposer, RaftView
 from raftkv.replica.state.alarms import CORRUPT, Alarms, raise_alarm
+from raftkv.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
@@ -149,7 +150,7 @@ class ConsistencyChecker:
 
     async def _check(self, log_level: int) -> None:
         """Compare until a majority agrees, or CORRUPT has been raised."""
-        first, longest = PAUSE_SECONDS
+        backoff = Backoff(*PAUSE_SECONDS)
         for attempt in count():
             await self._wait_for_leader()
             if self._node.conf_state.members() == (self._node.id,):
@@ -166,7 +167,7 @@ class ConsistencyChecker:
                     return
             except StatusError as error:
                 logger.debug("not compared with the others yet: %s", error)
-            await asyncio.sleep(min(first * 2.0 ** min(attempt, 20), longest))
+            await asyncio.sleep(backoff.next_delay())
 
     async def _raise_alarms(self, found: Comparison) -> None:
         for member in sorted(found.digests):

@@ -22,6 +22,7 @@ from raftkv.replica.runtime.protocols import RaftView
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.engine.files import OVERWRITE_REMEDY, SALVAGE_REMEDY
+from raftkv.system.backoff import Backoff
 from raftkv.transport.peer.authentication import REMOVED
 
 logger = logging.getLogger(__name__)
@@ -92,14 +93,14 @@ class Repairs:
         """
         clock = asyncio.get_running_loop().time
         earliest = clock() + after_seconds
-        pause, longest = RETRY_SECONDS
+        backoff = Backoff(*RETRY_SECONDS)
         while True:
             await asyncio.sleep(POLL_SECONDS)
             if (damage := await self._lasting_damage()) is None:
-                pause = RETRY_SECONDS[0]
+                backoff.reset()
                 continue
             if clock() < earliest:
-                await asyncio.sleep(min(earliest - clock(), longest))
+                await asyncio.sleep(min(earliest - clock(), backoff.max_seconds))
                 continue
             voters = self._node.conf_state.voters
             if await self._may_leave():
@@ -115,10 +116,10 @@ class Repairs:
                 # The repair may need the voter that waits. An intact member sends its store faster than this one, which
                 # must borrow each damaged value. A damaged one would only hand the leadership back.
                 await self._transfer_leadership(await self._intact_members())
-            if pause == RETRY_SECONDS[0] and not self._space_check.missing_bytes:
+            pause = backoff.next_delay()
+            if pause == backoff.first_seconds and not self._space_check.missing_bytes:
                 logger.warning("this member keeps serving its undamaged data, because %s", self._why_it_stays())
             await asyncio.sleep(pause)
-            pause = min(2 * pause, longest)
 
     def _why_it_stays(self) -> str:
         voters = self._node.conf_state.voters

@@ -10,7 +10,7 @@ import asyncio
 import errno
 import logging
 import math
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TypeVar
@@ -23,6 +23,7 @@ from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
+from raftkv.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
@@ -67,7 +68,8 @@ class OutgoingSnapshots:
         self._sending: dict[NodeId, asyncio.Task[None]] = {}
         self._pausing: set[NodeId] = set()
         """The peers in `_sending` whose transfer has failed."""
-        self._failures: Counter[NodeId] = Counter()
+        self._backoffs: dict[NodeId, Backoff] = {}
+        """The retry delays of each peer whose last transfer failed."""
         self._sent: dict[NodeId, tuple[float, float]] = {}
         """For a peer that has installed its snapshot: the fewest entries that it has lacked since, and the time until
         which the log is kept for it."""
@@ -120,21 +122,20 @@ class OutgoingSnapshots:
 
     async def _transfer(self, message: InstallSnapshot) -> None:
         peer, started, ok = message.to, self._loop.time(), False
-        pause = min(RETRY_SECONDS[0] * 2.0 ** min(self._failures[peer], 10), RETRY_SECONDS[1])
         self.sent[peer].began()
         try:
             try:
                 await self._send_store(message)
                 ok = True
             except (OSError, StoreDamaged) as error:
+                pause = self._backoffs.setdefault(peer, Backoff(*RETRY_SECONDS)).next_delay()
                 logger.warning("could not send a snapshot to member %x, retrying in %g s: %s", peer, pause, error)
             finally:
                 self.sent[peer].ended(self._loop.time() - started, ok=ok)
             if ok:
-                del self._failures[peer]
+                self._backoffs.pop(peer, None)
                 self._sent[peer] = math.inf, self._loop.time() + HOLD_SECONDS
             else:
-                self._failures[peer] += 1
                 self._pausing.add(peer)
                 await asyncio.sleep(pause)
         finally:

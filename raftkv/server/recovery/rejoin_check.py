@@ -27,6 +27,7 @@ from raftkv.server.config import Config
 from raftkv.server.datadir.identity import Identity, TookPart
 from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import FORGOTTEN
+from raftkv.system.backoff import Backoff
 from raftkv.transport.peer.authentication import call_metadata
 
 logger = logging.getLogger(__name__)
@@ -104,7 +105,7 @@ async def check_rejoin(
         return "; ".join(problems)
 
     clock = asyncio.get_running_loop().time
-    pause, longest = PAUSE_SECONDS
+    backoff = Backoff(*PAUSE_SECONDS)
     log_at = clock() + LOG_SECONDS[0]
     while True:
         peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
@@ -130,7 +131,6 @@ async def check_rejoin(
             reason = "; ".join(reasons) or "only some of them have data"
             advice = ". With --auto-rejoin, a new cluster needs all initial members" if cautious else ""
             logger.warning("waiting for other members before the first start: %s%s", reason, advice)
-        await asyncio.sleep(pause)
-        pause = min(2 * pause, longest)
+        await asyncio.sleep(backoff.next_delay())
         if current_voters is not None:
             voters = await current_voters()

@@ -44,6 +44,7 @@ from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.server.recovery.rejoin_check import INTRODUCE
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables, unused_generation
 from raftkv.store.wal import Log, WalContents
+from raftkv.system.backoff import Backoff
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.grpc import Context, Method, Requests
@@ -162,7 +163,8 @@ class StoreRepair:
 
     async def _ask_all(self) -> bool:
         clock = asyncio.get_running_loop().time
-        deadline, (pause, longest) = clock() + REPAIR_TIMEOUT_SECONDS, PAUSE_SECONDS
+        deadline = clock() + REPAIR_TIMEOUT_SECONDS
+        backoff = Backoff(*PAUSE_SECONDS)
         problem = "no other member responds"
         while clock() < deadline:
             sources = [(url, member.ID) for url, member in await self._contacts.find()]
@@ -176,10 +178,9 @@ class StoreRepair:
                     raise self._failure
                 if self._replaced:
                     return True
-            await asyncio.sleep(pause)
+            await asyncio.sleep(backoff.next_delay())
             if self._failure is not None:
                 raise self._failure
-            pause = min(2 * pause, longest)
         logger.error(
             "cannot repair the store yet, and nothing was deleted: %s. A repair needs room for a second store, and a "
             "running majority of the voters without this member. Free space, or start those that are down. If the "

@@ -19,6 +19,7 @@ from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.recovery.contacts import ASK_SECONDS, CallUrl
 from raftkv.server.recovery.rejoin_check import INTRODUCE, LOG_SECONDS, PAUSE_SECONDS
+from raftkv.system.backoff import Backoff
 from raftkv.transport.peer.authentication import call_metadata
 
 logger = logging.getLogger(__name__)
@@ -92,13 +93,12 @@ class Witnesses:
 
     async def _ask(self, peer: NodeId) -> None:
         """Ask one member until cancelled. Even a witness is asked again, because its member list may change."""
-        pause, longest = PAUSE_SECONDS
+        backoff, answered = Backoff(*PAUSE_SECONDS), False
         while True:
             if (answer := await self._introduce(peer)) is not None:
                 self._note(peer, answer)
-                pause = longest
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, longest)
+                answered = True
+            await asyncio.sleep(backoff.max_seconds if answered else backoff.next_delay())
 
     def _note(self, peer: NodeId, answer: Acquaintance) -> None:
         self._found.add(peer)

@@ -36,6 +36,7 @@ from google.protobuf.message import DecodeError
 from raftkv import errors
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
+from raftkv.system.backoff import Backoff
 from raftkv.system.histogram import Histogram, doubling
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import codec
@@ -443,7 +444,7 @@ class _Stream:
 
     async def _run(self) -> None:
         transport, attempt = self._transport, 0
-        backoff, longest = BACKOFF_SECONDS
+        backoff = Backoff(*BACKOFF_SECONDS)
         last_problems: dict[str, str] = {}
         while True:
             url = self.url = self.urls[attempt % len(self.urls)]
@@ -465,22 +466,21 @@ class _Stream:
             transport.failures[self.peer] += 1
             self._report()
             if was_connected:
-                backoff = BACKOFF_SECONDS[0]
+                backoff.reset()
                 transport.disconnections[self.peer] += 1
                 self._forget()
                 self._called.clear()
                 # The next attempt shows whether the peer has died, so only a short-lived stream is followed by a pause.
-                pause = backoff - (time.monotonic() - began)
+                pause = backoff.next_delay() - (time.monotonic() - began)
             else:
                 self.refused = not self._called.is_set()
                 if self.refused:
                     # A peer that restarts would conclude from old entries that it needs no snapshot.
                     self._forget_bulk()
                 transport.check_down(self.peer)
-                pause = backoff * transport.rng.uniform(0.5, 1.5)
+                pause = backoff.next_delay() * transport.rng.uniform(0.5, 1.5)
             if pause > 0:
                 await self._pause(pause)
-            backoff = min(backoff * 2, longest)
 
     async def _pause(self, seconds: float) -> None:
         """Wait before the next attempt, but only until the peer calls."""
