@@ -46,8 +46,12 @@ def varint(value: int) -> bytes:
     return bytes(out)
 
 
-def decode_varint(data: bytes, offset: int) -> tuple[int, int]:
-    """Return the integer at `offset`, and the offset after it."""
+def decode_varint(data: bytes | memoryview, offset: int) -> tuple[int, int]:
+    """Return the integer at `offset`, and the offset after it.
+
+    Raises:
+        IndexError: the data ends within the integer.
+    """
     byte = data[offset]
     value, shift = byte & 127, 7
     while byte > 127:

@@ -8,6 +8,8 @@ import zlib
 
 import google_crc32c
 
+from raftkv.protocol.wire import decode_varint, varint
+
 FRAME = b"\0k8s"
 """First bytes of a frame."""
 MAX_BYTES = (1536 - 64) * 1024
@@ -53,7 +55,7 @@ def compress(plain: bytes) -> bytes:
     """Return a value that is not empty in a frame. Like the API server, leave it bare if it exceeds `MAX_BYTES`."""
     if len(plain) > MAX_BYTES:
         return plain
-    body = _varint(len(plain)) + zlib.compress(plain, wbits=_RAW_DEFLATE)
+    body = varint(len(plain)) + zlib.compress(plain, wbits=_RAW_DEFLATE)
     return _frame(_DEFLATE, body) if len(body) < len(plain) else _frame(_STORED, plain)
 
 
@@ -65,15 +67,10 @@ def _frame(algorithm: int, body: bytes) -> bytes:
 
 def _split_length(body: bytes) -> tuple[int, bytes]:
     """Return the length that a body declares, and the stream after it."""
-    size = 0
-    for place, byte in enumerate(body[:_MAX_LENGTH_BYTES]):
-        size |= (byte & 0x7F) << 7 * place
-        if byte < 0x80:
-            break
-    if not 0 < size <= MAX_BYTES or not body.startswith(_varint(size)):
+    try:
+        size, _ = decode_varint(body[:_MAX_LENGTH_BYTES], 0)
+    except IndexError:
+        size = 0
+    if not 0 < size <= MAX_BYTES or not body.startswith(varint(size)):
         raise FrameError("a compressed value with an invalid length")
-    return size, body.removeprefix(_varint(size))
-
-
-def _varint(number: int) -> bytes:
-    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _varint(number >> 7)
+    return size, body.removeprefix(varint(size))

@@ -24,7 +24,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.pb.descriptors import is_repeated
-from raftkv.protocol.wire import LENGTH_DELIMITED, split_tag
+from raftkv.protocol.wire import LENGTH_DELIMITED, decode_varint, split_tag
 from raftkv.server.gateway.json_text import InvalidJson, JsonNumber, dumps, parse_first_value
 
 M = TypeVar("M", bound=Message)
@@ -102,18 +102,10 @@ def _runs(encoded: memoryview) -> Iterator[tuple[int, memoryview]]:
 def _field(encoded: memoryview, offset: int) -> tuple[int, int, int]:
     """Return the number of the field at an offset, and start and end of its value. etcd's API has no fixed-size
     fields."""
-    tag, start = _varint(encoded, offset)
-    value, end = _varint(encoded, start)
+    tag, start = decode_varint(encoded, offset)
+    value, end = decode_varint(encoded, start)
     number, wire_type = split_tag(tag)
     return (number, end, end + value) if wire_type == LENGTH_DELIMITED else (number, start, end)
-
-
-def _varint(encoded: memoryview, offset: int) -> tuple[int, int]:
-    value = shift = 0
-    while encoded[offset] > 127:
-        value |= (encoded[offset] & 127) << shift
-        offset, shift = offset + 1, shift + 7
-    return value | encoded[offset] << shift, offset + 1
 
 
 def decode(kind: type[M], body: bytes) -> M:
