@@ -28,6 +28,7 @@ from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
 from raftkv.tools.simulation.run import Simulation
 from raftkv.tools.simulation.stalls import StallTrial
 from tests.simulation.calls import PUT, begin, call, put
+from tests.support.store_steps import apply_put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
 Change = Callable[[Simulation], None]
@@ -218,7 +219,7 @@ def test_the_checks_during_a_run_find(simulation: Simulation, change: Change, vi
 
 
 def other_key(simulation: Simulation) -> None:
-    follower(simulation).replica.state.store.put(rpc_pb2.PutRequest(key=b"stray"))
+    apply_put(follower(simulation).replica.state.store, rpc_pb2.PutRequest(key=b"stray"))
 
 
 def other_value_on_all_members(simulation: Simulation) -> None:
@@ -235,8 +236,8 @@ def other_history(simulation: Simulation) -> None:
     """All members end with the same keys and the same revision, and so does the model."""
     requests = [rpc_pb2.PutRequest(key=b"key", value=value) for value in (b"third", b"last")]
     for process in simulation.cluster.processes():
-        process.replica.state.store.put(rpc_pb2.PutRequest(key=b"key", value=b"%d" % process.number))
-        process.replica.state.store.put(requests[-1])
+        apply_put(process.replica.state.store, rpc_pb2.PutRequest(key=b"key", value=b"%d" % process.number))
+        apply_put(process.replica.state.store, requests[-1])
     batch = log_pb2.Batch(proposals=[log_pb2.Proposal(put=request) for request in requests])
     commit(simulation, EntryKind.NORMAL, batch.SerializeToString())
 

@@ -16,6 +16,7 @@ from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from tests.support.store_steps import apply_put
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 
@@ -38,8 +39,8 @@ class World:
         self.auth.user_grant_role("u", "r")
         self.leases.grant(1, 60)
         self.leases.grant(2, 60)
-        store.put(pb.PutRequest(key=b"secret", value=b"s", lease=1))
-        store.put(pb.PutRequest(key=b"own", value=b"mine", lease=2))
+        apply_put(store, pb.PutRequest(key=b"secret", value=b"s", lease=1))
+        apply_put(store, pb.PutRequest(key=b"own", value=b"mine", lease=2))
         self.store = store
         self.auth.enable()
 

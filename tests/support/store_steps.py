@@ -1,9 +1,11 @@
-"""Opens a store, and runs its background work to the end."""
+"""Opens a store, and runs its writes and background work to the end."""
 
 from pathlib import Path
 
+from raftkv.pb import rpc_pb2
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.store import finish_write
 from raftkv.system.disk import Disk
 
 
@@ -12,6 +14,16 @@ def open_backend(directory: str | Path, disk: Disk | None = None) -> Backend:
     backend = Backend(str(directory), disk)
     backend.tidy()
     return backend
+
+
+def apply_put(store: Store, request: rpc_pb2.PutRequest) -> bytes:
+    """Apply a Put now, and return the body of its response."""
+    return finish_write(store.write_put(request))
+
+
+def apply_delete(store: Store, request: rpc_pb2.DeleteRangeRequest) -> bytes:
+    """Apply a DeleteRange now, and return the body of its response."""
+    return finish_write(store.write_delete_range(request))
 
 
 def flush(store: Store) -> None:

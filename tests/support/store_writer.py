@@ -8,7 +8,7 @@ import sys
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc import Store
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_put, open_backend
 
 APPLIED = b"applied"
 NUMBER = struct.Struct(">Q")
@@ -35,7 +35,7 @@ def main(directory: str) -> None:
     number = applied(store)
     while True:
         for _ in range(PUTS_PER_FLUSH):
-            store.put(pb.PutRequest(key=key(number), value=b"%d " % number * 50))
+            apply_put(store, pb.PutRequest(key=key(number), value=b"%d " % number * 50))
             number += 1
         store.set_meta(APPLIED, NUMBER.pack(number))
         flush = store.begin_flush()

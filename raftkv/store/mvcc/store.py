@@ -155,7 +155,7 @@ class Store(Keyspace):
         yield from txn.write(request)
         return txn.respond
 
-    # The same operations at once, for programs without an event loop. They block, and return the body of the response.
+    # Blocking operations, for programs without an event loop. They return the body of the response.
 
     def range(self, request: rpc_pb2.RangeRequest) -> list[bytes]:
         """Like `read_range`. The body is in chunks."""
@@ -163,22 +163,15 @@ class Store(Keyspace):
         finish(self.read_range(request, response))
         return list(response)
 
-    def put(self, request: rpc_pb2.PutRequest) -> bytes:
-        """Like `write_put`."""
-        return _complete(self.write_put(request))
-
-    def delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> bytes:
-        """Like `write_delete_range`."""
-        return _complete(self.write_delete_range(request))
-
     def txn(self, request: rpc_pb2.TxnRequest) -> bytes:
         """Like `compare_and_put` if possible, and otherwise like `write_txn`."""
         simple = as_compare_and_put(request)
         body = None if simple is None else self.compare_and_put(simple)
-        return _complete(self.write_txn(request)) if body is None else body
+        return finish_write(self.write_txn(request)) if body is None else body
 
 
-def _complete(write: Task[Body]) -> bytes:
+def finish_write(write: Task[Body]) -> bytes:
+    """Run a write to its end now, and return the body of its response. It blocks."""
     body = finish(write)
     if isinstance(body, bytes):
         return body

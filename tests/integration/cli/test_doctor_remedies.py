@@ -50,6 +50,7 @@ from tests.support.remedies import (
     writing,
 )
 from tests.support.servers import ETCD, serve, serve_members
+from tests.support.store_steps import apply_put
 from tests.support.zygote import raftctl
 
 __all__ = ["one", "three"]
@@ -561,7 +562,7 @@ def test_a_history_that_was_never_compacted_is_compacted(one: Cluster) -> None:
     with contextlib.closing(Backend(str(store_of(one.members[0])))) as backend:
         store = Store(backend)
         for _ in range(NEVER_COMPACTED):
-            store.put(rpc_pb2.PutRequest(key=b"key"))
+            apply_put(store, rpc_pb2.PutRequest(key=b"key"))
         backend.tidy()
         store.flush()
     one.start()

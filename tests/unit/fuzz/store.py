@@ -10,7 +10,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.store.engine import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from raftkv.tools.simulation.disk import FaultyDisk, FaultyFile
-from tests.support.store_steps import compact, open_backend
+from tests.support.store_steps import apply_delete, apply_put, compact, open_backend
 from tests.unit.fuzz.bytestream import Choices
 from tests.unit.fuzz.files import disk_of
 from tests.unit.fuzz.target import Target
@@ -34,8 +34,8 @@ def example() -> tuple[dict[str, bytes], bytes, list[object]]:
     store = Store(open_backend(DIRECTORY, disk))
     for number in range(3):
         for key in (b"a", b"b", b"key%d" % number):
-            store.put(rpc_pb2.PutRequest(key=key, value=b"value" * number))
-        store.delete_range(rpc_pb2.DeleteRangeRequest(key=b"b"))
+            apply_put(store, rpc_pb2.PutRequest(key=key, value=b"value" * number))
+        apply_delete(store, rpc_pb2.DeleteRangeRequest(key=b"b"))
         store.flush()
     compact(store, 7)
     store.flush()

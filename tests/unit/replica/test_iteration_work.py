@@ -33,6 +33,7 @@ from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
 from tests.support import virtual
 from tests.support.replica.idle import leading_replica
+from tests.support.store_steps import apply_delete, apply_put
 
 pytestmark = pytest.mark.plain_python("counts the lines that are executed")
 
@@ -57,13 +58,13 @@ class World:
     def fill(self) -> None:
         store, rng = self.replica.state.store, self.rng
         for number in rng.sample(range(KEYS), KEYS):
-            store.put(pb.PutRequest(key=b"k/%05d" % number, value=rng.randbytes(2), lease=LEASE))
+            apply_put(store, pb.PutRequest(key=b"k/%05d" % number, value=rng.randbytes(2), lease=LEASE))
         self.old_revision = store.revision
         for number in rng.sample(range(KEYS), KEYS // 10):
-            store.put(pb.PutRequest(key=b"k/%05d" % number, value=b"later", lease=LEASE))
+            apply_put(store, pb.PutRequest(key=b"k/%05d" % number, value=b"later", lease=LEASE))
         for number in range(KEYS // 2):
-            store.put(pb.PutRequest(key=b"k/-%05d" % number))
-        store.delete_range(pb.DeleteRangeRequest(key=b"k/-", range_end=b"k/."))
+            apply_put(store, pb.PutRequest(key=b"k/-%05d" % number))
+        apply_delete(store, pb.DeleteRangeRequest(key=b"k/-", range_end=b"k/."))
 
     def log_in(self) -> None:
         """Enable authentication, and call as a user whose every key must be checked."""
@@ -104,7 +105,7 @@ class World:
     def _put(self) -> None:
         self._put_waits = False
         lease = LEASE if self.replica.state.leases.exists(LEASE) else 0
-        self.replica.state.store.put(pb.PutRequest(key=b"k/%05d" % self.rng.randrange(KEYS), lease=lease))
+        apply_put(self.replica.state.store, pb.PutRequest(key=b"k/%05d" % self.rng.randrange(KEYS), lease=lease))
 
     def range(self, target: int, order: int) -> pb.RangeRequest:
         rng = self.rng
@@ -301,7 +302,7 @@ def test_permissions_for_the_keys_of_a_lease(tmp_path: Path) -> None:
         await world.check(world.kv.put, put)
         create = pb.TxnRequest(compare=[pb.Compare(key=b"k/x", target="MOD")], success=[pb.RequestOp(request_put=put)])
         await world.check(world.kv.txn, create)
-        world.replica.state.store.put(pb.PutRequest(key=b"z", lease=LEASE))
+        apply_put(world.replica.state.store, pb.PutRequest(key=b"z", lease=LEASE))
         with pytest.raises(errors.PermissionDenied):
             await world.check(world.leases.lease_revoke, pb.LeaseRevokeRequest(ID=LEASE))
 

@@ -31,7 +31,7 @@ from raftkv.system.disk import OsDisk
 from tests.support.replica.environment import make_environment
 from tests.support.replica.stores import OLD, contents, copy_of, generations, make_store, receive
 from tests.support.replica.threads import Thread
-from tests.support.store_steps import compact, open_backend
+from tests.support.store_steps import apply_put, compact, open_backend
 
 LEADER, FOLLOWER, TERM = 1, 2, 5
 
@@ -108,7 +108,7 @@ async def run_iterations(count: int = 10) -> None:
 
 
 def put(store: Store, key: bytes) -> None:
-    store.put(rpc_pb2.PutRequest(key=key, value=b"1"))
+    apply_put(store, rpc_pb2.PutRequest(key=key, value=b"1"))
 
 
 def test_defragmentation_keeps_changes_flushed_at_the_same_time(

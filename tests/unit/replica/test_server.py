@@ -32,6 +32,7 @@ from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from tests.support import virtual
 from tests.support.replica.members import member_of_three
+from tests.support.store_steps import apply_put
 
 
 def test_a_failed_member_does_not_acknowledge_writes_that_end_later(tmp_path: Path) -> None:
@@ -338,7 +339,7 @@ def test_compaction_pauses_between_its_steps_until_it_is_complete(
     async def scenario() -> None:
         store = Store(Backend())
         for number in range(2500):
-            store.put(rpc_pb2.PutRequest(key=b"k%d" % (number % 500)))
+            apply_put(store, rpc_pb2.PutRequest(key=b"k%d" % (number % 500)))
         monkeypatch.setattr(asyncio, "sleep", pause)
         store.compact(store.revision)
         compaction = CompactionTask(store, Timings(), clock=count(0.0, took).__next__, fail=pytest.fail)

@@ -21,7 +21,7 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.engine import LEASES, Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, etcd_history, etcd_history_sizes, load_bump
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_delete, apply_put, open_backend
 from tests.unit.store.mvcc.requests import Requests
 
 FIRST, SECOND, LEARNER = 0x2129635DEEBC8846, 0xB7B6D52E22074EDB, 0xDDAB8CC04BE387A2
@@ -61,10 +61,10 @@ def test_every_bucket_matches_etcd(store: Store, written: Callable[[], Path]) ->
     learner = rpc_pb2.Member(ID=LEARNER, peerURLs=["http://127.0.0.1:1"], isLearner=True)
     membership.apply(log_pb2.ConfChange(add=learner), 8)
     leases.grant(5, 600)
-    store.put(rpc_pb2.PutRequest(key=b"k0", value=b"v"))
-    store.put(rpc_pb2.PutRequest(key=b"k0", value=b"w"))
-    store.put(rpc_pb2.PutRequest(key=b"l", value=b"x", lease=5))
-    store.delete_range(rpc_pb2.DeleteRangeRequest(key=b"k0"))
+    apply_put(store, rpc_pb2.PutRequest(key=b"k0", value=b"v"))
+    apply_put(store, rpc_pb2.PutRequest(key=b"k0", value=b"w"))
+    apply_put(store, rpc_pb2.PutRequest(key=b"l", value=b"x", lease=5))
+    apply_delete(store, rpc_pb2.DeleteRangeRequest(key=b"k0"))
     store.compact(4)
     while store.compacting:
         store.compaction_step()
@@ -128,7 +128,7 @@ def test_a_written_store_can_be_read_back_unchanged(seed: int, store: Store, wri
             store.compact(store.revision - 20)
             while store.compacting:
                 store.compaction_step()
-    store.put(rpc_pb2.PutRequest(key=b"large", value=random.Random(seed).randbytes(100_000)))
+    apply_put(store, rpc_pb2.PutRequest(key=b"large", value=random.Random(seed).randbytes(100_000)))
     read = Backend()
     with EtcdFile(str(written()), skip_hash_check=True) as file:
         assert file.compacted_revision == store.compacted_revision
@@ -144,8 +144,8 @@ def test_the_sizes_of_the_history_are_known_without_reading_it() -> None:
     store = Store(Backend())
     # Around the sizes at which a length needs another byte.
     for size in (*range(100, 135), *range(16_360, 16_390)):
-        store.put(rpc_pb2.PutRequest(key=b"k", value=bytes(size)))
-    store.delete_range(rpc_pb2.DeleteRangeRequest(key=b"k"))
+        apply_put(store, rpc_pb2.PutRequest(key=b"k", value=bytes(size)))
+    apply_delete(store, rpc_pb2.DeleteRangeRequest(key=b"k"))
     load_bump(store.backend, 1)
     view = store.view()
     expected = [(key, len(value)) for key, value in etcd_history(view)]

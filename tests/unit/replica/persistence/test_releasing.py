@@ -20,6 +20,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from tests.support.replica.environment import THREADS, make_environment
+from tests.support.store_steps import apply_put
 
 
 @pytest.fixture(autouse=True)
@@ -58,7 +59,7 @@ def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Path) -> 
             options=ReplicaOptions(tick_seconds=1e6, election_ticks=10),
         ).components
         for key in (b"a", b"a", b"b"):
-            store.put(rpc_pb2.PutRequest(key=key, value=b"value"))
+            apply_put(store, rpc_pb2.PutRequest(key=key, value=b"value"))
         await components.flusher.flushed()
         before = open_files(directory)
         store.compact(store.revision)

@@ -18,7 +18,7 @@ from raftkv.store.mvcc import Store
 from raftkv.system import failpoints
 from raftkv.system.disk import OsDisk
 from tests.support.replica.stores import NEW, OLD, contents, copy_of, generations, make_store, receive
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_put, open_backend
 
 
 class Died(BaseException):
@@ -126,7 +126,7 @@ def test_a_received_store_replaces_the_running_one(directories: tuple[Path, Path
     assert store.count((b"", None)) == NEW - 1
     assert store.revision == NEW
     assert set(leases.leases[9].keys or ()) == {b"k2"}
-    store.put(rpc_pb2.PutRequest(key=b"after", value=b"5", lease=9))
+    apply_put(store, rpc_pb2.PutRequest(key=b"after", value=b"5", lease=9))
     assert set(leases.leases[9].keys or ()) == {b"k2", b"after"}
     store.flush()
     store.backend.close()

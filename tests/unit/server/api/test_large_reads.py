@@ -18,6 +18,7 @@ from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
 from tests.support import virtual
 from tests.support.replica.idle import leading_replica
+from tests.support.store_steps import apply_delete, apply_put
 
 KEYS = 6000
 ALL = pb.RangeRequest(key=b"k", range_end=b"l")
@@ -29,7 +30,7 @@ CONTEXT = Context([], None, None)
 def filled(value: bytes = b"v") -> Store:
     store = Store(Backend(), batch_keys=100)
     for number in range(KEYS):
-        store.put(pb.PutRequest(key=b"k%06d" % number, value=value))
+        apply_put(store, pb.PutRequest(key=b"k%06d" % number, value=value))
     return store
 
 
@@ -91,8 +92,8 @@ async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(w
     revision, expected = store.revision, pb.RangeResponse.FromString(b"".join(store.range(ALL)))
     reads = [world.range(ALL) for _ in range(2 * MAX_LARGE_READS)]
     await asyncio.sleep(0)
-    store.delete_range(pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
-    store.put(pb.PutRequest(key=b"k-later"))
+    apply_delete(store, pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    apply_put(store, pb.PutRequest(key=b"k-later"))
     await world.service.compact(pb.CompactionRequest(revision=store.revision).SerializeToString(), CONTEXT)
     for response in await asyncio.gather(*reads):
         assert (response.header.revision, response.kvs, response.count) == (revision, expected.kvs, KEYS)
@@ -105,7 +106,7 @@ async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
     read = world.range(ALL)
     await asyncio.sleep(0)
     other = filled(b"other")
-    other.put(pb.PutRequest(key=b"z"))
+    apply_put(other, pb.PutRequest(key=b"z"))
     world.replica.state.store.replace(other)
     response = await read
     assert response.header.revision == other.revision

@@ -32,6 +32,7 @@ from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub, WatchStream
 from raftkv.transport.grpc import Context
+from tests.support.store_steps import apply_put
 
 BOUND_SECONDS = 90.0
 CONTEXT = Context([], None, None)
@@ -194,7 +195,7 @@ async def test_observe_continues_after_a_compaction(member: Member) -> None:
     await asyncio.sleep(0)
     newer = Store(Backend())
     for number in range(5):
-        newer.put(elect(b"second" if number == 4 else b"missed"))
+        apply_put(newer, elect(b"second" if number == 4 else b"missed"))
     newer.compact(5)
     member.install(newer)
     finish(member.hub.sync())
@@ -263,7 +264,7 @@ async def test_a_leader_key_without_a_key_is_refused(member: Member) -> None:
 async def test_a_long_queue_is_read_over_several_iterations(member: Member) -> None:
     """The name of a lock may also be the prefix of many other keys."""
     for number in range(3 * READ_BUDGET):
-        member.store.put(rpc_pb2.PutRequest(key=b"n/%05d" % (number * 7919 % 99991)))
+        apply_put(member.store, rpc_pb2.PutRequest(key=b"n/%05d" % (number * 7919 % 99991)))
     counted = 0
 
     async def count() -> None:
@@ -286,7 +287,7 @@ async def test_a_key_created_again_during_the_search_comes_later(member: Member)
     _, second = await two_participants(member)
     member.commit()
     for number in range(3 * READ_BUDGET):
-        member.store.put(rpc_pb2.PutRequest(key=b"n/%05d" % number))
+        apply_put(member.store, rpc_pb2.PutRequest(key=b"n/%05d" % number))
     # The second participant has begun to search, and has found the key of the first.
     for _ in range(3):
         await asyncio.sleep(0)

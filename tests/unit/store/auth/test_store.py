@@ -14,7 +14,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import interval
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_put, open_backend
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 
@@ -308,13 +308,13 @@ def test_the_keys_of_a_lease_are_read_only_if_no_permitted_range_contains_them_a
     leases = LeaseStore(store)
     leases.grant(1, 60)
     for key in (b"k5", b"k", b"k9"):
-        store.put(pb.PutRequest(key=key, lease=1))
+        apply_put(store, pb.PutRequest(key=key, lease=1))
     caller = Caller("writer", auth.revision)
     Authorizer(auth, lambda lease: pytest.fail("the keys are read"), leases.span_of).check_renewal(caller, 1)
 
     authorizer = Authorizer(auth, leases.keys_of, leases.span_of)
-    store.put(pb.PutRequest(key=outside, lease=1))
+    apply_put(store, pb.PutRequest(key=outside, lease=1))
     with pytest.raises(errors.PermissionDenied):
         authorizer.check_renewal(caller, 1)
-    store.put(pb.PutRequest(key=outside))
+    apply_put(store, pb.PutRequest(key=outside))
     authorizer.check_renewal(caller, 1)

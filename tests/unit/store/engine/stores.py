@@ -4,7 +4,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.engine import LEASES, META, Backend, Packer, Record, Unpacker
 from raftkv.store.mvcc import Store
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support.store_steps import compact, open_backend
+from tests.support.store_steps import apply_delete, apply_put, compact, open_backend
 
 DIRECTORY = "store"
 State = tuple[list[Record], list[tuple[bytes, bytes]]]
@@ -24,7 +24,7 @@ def new_store(disk: FaultyDisk) -> Store:
 def put(store: Store, keys: bytes, size: int = 4) -> None:
     """Put each of these bytes as a key. The values depend on the revision."""
     for key in keys:
-        store.put(pb.PutRequest(key=bytes([key]), value=(b"v%03d" % store.revision * size)[:size]))
+        apply_put(store, pb.PutRequest(key=bytes([key]), value=(b"v%03d" % store.revision * size)[:size]))
 
 
 def small_store(disk: FaultyDisk, size: int = 4) -> Store:
@@ -33,7 +33,7 @@ def small_store(disk: FaultyDisk, size: int = 4) -> Store:
     put(store, b"abc", size)
     store.flush()
     put(store, b"ad", size)
-    store.delete_range(pb.DeleteRangeRequest(key=b"b"))
+    apply_delete(store, pb.DeleteRangeRequest(key=b"b"))
     store.flush()
     put(store, b"ef", size)
     store.backend.put(LEASES, b"lease", b"record")

@@ -15,7 +15,7 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend, Packer, Unpacker, View
 from raftkv.store.mvcc import Events, Store, keyspace
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support.store_steps import compact, open_backend, reclaim
+from tests.support.store_steps import apply_delete, apply_put, compact, open_backend, reclaim
 from tests.unit.store.engine import stores
 from tests.unit.store.engine.stores import files, new_store, open_store, put, small_store, state
 
@@ -79,10 +79,10 @@ def test_compacting_at_a_deletion_frees_its_previous_values_unless_they_are_smal
     disk = FaultyDisk()
     store = new_store(disk)
     for number in range(keys):
-        store.put(pb.PutRequest(key=b"%d" % number, value=bytes(size)))
+        apply_put(store, pb.PutRequest(key=b"%d" % number, value=bytes(size)))
     store.flush()
     values = set(files(disk))
-    store.delete_range(EVERYTHING)
+    apply_delete(store, EVERYTHING)
     store.compact(store.revision)
     if steps_before_restart is not None:
         for _ in range(steps_before_restart):
@@ -137,9 +137,9 @@ def test_the_digest_depends_on_the_records_but_not_on_their_layout() -> None:
         other = Store(Backend())
         for key, value in changes:
             if value:
-                other.put(pb.PutRequest(key=key, value=value))
+                apply_put(other, pb.PutRequest(key=key, value=value))
             else:
-                other.delete_range(pb.DeleteRangeRequest(key=key))
+                apply_delete(other, pb.DeleteRangeRequest(key=key))
         return other.view().digest()
 
     lasts = [(b"a", b"1"), (b"a", b"2"), (b"b", b"1"), (b"a", b""), (b"b", b""), (b"missing", b"")]

@@ -11,7 +11,7 @@ from raftkv.store.engine import LEASES, Backend
 from raftkv.store.lease import MAX_TTL_SECONDS, LeaseStore
 from raftkv.store.mvcc import Events, Store
 from tests.support.replica.lease_world import World
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_delete, apply_put, open_backend
 from tests.unit.store.mvcc.contents import contents
 
 
@@ -21,7 +21,7 @@ def make() -> tuple[Store, LeaseStore]:
 
 
 def put(store: Store, key: bytes, lease: int = 0, **options: bool) -> None:
-    store.put(pb.PutRequest(key=key, lease=lease, **options))
+    apply_put(store, pb.PutRequest(key=key, lease=lease, **options))
 
 
 def keys(leases: LeaseStore, lease_id: int) -> set[bytes]:
@@ -113,7 +113,7 @@ def test_a_key_is_attached_to_the_lease_of_its_newest_version() -> None:
     put(store, b"k")
     assert keys(leases, 2) == set()
     put(store, b"k", 2)
-    store.delete_range(pb.DeleteRangeRequest(key=b"a", range_end=b"z"))
+    apply_delete(store, pb.DeleteRangeRequest(key=b"a", range_end=b"z"))
     assert keys(leases, 2) == set()
     finish(leases.revoke(2))
     with pytest.raises(errors.LeaseNotFound):
@@ -193,7 +193,7 @@ def test_a_lease_with_the_id_of_a_lost_one_has_the_same_keys_with_and_without_a_
     store = Store(store.backend)
     leases = LeaseStore(store)
     put(store, b"overwritten")
-    store.delete_range(pb.DeleteRangeRequest(key=b"deleted"))
+    apply_delete(store, pb.DeleteRangeRequest(key=b"deleted"))
     leases.grant(1, 100)
     if restarts:
         leases = LeaseStore(Store(store.backend))

@@ -8,13 +8,13 @@ import pytest
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_delete, apply_put, open_backend
 
 ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")
 
 
 def put(store: Store, key: bytes) -> None:
-    store.put(pb.PutRequest(key=key, value=b"%d" % store.revision))
+    apply_put(store, pb.PutRequest(key=key, value=b"%d" % store.revision))
 
 
 def at(store: Store, revision: int) -> bytes:
@@ -48,7 +48,7 @@ def test_changes_between_compaction_steps_lose_no_readable_revision(seed: int, t
     def change() -> None:
         key = b"k%d" % min(rng.randrange(12), rng.randrange(12))
         if rng.random() < 0.2:
-            store.delete_range(pb.DeleteRangeRequest(key=key))
+            apply_delete(store, pb.DeleteRangeRequest(key=key))
         else:
             put(store, key)
         known[store.revision] = b"".join(store.range(ALL))

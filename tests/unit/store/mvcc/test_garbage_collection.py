@@ -7,6 +7,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
+from tests.support.store_steps import apply_delete, apply_put
 
 KEYS = 5000
 
@@ -18,8 +19,8 @@ def test_the_garbage_collector_tracks_no_keys_or_versions() -> None:
     before = len(gc.get_objects())
     for number in range(KEYS):
         for _ in range(1 + number % 4):
-            store.put(rpc_pb2.PutRequest(key=b"%05d" % number, value=b"v"))
-    store.delete_range(rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"03"))
+            apply_put(store, rpc_pb2.PutRequest(key=b"%05d" % number, value=b"v"))
+    apply_delete(store, rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"03"))
     gc.collect()
     assert len(gc.get_objects()) - before < KEYS / 10
 
@@ -42,7 +43,7 @@ def test_the_garbage_collector_tracks_one_object_per_lease() -> None:
 def test_many_versions_of_one_key_are_readable_until_compacted() -> None:
     store = Store(Backend())
     for _ in range(100):
-        store.put(rpc_pb2.PutRequest(key=b"k", value=b"v"))
+        apply_put(store, rpc_pb2.PutRequest(key=b"k", value=b"v"))
     last = store.revision
     at = [rpc_pb2.RangeRequest(key=b"k", revision=revision) for revision in (2, last - 3, last)]
     assert all(b"v" in b"".join(store.range(request)) for request in at)

@@ -9,7 +9,7 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store, hash_as_etcd, hash_history
-from tests.support.store_steps import compact, flush, open_backend
+from tests.support.store_steps import apply_delete, apply_put, compact, flush, open_backend
 
 
 def fill(store: Store, *, flush_every: int) -> None:
@@ -17,12 +17,12 @@ def fill(store: Store, *, flush_every: int) -> None:
     for number in range(60):
         key = b"key%d" % (number % 7)
         if number % 11 == 10:
-            store.delete_range(rpc_pb2.DeleteRangeRequest(key=b"key", range_end=b"kez"))
+            apply_delete(store, rpc_pb2.DeleteRangeRequest(key=b"key", range_end=b"kez"))
         elif number % 5 == 4:
             puts = [rpc_pb2.RequestOp(request_put={"key": key + b"-%d" % n, "value": b"v"}) for n in range(3)]
             store.txn(rpc_pb2.TxnRequest(success=puts))
         else:
-            store.put(rpc_pb2.PutRequest(key=key, value=b"value" * (number * 97 % 2000)))
+            apply_put(store, rpc_pb2.PutRequest(key=key, value=b"value" * (number * 97 % 2000)))
         if number % flush_every == flush_every - 1:
             flush(store)
 
@@ -53,7 +53,7 @@ def test_every_revision_has_its_own_hash(stores: list[Store]) -> None:
 def test_a_hash_of_an_old_revision_does_not_change(stores: list[Store]) -> None:
     for store in stores:
         before = crc(store, 30)
-        store.put(rpc_pb2.PutRequest(key=b"later", value=b"x"))
+        apply_put(store, rpc_pb2.PutRequest(key=b"later", value=b"x"))
         assert crc(store, 30) == before
 
 
@@ -88,7 +88,7 @@ def test_the_store_can_change_while_a_hash_is_computed(stores: list[Store]) -> N
     view = store.view()
     flush(store)
     for _ in range(20):
-        store.put(rpc_pb2.PutRequest(key=b"key0", value=b"later"))
+        apply_put(store, rpc_pb2.PutRequest(key=b"key0", value=b"later"))
     compact(store, store.revision)
     flush(store)
     assert hash_history(view).hash == expected
@@ -96,8 +96,8 @@ def test_the_store_can_change_while_a_hash_is_computed(stores: list[Store]) -> N
 
 def test_the_hash_depends_on_values(stores: list[Store]) -> None:
     one, other = stores[0], stores[1]
-    one.put(rpc_pb2.PutRequest(key=b"k", value=b"a"))
-    other.put(rpc_pb2.PutRequest(key=b"k", value=b"b"))
+    apply_put(one, rpc_pb2.PutRequest(key=b"k", value=b"a"))
+    apply_put(other, rpc_pb2.PutRequest(key=b"k", value=b"b"))
     assert crc(one) != crc(other)
 
 
@@ -118,14 +118,14 @@ def test_hash_kv_matches_etcd(tmp_path: Path) -> None:
             return hash_as_etcd(view, revision)
 
     def put(key: bytes, value: bytes) -> None:
-        store.put(rpc_pb2.PutRequest(key=key, value=value))
+        apply_put(store, rpc_pb2.PutRequest(key=key, value=value))
 
     put(b"k", b"v")
     assert found() == (3658645045, 2, -1)
     put(b"gone", b"1")
     put(b"k", b"w")
     put(b"still", b"x")
-    store.delete_range(rpc_pb2.DeleteRangeRequest(key=b"gone"))
+    apply_delete(store, rpc_pb2.DeleteRangeRequest(key=b"gone"))
     put(b"k", b"new")
     assert (found(), found(5)) == ((3570287884, 7, -1), (3790886205, 5, -1))
     compact(store, 5)
@@ -133,14 +133,14 @@ def test_hash_kv_matches_etcd(tmp_path: Path) -> None:
     with pytest.raises(errors.Compacted):
         found(4)
     for key in (b"k", b"still"):
-        store.delete_range(rpc_pb2.DeleteRangeRequest(key=key))
+        apply_delete(store, rpc_pb2.DeleteRangeRequest(key=key))
     assert found() == (1084182200, 9, 5)
 
 
 def test_hash_kv_omits_a_put_that_the_compacted_revision_deletes() -> None:
     """The expected values are those of etcd 3.7.4."""
     store = Store(Backend())
-    store.put(rpc_pb2.PutRequest(key=b"a", value=b"1"))
+    apply_put(store, rpc_pb2.PutRequest(key=b"a", value=b"1"))
     request = rpc_pb2.TxnRequest()
     request.success.add(request_put={"key": b"k", "value": b"2"})
     request.success.add(request_delete_range={"key": b"j", "range_end": b"\0"})

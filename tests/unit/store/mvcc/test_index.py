@@ -11,6 +11,7 @@ from raftkv.store.mvcc import Store, index
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.mvcc.interval import Interval, contains
 from raftkv.store.mvcc.keyspace import HOP_COST
+from tests.support.store_steps import apply_delete, apply_put
 
 
 def listed(keys: KeyIndex, span: Interval, max_keys: int, since: int, reverse: bool) -> list[tuple[bytes, int]]:
@@ -79,9 +80,9 @@ def test_an_old_version_of_a_hot_key_is_found_in_few_hops(versions: int, deleted
     deletions = range(deleted_every, versions + 1, deleted_every) if deleted_every else ()
     for number in range(1, versions + 1):
         if number in deletions:
-            store.delete_range(delete)
+            apply_delete(store, delete)
         else:
-            store.put(put)
+            apply_put(store, put)
     for number in range(0, versions + 1, 97):
         found, cost = store.version_at(b"k", number + 1)
         assert found == (0 if number in deletions else number)

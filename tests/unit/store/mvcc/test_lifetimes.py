@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc import Store
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_delete, apply_put, open_backend
 
 SPANS = [(b"", None), (b"k02", b"k05"), (b"k05", b"k02"), (b"k03", b"k03\0")]
 
@@ -22,10 +22,10 @@ def test_counts_of_old_revisions_survive_compaction_and_restart(seed: int, tmp_p
         key = b"k%02d" % rng.randrange(8)
         alive = set(lived[-1])
         if rng.random() < 0.4 and key in alive:
-            store.delete_range(pb.DeleteRangeRequest(key=key))
+            apply_delete(store, pb.DeleteRangeRequest(key=key))
             alive.remove(key)
         else:
-            store.put(pb.PutRequest(key=key, value=b"v"))
+            apply_put(store, pb.PutRequest(key=key, value=b"v"))
             alive.add(key)
         lived.append(alive)
     store.compact(rng.randrange(1, 100))

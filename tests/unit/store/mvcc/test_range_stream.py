@@ -10,7 +10,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
 from raftkv.store.mvcc import RangeStream, Store, validate
 from tests.support.recording_disk import RecordingDisk
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_delete, apply_put, open_backend
 from tests.unit.store.mvcc.streams import stream_parts
 
 MAX_BYTES = 4096
@@ -26,7 +26,7 @@ def store(tmp_path: Path) -> Iterator[Store]:
 
 def fill(store: Store, count: int, *, size: int = 10, value: bytes = b"v") -> None:
     for number in range(count):
-        store.put(pb.PutRequest(key=b"k%05d" % number, value=value * size))
+        apply_put(store, pb.PutRequest(key=b"k%05d" % number, value=value * size))
 
 
 def key_values(store: Store, request: pb.RangeRequest) -> pb.RangeResponse:
@@ -85,11 +85,11 @@ def test_a_stream_does_not_show_writes_between_parts(store: Store) -> None:
     stream = stream_parts(store, ALL, MAX_BYTES)
     bodies = [next(stream).body]
     for number in range(0, 500, 3):
-        store.delete_range(pb.DeleteRangeRequest(key=b"k%05d" % number))
-        store.put(pb.PutRequest(key=b"k%05d" % (number + 1), value=b"later"))
-        store.put(pb.PutRequest(key=b"k%05d-created later" % number, value=b"later"))
+        apply_delete(store, pb.DeleteRangeRequest(key=b"k%05d" % number))
+        apply_put(store, pb.PutRequest(key=b"k%05d" % (number + 1), value=b"later"))
+        apply_put(store, pb.PutRequest(key=b"k%05d-created later" % number, value=b"later"))
     for number in range(0, 500, 6):
-        store.put(pb.PutRequest(key=b"k%05d" % number, value=b"created again"))
+        apply_put(store, pb.PutRequest(key=b"k%05d" % number, value=b"created again"))
     bodies += [part.body for part in stream]
     assert merge(iter(bodies)) == expected
 
@@ -112,7 +112,7 @@ def test_compaction_beyond_its_revision_ends_a_stream(store: Store) -> None:
     fill(store, 500)
     stream = stream_parts(store, ALL, MAX_BYTES)
     next(stream)
-    store.put(pb.PutRequest(key=b"k", value=b"v"))
+    apply_put(store, pb.PutRequest(key=b"k", value=b"v"))
     store.compact(store.revision)
     with pytest.raises(errors.Compacted):
         list(stream)
@@ -120,12 +120,12 @@ def test_compaction_beyond_its_revision_ends_a_stream(store: Store) -> None:
 
 def test_deleted_keys_count_towards_the_batch_limit(store: Store) -> None:
     fill(store, 3000)
-    store.delete_range(pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
-    store.put(pb.PutRequest(key=b"z", value=b"v"))
+    apply_delete(store, pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    apply_put(store, pb.PutRequest(key=b"z", value=b"v"))
     request = pb.RangeRequest(key=b"\0", range_end=b"\0", revision=store.revision)
     assert len(list(RangeStream(store, request, MAX_BYTES).next_part())) < 10, "pages without a key are skipped"
     for number in range(0, 3000, 100):
-        store.put(pb.PutRequest(key=b"k%05d" % number))
+        apply_put(store, pb.PutRequest(key=b"k%05d" % number))
     assert len(list(RangeStream(store, request, MAX_BYTES).next_part())) > 10
     [kv] = key_values(store, request).kvs
     assert kv.key == b"z"
@@ -155,7 +155,7 @@ def test_a_limit_at_an_old_revision_includes_keys_deleted_since(store: Store, li
     request = pb.RangeRequest(key=b"\0", range_end=b"\0", limit=limit, revision=store.revision)
     expected = pb.RangeResponse.FromString(b"".join(store.range(request)))
     for number in (0, 2, 4):
-        store.delete_range(pb.DeleteRangeRequest(key=b"k%05d" % number))
+        apply_delete(store, pb.DeleteRangeRequest(key=b"k%05d" % number))
     assert key_values(store, request) == expected
     assert pb.RangeResponse.FromString(b"".join(store.range(request))) == expected
 

@@ -13,6 +13,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import validate
 from raftkv.store.mvcc.store import Store
 from raftkv.store.mvcc.txn import TxnExecutor
+from tests.support.store_steps import apply_put
 from tests.unit.store.mvcc.contents import contents
 from tests.unit.store.mvcc.requests import Requests
 
@@ -23,7 +24,7 @@ from tests.unit.store.mvcc.requests import Requests
 def test_an_unknown_compare_target_compares_as_equal(result: str, holds: bool) -> None:
     """As in etcd 3.7.4."""
     store = Store(Backend())
-    store.put(rpc_pb2.PutRequest(key=b"k"))
+    apply_put(store, rpc_pb2.PutRequest(key=b"k"))
     compare = rpc_pb2.Compare(key=b"k", target=7, result=rpc_pb2.Compare.CompareResult.Value(result))  # type: ignore[arg-type]
     assert rpc_pb2.TxnResponse.FromString(store.txn(rpc_pb2.TxnRequest(compare=[compare]))).succeeded is holds
 
@@ -90,7 +91,7 @@ def test_the_first_operation_that_cannot_run_decides_the_error(
 
 def test_a_put_that_keeps_the_value_of_a_key_that_its_transaction_has_deleted_stores_an_empty_one() -> None:
     store = Store(Backend())
-    store.put(rpc_pb2.PutRequest(key=b"k", value=b"v"))
+    apply_put(store, rpc_pb2.PutRequest(key=b"k", value=b"v"))
     request = rpc_pb2.TxnRequest()
     request.success.add(request_delete_range={"key": b"a", "range_end": b"\0"})
     request.success.add(request_put={"key": b"k", "ignore_value": True})

@@ -14,7 +14,7 @@ from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store, StoreReplacedError, TxnExecutor, validate
 from tests.support.recording_disk import RecordingDisk
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_put, open_backend
 from tests.unit.store.mvcc.model import Model, ModelError
 from tests.unit.store.mvcc.requests import Requests
 
@@ -28,7 +28,7 @@ def store() -> Store:
 
 def fill(store: Store, count: int, value: bytes = b"v") -> None:
     for number in range(count):
-        store.put(pb.PutRequest(key=b"k%04d" % number, value=value))
+        apply_put(store, pb.PutRequest(key=b"k%04d" % number, value=value))
 
 
 def cost(steps: Task[None]) -> int:

@@ -9,6 +9,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
+from tests.support.store_steps import apply_put
 from tests.unit.store.watch.world import World, flat, overflow, revisions, watching
 
 NOPUT, NODELETE = pb.WatchCreateRequest.NOPUT, pb.WatchCreateRequest.NODELETE
@@ -98,7 +99,7 @@ def test_no_events_before_the_start_revision_within_a_batch(world: World) -> Non
     for client, start in zip(clients, (0, 3), strict=True):
         client.create(watching(b"k", start=start))
     for number in range(3):
-        world.store.put(pb.PutRequest(key=b"k", value=b"%d" % number))
+        apply_put(world.store, pb.PutRequest(key=b"k", value=b"%d" % number))
         world.history.put(world.store.revision, b"k", b"%d" % number)
     world.notify()
     world.settle()

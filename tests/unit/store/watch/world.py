@@ -16,7 +16,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import contains, interval
 from raftkv.store.watch import WatchHub
 from raftkv.system.disk import Disk
-from tests.support.store_steps import open_backend
+from tests.support.store_steps import apply_delete, apply_put, open_backend
 
 TERM = 7
 
@@ -236,13 +236,13 @@ class World:
 
     def put(self, key: bytes, value: bytes = b"") -> None:
         """Put one key."""
-        self.store.put(pb.PutRequest(key=key, value=value))
+        apply_put(self.store, pb.PutRequest(key=key, value=value))
         self.history.put(self.store.revision, key, value)
         self.notify()
 
     def delete(self, key: bytes, range_end: bytes = b"") -> None:
         before = self.store.revision
-        self.store.delete_range(pb.DeleteRangeRequest(key=key, range_end=range_end))
+        apply_delete(self.store, pb.DeleteRangeRequest(key=key, range_end=range_end))
         assert (self.history.delete(before + 1, key, range_end) > 0) == (self.store.revision > before)
         self.notify()
 
