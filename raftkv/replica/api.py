@@ -71,7 +71,7 @@ class ReplicaApi:
     reader: KeyReader
     """Serves ranges and read-only transactions."""
     scheduler: ReadScheduler
-    """Runs other long work in steps."""
+    """Runs other cooperative tasks."""
     quota: Quota
     """Admits writes that need space."""
     hub: WatchHub

@@ -1,8 +1,8 @@
-"""Work that may be too long for one event loop iteration, written as a generator.
+"""Cooperative tasks: generators for work that may be too long for one event loop iteration.
 
-The generator does a small step, yields what that step cost, and finally returns its result. It does not know the event
-loop: its caller adds up the costs and decides when to pause. The same code therefore serves a small request at
-once and a large one over many iterations (docs/decisions/0003).
+A task does one small step at a time, yields what that step cost, and finally returns its result. Unlike an
+`asyncio.Task`, it does not know the event loop: its caller adds up the costs and decides when to pause. The same code
+therefore serves a small request at once and a large one over many iterations (docs/decisions/0003).
 
 A step that needs the disk yields a job instead. Its caller runs the job in a thread, and continues when it is done.
 
@@ -21,7 +21,7 @@ T = TypeVar("T")
 Job = Callable[[], None]
 """Blocking work that the next step needs."""
 Task = Generator[int | Job, None, T]
-"""Yields the cost of each step, or a job, and returns the result. Unfinished steps must be closed."""
+"""A cooperative task. It yields the cost of each step, or a job, and returns a `T`. Close it if it does not finish."""
 
 LARGE: Final = -1
 """Yielded instead of a cost before a large result is collected. Only a few such results may be in progress."""
@@ -36,7 +36,7 @@ BYTES_PER_UNIT: Final = 4096
 
 
 def finish(task: Task[T]) -> T:
-    """Run all steps and their jobs now, and return the result."""
+    """Run a task and its jobs to the end now, and return its result."""
     try:
         while True:
             step = next(task)
@@ -48,9 +48,9 @@ def finish(task: Task[T]) -> T:
 
 
 def advance(task: Task[object], budget: int) -> tuple[int | None, Job | None]:
-    """Run steps until they end, need a job, or have spent the budget.
+    """Run a task until it ends, needs a job, or has spent the budget.
 
-    Return the remaining budget if they have ended, and otherwise None. The second result is the job, if there is one.
+    Return the remaining budget if it has ended, and otherwise None. The second result is the job, if there is one.
     """
     for step in task:
         if not isinstance(step, int):
@@ -62,7 +62,7 @@ def advance(task: Task[object], budget: int) -> tuple[int | None, Job | None]:
 
 
 def batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Split items into the batches for one step each."""
+    """Split items into batches, one for each step."""
     for start in range(0, len(items), BATCH_ITEMS):
         yield items[start : start + BATCH_ITEMS]
 

@@ -140,7 +140,7 @@ class Applier:
         self._wakeup.run()
 
     def _apply_now(self) -> Job | None:
-        """Run steps until the budget is spent. Return the job that the next one needs, if any."""
+        """Apply entries until the budget is spent. Return the job that the next step needs, if any."""
         started = self._clock()
         state = self._state
         counts, leases = state.store.counts, state.leases

@@ -114,7 +114,7 @@ class OutgoingSnapshots:
         """Cancel all transfers to peers, because this member no longer leads.
 
         A peer receives one snapshot at a time. Ours would be refused in the end, and until then it keeps out that of
-        the new leader: for as long as our disk is stalled, if that is why we handed over.
+        the new leader: for as long as our disk is stalled, if that is why we transferred leadership.
         """
         for task in self._sending.values():
             # A task that is cancelled before its first step would not clean up.

@@ -23,7 +23,8 @@ from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.raft import NodeId, Role
 from raftkv.replica.runtime.protocols import CallPeer, Linearizable, Proposer, RaftView
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.store.cooperative import BATCH_ITEMS, Ranking, Task, in_order
+from raftkv.store import cooperative
+from raftkv.store.cooperative import BATCH_ITEMS, Ranking, in_order
 from raftkv.store.lease import LeaseStore, Lessor
 from raftkv.store.mvcc.keyspace import StoreCounters
 
@@ -142,7 +143,7 @@ class LeaseManager:
             if lease_id and not self._store.exists(lease_id):
                 return lease_id
 
-    def soonest_first(self) -> Task[Ranking[tuple[float, int]]]:
+    def soonest_first(self) -> cooperative.Task[Ranking[tuple[float, int]]]:
         """Sort all leases, as `Lessor.soonest_first` does."""
         return self._lessor.soonest_first(self._store.leases)
 
@@ -362,7 +363,7 @@ class LeaseManager:
         return self._propose("lease_checkpoints", message.SerializeToString())
 
 
-def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> Task[bytes]:
+def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> cooperative.Task[bytes]:
     """Encode a response with the keys of its lease, in key order. The first step copies them."""
     if not store.exists(response.ID):
         return rpc_pb2.LeaseTimeToLiveResponse(ID=response.ID, TTL=-1).SerializeToString()

@@ -1,4 +1,4 @@
-"""Runs reads, and other work in steps (`raftkv.store.cooperative`), within a budget for each event loop iteration.
+"""Runs reads and other cooperative tasks (`raftkv.store.cooperative`) within a budget for each event loop iteration.
 
 Heartbeats, lease renewals and writes are served between two iterations, however large and however many the reads are.
 """
@@ -71,7 +71,7 @@ class ReadScheduler:
         self._scheduled = False
 
     def run(self, begin: Callable[[], Task[T]], *, after: "asyncio.Future[None] | None" = None) -> "asyncio.Future[T]":
-        """Run the steps that `begin` returns, as soon as `after` is done. Return a future for their result or error.
+        """Run the task that `begin` returns, as soon as `after` is done. Return a future for its result or error.
 
         The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
         snapshot replaces the store during the read.

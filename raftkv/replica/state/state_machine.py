@@ -4,7 +4,7 @@ Everything here is a function of the log alone, so all members agree. An operati
 and changes nothing. The applied index is stored in the same flush as the effects of the entry, so a crash can neither
 skip an entry nor apply it twice.
 
-An entry may delete a million keys, or compare values on a cold disk, so it is applied in steps
+An entry may delete a million keys, or compare values on a cold disk, so it is applied by a cooperative task
 (`raftkv.store.cooperative`). Reads see only whole revisions, and flushes and hashes only whole entries.
 """
 
@@ -221,7 +221,7 @@ class ReplicatedState:
     def restore(self, store: Store, leases: LeaseStore) -> None:
         """Take over a newer state, loaded from another member's snapshot.
 
-        The caller closes the steps of an entry in progress, and removes the previous backend.
+        The caller closes the task of an entry in progress, and removes the previous backend.
 
         Raises:
             RevisionRegression: the two members did not start from the same data.

@@ -2,8 +2,8 @@
 
 Writes are checked here, then proposed as the client encoded them. The encoded response comes back when the log entry is
 applied. Reads are linearizable unless the client asks for a serializable one. Their responses consist of stored bytes,
-which are not decoded. Reads of several keys, and the checks of large transactions, run in steps on the replica's
-scheduler.
+which are not decoded. Reads of several keys, and the checks of large transactions, are cooperative tasks on the
+replica's scheduler.
 """
 
 import asyncio

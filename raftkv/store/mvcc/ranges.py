@@ -1,7 +1,7 @@
 """Range responses: selection, filters, order and limit, as in etcd's KV API, encoded without the header.
 
-Ranges are read in steps (`raftkv.store.cooperative`), whatever their size. Keys are selected, filtered and sorted in
-memory. Only the values of the response are read, and those by which it is sorted.
+Ranges are read by cooperative tasks (`raftkv.store.cooperative`), whatever their size. Keys are selected, filtered and
+sorted in memory. Only the values of the response are read, and those by which it is sorted.
 """
 
 import itertools
@@ -146,7 +146,7 @@ class RangeStream:
         self._part_keys = FIRST_PART_KEYS
 
     def next_part(self) -> Task[RangePart]:
-        """Return the next part. Steps that do not reach their end leave the stream where it was.
+        """Return the next part. A task that does not finish leaves the stream where it was.
 
         Raises:
             Compacted: the revision of the stream has been compacted since the previous part.

@@ -1,4 +1,4 @@
-"""The parts of responses that consist of stored versions, read in steps."""
+"""The parts of responses that consist of stored versions, read by cooperative tasks."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -3,8 +3,9 @@
 Writes are called in log order, one at a time, and depend only on the state and the request. Every error of a request is
 raised before anything changes, so all members agree. Responses are encoded, without their header.
 
-Operations take steps (`raftkv.store.cooperative`), because they may be large or wait for the disk. The store may change
-between two steps of a read, but the read shows it as it was at its first one. All operations raise StoreDamaged.
+Operations are cooperative tasks (`raftkv.store.cooperative`), because they may be large or wait for the disk. The store
+may change between two steps of a read, but the read shows it as it was at its first one. All operations raise
+StoreDamaged.
 """
 
 from collections.abc import Callable, Collection

@@ -2,7 +2,7 @@
 
 A transaction has three phases:
 1. Its compares, including those of nested transactions, see the state before the transaction. They select the
-   operations that will run, and those are checked. This takes steps (`raftkv.store.cooperative`), and changes nothing.
+   operations that will run, and those are checked. This is a cooperative task that changes nothing.
 2. The writes happen in steps as well, and become visible together.
 3. The response is assembled in steps. Each range reads the history at its place among the writes, so later writes need
    not wait for it, and members that do not respond skip it.

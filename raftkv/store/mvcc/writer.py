@@ -1,4 +1,4 @@
-"""Puts and deletions that share one revision. Large deletions take steps, and stay invisible until the commit."""
+"""Puts and deletions that share one revision. Large deletions take many steps, and stay invisible until the commit."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -68,7 +68,7 @@ class HistoryBatch:
         self._runs: list[tuple[list[bytes], array[int]]] = []
         """Keys and numbers of consecutive changes, each run sorted by key."""
         self._selected: dict[Interval, list[int]] = {}
-        self._batches: dict[tuple[Interval, int, int], EventBatch] = {}
+        self._responses: dict[tuple[Interval, int, int], EventBatch] = {}
 
     def close(self) -> None:
         """Let compaction continue."""
@@ -100,7 +100,7 @@ class HistoryBatch:
         """Return whether the batch has used up its time."""
         return self._clock() > self._deadline
 
-    def batch(self, span: Interval, options: int, min_revision: int) -> Task[tuple[EventBatch, bool]]:
+    def events_for(self, span: Interval, options: int, min_revision: int) -> Task[tuple[EventBatch, bool]]:
         """Return the next response for a watcher, and whether more may follow in this batch. Watchers that want the
         same share the result. Errors are those of `next_batch`.
 
@@ -110,14 +110,14 @@ class HistoryBatch:
             selected = yield from self._select(span)
             self._selected[span] = selected
         changes, wanted = self._selected[span], (span, options, min_revision)
-        batch = self._batches.get(wanted)
+        batch = self._responses.get(wanted)
         if batch is None:
             start = bisect_left(changes, self._store.history.first_at(min_revision))
             batch = yield from next_batch(self._events, changes, start, options, self._fragment_bytes)
             # As in etcd, the header of the response that completes the history has the store's current revision.
             complete = batch.used == len(changes) and self.last >= self._store.revision
             batch.header = self._header(self._store.revision if complete else batch.last)
-            self._batches[wanted] = batch
+            self._responses[wanted] = batch
         return batch, batch.used < len(changes)
 
     def _select(self, span: Interval) -> Task[list[int]]:

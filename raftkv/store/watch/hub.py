@@ -5,7 +5,7 @@ applied. A watcher that starts in the past, or whose stream has a full queue, is
 history until it has caught up with the store. Watchers change between the two states only between two changes of the
 store, so no event is lost or repeated.
 
-`notify` and `sync` take steps (`raftkv.store.cooperative`), because a revision may be large and values may be on a cold
+`notify` and `sync` are cooperative tasks, because a revision may be large and values may be on a cold
 disk. While `notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of
 `sync`, the store may change and `notify` may run. Clients come and go between any two steps.
 
@@ -252,7 +252,7 @@ class WatchHub:
         """`header` encodes the response header of a revision. `on_unsynced` is called when `sync` has work.
 
         `rng` balances the index; clients must not know its seed. `max_bytes` limits the memory of all watchers, and
-        separately that of all queues. `clock` returns seconds, and limits the duration of a batch.
+        separately that of all queues. `clock` returns seconds, and limits the duration of a history batch.
         """
         self._store = store
         self._header = header
@@ -339,7 +339,7 @@ class WatchHub:
             self._resumable.pop(watcher.stream, None)
 
     def store_replaced(self) -> None:
-        """Continue after a snapshot has replaced the store. Steps that were in progress must have been closed.
+        """Continue after a snapshot has replaced the store. Tasks that were in progress must have been closed.
 
         The changes between the two are read from the new store's history. Watchers that need compacted history are
         canceled, as after any compaction.
@@ -478,12 +478,12 @@ class WatchHub:
             return
         share = self._share.take()
         if not share:
-            yield from self._send_batch(next(iter(leader.unsynced)), 0)
+            yield from self._send_history_batch(next(iter(leader.unsynced)), 0)
         else:
             served = yield from self._serve_closest(share)
             farthest = min(self._waiting(), key=_position, default=None)
             if farthest is not None and farthest not in served:
-                yield from self._send_batch(farthest, share)
+                yield from self._send_history_batch(farthest, share)
         if leader in self._resumable:
             # The next batch starts with another stream.
             del self._resumable[leader]
@@ -498,14 +498,14 @@ class WatchHub:
             closest = max(filterfalse(served.__contains__, self._waiting()), key=_position, default=None)
             if closest is None:
                 break
-            some = yield from self._send_batch(closest, share)
+            some = yield from self._send_history_batch(closest, share)
             served.update(some)
             stream = closest.stream
             if (closest in stream.unsynced and stream.queue.has_room) or self._clock() > deadline:
                 break
         return served
 
-    def _send_batch(self, first: Watcher, share: int) -> Task[list[Watcher]]:
+    def _send_history_batch(self, first: Watcher, share: int) -> Task[list[Watcher]]:
         """Send the batch at which a watcher continues to all watchers that continue within it, as long as its time
         lasts. Return these watchers."""
         served: list[Watcher] = []
@@ -555,7 +555,7 @@ class WatchHub:
             stream.unsynced[watcher] = None
         while watcher in stream.unsynced and not stream.queue.full:
             try:
-                batch, more = yield from history.batch(watcher.span, watcher.options, watcher.next_revision)
+                batch, more = yield from history.events_for(watcher.span, watcher.options, watcher.next_revision)
             except StatusError as error:
                 _cancel(watcher, error)
                 return
@@ -564,14 +564,14 @@ class WatchHub:
             if batch.count:
                 stream.send(watcher, batch)
             if not more:
-                self._batch_done(watcher, history)
+                self._history_batch_done(watcher, history)
                 return
             watcher.next_revision = batch.last + 1
             if history.overdue():
                 return
             yield OPERATION_COST
 
-    def _batch_done(self, watcher: Watcher, history: HistoryBatch) -> None:
+    def _history_batch_done(self, watcher: Watcher, history: HistoryBatch) -> None:
         if history.last < self.revision:
             watcher.next_revision = max(watcher.next_revision, history.last + 1)
         else:

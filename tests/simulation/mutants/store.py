@@ -95,10 +95,10 @@ def inconsistent_range_batches(original: Any) -> Any:
         return Keyspace.batch_at(self, span, self.position, *arguments)
 
     def read_range(self: Any, request: Any, response: Any) -> Any:
-        steps = original(self, request, response)
+        task = original(self, request, response)
         while True:
             with nullcontext() if request.revision else patch.object(Store, "batch_at", newest):
-                step = next(steps, None)
+                step = next(task, None)
             if step is None:
                 return
             yield step

@@ -231,7 +231,7 @@ def test_messages_are_sent_without_a_ready_only_if_there_is_no_other_output() ->
     assert not node.has_ready()
     node.step(AppendEntries(2, 1, 1, 1, 1, [Entry(1, 2, EntryKind.NORMAL, b"x")], 1, False))
     node.step(Heartbeat(2, 1, 1, 1, b"", commit_term=1))
-    assert node.take_messages() == [], "the entry is handed over first"
+    assert node.take_messages() == [], "the entry appears in a Ready first"
     ready = node.ready()
     assert ready.entries
     assert ready.messages == [HeartbeatResponse(1, 2, 1, b"")]

@@ -116,7 +116,7 @@ class Member:
                 reader.read()
 
     async def _wait_for_watches(self) -> None:
-        """Like the applier, write nothing while the hub takes steps. It must not hold up the writes for long."""
+        """Like the applier, write nothing while the hub runs a task. It must not hold up the writes for long."""
         for _ in range(MAX_WAITS):
             if not self.replica.components.watches.busy:
                 return

@@ -16,7 +16,7 @@ const PURPOSES = {
   RequestVote: "A candidate asks for a vote, and says where its log ends.",
   RequestVoteResponse: "The sender grants or refuses its only vote in this term.",
   InstallSnapshot: "The leader sends its store up to index, because it has discarded entries that the follower needs.",
-  TimeoutNow: "The leader hands over: the receiver starts an election at once.",
+  TimeoutNow: "A leadership transfer: the receiver starts an election at once.",
   Propose: "A follower forwards the writes of its clients to the leader.",
   ReadIndex: "A follower asks how far it must apply the log before it may serve a read.",
   ReadIndexResponse: "A majority has confirmed the leader. The follower may serve the read once it has applied index.",

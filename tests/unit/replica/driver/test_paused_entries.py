@@ -216,13 +216,13 @@ async def test_the_keys_of_a_lease_are_authorized_over_several_iterations(
         auth.enable()
         proposal = log_pb2.Proposal.FromString(proposal.SerializeToString())
         proposal.caller.user, proposal.caller.revision = "ann", auth.revision
-        steps = member.state.apply(
+        task = member.state.apply(
             Entry(1, 3, EntryKind.NORMAL, log_pb2.Batch(proposals=[proposal]).SerializeToString())
         )
         if not forbidden:
-            assert [next(steps) for _ in range(4)] == [BATCH_ITEMS] * 4
+            assert [next(task) for _ in range(4)] == [BATCH_ITEMS] * 4
             assert member.store.revision == 3
-        finish(steps)
+        finish(task)
         assert member.store.revision == (3 if forbidden else 4)
 
 

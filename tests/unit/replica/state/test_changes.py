@@ -108,10 +108,10 @@ def test_the_changes_reproduce_the_state_after_each_entry(tmp_path: Path) -> Non
 
 def test_a_subscription_during_an_entry_begins_with_the_next_one() -> None:
     state, changes = new_state(Backend()), list[EntryChanges]()
-    steps = state.apply(entry_after(state, [put(b"a"), put(b"b")]))
-    next(steps)
+    task = state.apply(entry_after(state, [put(b"a"), put(b"b")]))
+    next(task)
     state.subscribe(changes.append)
-    finish(steps)
+    finish(task)
     apply(state, [put(b"c")])
     assert [(entry.applied_index, entry.revision, entry.journal.keys) for entry in changes] == [(2, 4, [b"c"])]
 

@@ -324,8 +324,8 @@ def test_the_remaining_time_is_never_negative(world: World) -> None:
         assert world.leader.lessor.remaining(lease) >= 0
 
 
-def listed(steps: Task[Ranking[tuple[float, int]]]) -> list[int]:
-    return [lease_id for _, lease_id in finish(steps).take()]
+def listed(task: Task[Ranking[tuple[float, int]]]) -> list[int]:
+    return [lease_id for _, lease_id in finish(task).take()]
 
 
 def test_leases_are_listed_soonest_first_at_the_leader(world: World) -> None:

@@ -72,12 +72,12 @@ class Pair:
         self.store.set_meta(APPLIED, b"%d" % len(self.log))
         response = ChunkedMessage()
 
-        def steps() -> Task[None]:
+        def task() -> Task[None]:
             body = yield from self.store.write_txn(request)
             assert not isinstance(body, bytes)
             yield from body(response)
 
-        for step in steps():
+        for step in task():
             if self.store.revision == self.model.revision:
                 self.read(self.requests.range())
                 self.advance_reads()
@@ -93,8 +93,8 @@ class Pair:
             with suppress(ModelError):
                 self.reads.append((self.model.range(request), response, self.store.read_range(request, response)))
         for read in self.reads[:]:
-            expected, response, steps = read
-            step = next(steps, None)
+            expected, response, task = read
+            step = next(task, None)
             if step is None:
                 assert pb.RangeResponse.FromString(b"".join(response)) == expected
                 self.reads.remove(read)

@@ -31,9 +31,9 @@ def fill(store: Store, count: int, value: bytes = b"v") -> None:
         apply_put(store, pb.PutRequest(key=b"k%04d" % number, value=value))
 
 
-def cost(steps: Task[None]) -> int:
-    """Run steps and their jobs, and return their total cost."""
-    return sum(step if isinstance(step, int) else step() or 0 for step in steps)
+def cost(task: Task[None]) -> int:
+    """Run a task and its jobs, and return its total cost."""
+    return sum(step if isinstance(step, int) else step() or 0 for step in task)
 
 
 class Pair:
@@ -64,8 +64,8 @@ class Pair:
         store.compaction_step(rng.choice((0, 3, 1000)))
         self.requests.revision = store.revision
 
-    def interleaved(self, steps: Task[None]) -> None:
-        for _ in steps:
+    def interleaved(self, task: Task[None]) -> None:
+        for _ in task:
             for _ in range(self.rng.randrange(3)):
                 self.change()
 
@@ -148,11 +148,11 @@ def test_a_read_notices_that_the_store_is_replaced(store: Store) -> None:
     fill(store, 1000)
     other = Store(Backend())
     fill(other, 2000, b"other")
-    steps = store.read_range(ALL, ChunkedMessage())
-    next(steps)
+    task = store.read_range(ALL, ChunkedMessage())
+    next(task)
     store.replace(other)
     with pytest.raises(StoreReplacedError):
-        finish(steps)
+        finish(task)
 
 
 def test_compaction_waits_only_for_reads_that_started_before_it(store: Store) -> None:
@@ -173,7 +173,7 @@ def test_compaction_waits_only_for_reads_that_started_before_it(store: Store) ->
 
 def test_versions_replaced_during_a_read_cost_little_more(store: Store) -> None:
     fill(store, 1000)
-    steps = store.read_range(ALL, ChunkedMessage())
-    next(steps)
+    task = store.read_range(ALL, ChunkedMessage())
+    next(task)
     fill(store, 1000, b"later")
-    assert cost(steps) < 10_000
+    assert cost(task) < 10_000

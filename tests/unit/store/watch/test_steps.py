@@ -39,12 +39,12 @@ class Chaos:
         self.snapshots = self.jobs = 0
         self.calm = False
 
-    def _run(self, steps: Task[None]) -> None:
-        for step in steps:
+    def _run(self, task: Task[None]) -> None:
+        for step in task:
             if not self.calm:
                 self.act()
                 if self.rng.random() < 0.004:
-                    steps.close()
+                    task.close()
                     self.install()
                     return
             if not isinstance(step, int):
@@ -107,7 +107,7 @@ class Chaos:
 
     def write(self, world: World, batch: list[dict[bytes, bytes] | bytes]) -> None:
         """Apply revisions without notifying anybody."""
-        run, world.run = world.run, lambda steps: None
+        run, world.run = world.run, lambda task: None
         for change in batch:
             if isinstance(change, dict):
                 world.put_all(change)
@@ -158,11 +158,11 @@ def test_a_watcher_that_has_caught_up_may_leave_before_a_snapshot_ends_its_batch
     first, second = world.client(), world.client()
     first.create(watching(b"k", start=1))
     second.create(watching(b"k", b"l", start=1))
-    steps = world.hub.sync()
+    task = world.hub.sync()
     while first.stream.unsynced:
-        next(steps)
+        next(task)
     first.stream.cancel(0)
-    steps.close()
+    task.close()
     world.install(other)
     world.settle()
     assert flat(second) == [2]
@@ -214,15 +214,15 @@ def test_a_revision_that_fits_no_message_cancels_its_watcher(
 def test_a_huge_revision_takes_small_steps_and_arrives_whole(cold: World, synced: bool) -> None:
     costs: list[int] = []
 
-    def measured(steps: Task[None]) -> Task[None]:
-        for step in steps:
+    def measured(task: Task[None]) -> Task[None]:
+        for step in task:
             costs.append(step if isinstance(step, int) else 0)
             yield step
 
     keys = 12 * BATCH_ITEMS
     cold.put_all({b"k%d" % number: b"v" for number in range(keys)})
     cold.flush()
-    cold.run = lambda steps: finish(measured(steps))
+    cold.run = lambda task: finish(measured(task))
     client, many = cold.client(), cold.client()
     if not synced:
         cold.delete(b"k", b"l")

@@ -211,7 +211,7 @@ class World:
         )
         self._flush: Flush | None = None
         self.run: Callable[[Task[None]], None] = finish
-        """Runs the steps of the hub. A test may replace it to act between them."""
+        """Runs a task of the hub. A test may replace it to act between its steps."""
 
     def _clock(self) -> float:
         self._seconds += self.seconds_per_reading

@@ -48,7 +48,7 @@ HALF_HEADERS = frames.frame(frames.HEADERS, 0, 1, b"\x82")
 )
 def test_an_incomplete_frame_times_out(begun: bytes, more: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """This happens however slowly more data arrives. A connection that is idle between frames stays open."""
-    monkeypatch.setattr(patience, "FRAME_SECONDS", 0.3)
+    monkeypatch.setattr(http_limits, "FRAME_SECONDS", 0.3)
 
     async def scenario() -> None:
         async with serving(App()) as server, connect(server) as slow, connect(server) as idle:
@@ -120,7 +120,7 @@ def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch:
 
 
 def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(patience, "STALLED_RESPONSE_SECONDS", 0.2)
+    monkeypatch.setattr(http_limits, "STALLED_RESPONSE_SECONDS", 0.2)
 
     async def scenario() -> None:
         load = ServerLoad()
@@ -400,7 +400,7 @@ def test_pings_every_second_close_the_connection(streaming: bool) -> None:
 
 def test_pings_may_be_slightly_early() -> None:
     async def scenario() -> None:
-        watch = patience.PingLimiter(5.0)
+        watch = http_limits.PingLimiter(5.0)
         assert not any(watch.too_many(5.0 * number, (0, 0)) for number in range(100))
         # The client's clock is fast, and the network adds jitter.
         assert not any(watch.too_many(2000 + 4.6 * number, (0, 0)) for number in range(100))
