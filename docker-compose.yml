@@ -1,6 +1,6 @@
 # docker compose up                   three members
 # docker compose --profile five up    five members, a separate cluster with its own volumes
-# docker compose --profile tls up     three members that only accept TLS, with the certificates of `make certs`
+# docker compose --profile tls up     three members that only accept TLS, with the certificates of `scripts/certs.py`
 #
 # From this machine:        raftctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status -w table
 # From a container:         docker compose exec a raftctl member list

@@ -25,7 +25,7 @@ Key = ec.EllipticCurvePrivateKey
 
 def main() -> int:
     """Create all certificates, and return the exit status."""
-    parser = argparse.ArgumentParser(prog="make certs ARGS=…", description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument(
         "--directory", type=Path, default=Path("certs"), help="directory of the certificates (default: certs)"
     )

@@ -2,7 +2,7 @@
 
 protoc writes the descriptors and the type stubs. Its Python modules would register every message in protobuf's default
 pool, so this script writes the modules itself, for the pool in raftkv/pb/descriptors.py. The protoc is that of the
-oldest supported protobuf, which `make proto` installs from requirements/protoc.lock (docs/decisions/0023).
+oldest supported protobuf, which `make generate` installs from requirements/protoc.lock (docs/decisions/0023).
 """
 
 import subprocess
@@ -39,7 +39,7 @@ def module_name(source: str) -> str:
 
 def module(file: FileDescriptorProto) -> Iterator[str]:
     """Yield the lines of the module for a .proto file. It has the public names that protoc's module would have."""
-    yield f'"""Generated from proto/{file.name} by `make proto`. Do not edit."""'
+    yield f'"""Generated from proto/{file.name} by `make generate`. Do not edit."""'
     yield ""
     if file.enum_type:
         yield "from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper as _EnumTypeWrapper"
@@ -71,7 +71,7 @@ def main() -> None:
     stale = sorted(name for name in fresh | known if fresh.get(name) != known.get(name))
     if "--check" in sys.argv[1:]:
         if stale:
-            sys.exit(f"raftkv/pb is out of date ({', '.join(stale)}): run make proto")
+            sys.exit(f"raftkv/pb is out of date ({', '.join(stale)}): run make generate")
         print("raftkv/pb is up to date")
         return
     for name in stale:

@@ -26,7 +26,7 @@ def main() -> int:
     if "--check" not in sys.argv[1:]:
         FILE.write_text(text)
     elif text != before:
-        print(f"docs/reference/{FILE.name} is out of date: run `make docs`", file=sys.stderr)
+        print(f"docs/reference/{FILE.name} is out of date: run `make generate`", file=sys.stderr)
         return 1
     return 0
 

@@ -11,7 +11,7 @@ permissions:
 jobs:
   soak:
     runs-on: ubuntu-24.04
-    # .ci/run installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
+    # .ci/install installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
     container:
       image: python:3.11-bookworm
       options: --privileged --init
@@ -24,14 +24,16 @@ jobs:
       matrix:
         tests:
           - tests/integration/cluster
-          - tests/interop
+          - tests/interop --ignore=tests/interop/robustness
           - tests/integration/damage tests/integration/partition tests/interop/robustness
-          - --ignore=tests/integration/cluster --ignore=tests/interop --ignore=tests/integration/damage --ignore=tests/integration/partition --ignore=tests/interop/robustness
+          - --ignore=tests/integration/cluster --ignore=tests/interop --ignore=tests/integration/damage --ignore=tests/integration/partition
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run make soak ARGS="${{ matrix.tests }}"
+      - run: .ci/run install soak
+        env:
+          ARGS: ${{ matrix.tests }}
 
   seeds:
     runs-on: ubuntu-24.04
@@ -47,3 +49,23 @@ jobs:
         with: {python-version: "3.13"}
       # Each night has its own 30,000 consecutive seeds. `raftkv sim --seed N` reproduces a failure.
       - run: make sim COMPILED=1 PYTHON=python3.13 ARGS="--first ${{ github.run_number }}${{ matrix.part }}0000 --seeds 10000 --max-beyond-repair 0.03"
+
+  # All fast tests on the compiled wheel, with new examples from Hypothesis.
+  compiled:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.11"}
+      - run: make test COMPILED=1 PYTHON=python3.11 ARGS=--hypothesis-profile=search
+
+  # This runs at night, because a new advisory must not fail an unrelated commit.
+  vulnerabilities:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - run: pipx run pip-audit --strict --disable-pip --require-hashes -r requirements/dev.lock

@@ -22,7 +22,8 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
-      - run: make release-wheels PYTHON=python3.13
+      - run: scripts/release_wheels.sh
+        env: {PYTHON: python3.13}
       - uses: actions/upload-artifact@v5
         with:
           name: wheels-${{ matrix.system }}
@@ -37,7 +38,7 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
-      - run: make image
-      - run: make test-slow PYTHON=python3.13 ARGS=tests/interop/test_compose.py
-      - run: make soak PYTHON=python3.13 ARGS=tests/interop/test_compose.py
-      - run: make partition-compose
+      - run: docker build --tag raftkv .
+      - run: make test SUITE=slow PYTHON=python3.13 ARGS=tests/interop/test_compose.py
+      - run: make test SUITE=soak PYTHON=python3.13 ARGS=tests/interop/test_compose.py
+      - run: make partition COMPOSE=1

@@ -15,7 +15,7 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    # .ci/run installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
+    # .ci/install installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
     container:
       image: python:3.11-bookworm
       options: --privileged --init
@@ -37,7 +37,8 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
-      - run: make test-portable PYTHON=python3.13
+      - run: make test SUITE=portable PYTHON=python3.13
+      - run: make sim ARGS="--seeds 20"
 
   windows-client:
     runs-on: windows-2025

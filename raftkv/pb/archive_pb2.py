@@ -1,4 +1,4 @@
-"""Generated from proto/raftkv/pb/archive.proto by `make proto`. Do not edit."""
+"""Generated from proto/raftkv/pb/archive.proto by `make generate`. Do not edit."""
 
 import raftkv.pb.kv_pb2 as _kv_pb2
 from raftkv.pb.descriptors import POOL as _POOL

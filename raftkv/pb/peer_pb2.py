@@ -1,4 +1,4 @@
-"""Generated from proto/raftkv/pb/peer.proto by `make proto`. Do not edit."""
+"""Generated from proto/raftkv/pb/peer.proto by `make generate`. Do not edit."""
 
 import raftkv.pb.log_pb2 as _log_pb2
 import raftkv.pb.rpc_pb2 as _rpc_pb2

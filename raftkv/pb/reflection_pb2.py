@@ -1,4 +1,4 @@
-"""Generated from proto/raftkv/pb/reflection.proto by `make proto`. Do not edit."""
+"""Generated from proto/raftkv/pb/reflection.proto by `make generate`. Do not edit."""
 
 from raftkv.pb.descriptors import POOL as _POOL
 from raftkv.pb.descriptors import message_class as _message_class

@@ -1,4 +1,4 @@
-"""Generated from proto/raftkv/pb/rpc.proto by `make proto`. Do not edit."""
+"""Generated from proto/raftkv/pb/rpc.proto by `make generate`. Do not edit."""
 
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper as _EnumTypeWrapper
 

@@ -1,4 +1,4 @@
-"""Generated from proto/raftkv/pb/v3lock.proto by `make proto`. Do not edit."""
+"""Generated from proto/raftkv/pb/v3lock.proto by `make generate`. Do not edit."""
 
 import raftkv.pb.rpc_pb2 as _rpc_pb2
 from raftkv.pb.descriptors import POOL as _POOL

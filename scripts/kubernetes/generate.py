@@ -66,7 +66,7 @@ def check() -> None:
         print(f"{TARGET.name} is not checked: {error}")
         return
     if generate() != TARGET.read_bytes():
-        sys.exit(f"{TARGET.name} is out of date: run make kubernetes")
+        sys.exit(f"{TARGET.name} is out of date: run make generate")
     print(f"{TARGET.name} is up to date")
 
 

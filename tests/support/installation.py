@@ -103,7 +103,7 @@ def build_pure_wheel(directory: Path) -> Path:
 
 
 def interpreter(version: str) -> str:
-    """Return the path of a version of Python, such as 3.11, from PATH or `.ci/run`. Skip the test without it."""
+    """Return the path of a version of Python, such as 3.11, from PATH or `.ci/install`. Skip the test without it."""
     name = f"python{version}"
     for path in (Path(sys.executable).with_name(name), shutil.which(name), CACHE / name / "bin" / name):
         # A pyenv shim may exist without working.

@@ -1,4 +1,4 @@
-"""SeaweedFS as a real S3 server. `.ci/run` installs it."""
+"""SeaweedFS as a real S3 server. `.ci/install` installs it."""
 
 import contextlib
 import os

@@ -16,7 +16,7 @@ from tests.support.processes import cluster
 ETCD = pytest.param("etcd", marks=required)
 KINDS = [ETCD, "raftkv"]
 SLOW_KINDS = [pytest.param("etcd", marks=[required, pytest.mark.soak]), "raftkv"]
-"""`KINDS` for slow tests, with etcd only in `make soak`."""
+"""`KINDS` for slow tests, with etcd only in `make test SUITE=soak`."""
 
 
 def serve_members(

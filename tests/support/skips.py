@@ -28,6 +28,6 @@ def fail_in_ci(report: pytest.TestReport | pytest.CollectReport) -> None:
         if _MISSING_PROGRAM.search(reason) or not any(part in reason for part in ACCEPTED):
             report.outcome = "failed"
             report.longrepr = (
-                f"{reason}\nCI does not skip this test. Install what it needs in .ci/run, or, if no installation can "
-                "help, add the reason to tests/support/skips.py."
+                f"{reason}\nCI does not skip this test. Install what it needs in .ci/install, or, if no installation "
+                "can help, add the reason to tests/support/skips.py."
             )

@@ -97,7 +97,7 @@ def test_the_readme_starts_and_uses_a_member_without_flags(tmp_path: Path) -> No
         ("make cluster ARGS='--members 5'", "raftkv cluster --members 5"),
         ("make partition", "python -m pytest tests/integration/partition/test_partition.py -q -m 'soak or not soak'"),
         (
-            "make partition-compose",
+            "make partition COMPOSE=1",
             "python -m pytest tests/integration/partition/test_compose.py -q -m 'soak or not soak'",
         ),
     ],

@@ -1,6 +1,6 @@
 """The cluster of docker-compose.yml: the engine disconnects and pauses members while clients record their operations.
 
-`make partition-compose` runs it. It is skipped if no Docker engine is running and none can be started.
+`make partition COMPOSE=1` runs it. It is skipped if no Docker engine is running and none can be started.
 """
 
 import contextlib

@@ -31,7 +31,7 @@ from tests.integration.partition.second_fault import second_fault
 from tests.support.syncs import NotPermitted
 
 ALWAYS_RUN = {("paused leader", 3), ("snapshot installed", 3), ("power cut", 3), ("messages in any order", 3)}
-"""Scenarios that `make test` runs. `make partition` runs all of them."""
+"""Scenarios that CI runs. `make partition` runs all of them."""
 CASES = [
     pytest.param(
         *(name, size),

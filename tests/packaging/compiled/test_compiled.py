@@ -46,7 +46,7 @@ def test_users_get_the_compiler_that_is_tested(lock: str) -> None:
 @pytest.mark.timeout(3600)
 @needs_compiler
 def test_the_compiled_simulation_has_the_same_results() -> None:
-    subprocess.run(["make", "-C", ROOT, "build/simulator/made"], check=True)
+    subprocess.run(["make", "-C", ROOT, "build/simulator"], check=True)
     command = [sys.executable, "-m", "raftkv", "sim", "--seeds", "200", "--first", "20000", "--seconds", "8"]
     output = []
     for tree in (ROOT, ROOT / "build" / "simulator"):

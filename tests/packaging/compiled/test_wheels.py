@@ -1,4 +1,4 @@
-"""What users install: both wheels of `make wheel`, and a build from source with and without a C compiler."""
+"""What users install: both wheels of `scripts/wheels.sh`, and a build from source with and without a C compiler."""
 
 import json
 import os
@@ -34,7 +34,7 @@ def away_from_the_sources(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
 
 @pytest.fixture(scope="module")
 def wheels() -> dict[str, Path]:
-    run("make", "-C", ROOT, "wheel")
+    run(ROOT / "scripts/wheels.sh")
     (compiled,), (plain,) = ROOT.glob("dist/*-cp3*.whl"), ROOT.glob("dist/*-py3-none-any.whl")
     return {"compiled": compiled, "plain Python": plain}
 
@@ -53,7 +53,7 @@ def check_cluster(package: Path, form: str) -> None:
 @needs_compiler
 @pytest.mark.parametrize("form", ["compiled", pytest.param("plain Python", marks=pytest.mark.soak)])
 def test_a_wheel_runs_a_cluster(wheels: dict[str, Path], form: str) -> None:
-    """The plain wheel runs only in `make soak`, because tests/packaging/installation also uses it."""
+    """The plain wheel runs only in `make test SUITE=soak`, because tests/packaging/installation also uses it."""
     check_cluster(wheels[form], form)
 
 

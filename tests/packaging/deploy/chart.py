@@ -1,4 +1,4 @@
-"""Runs Helm on the chart. `.ci/run` installs it."""
+"""Runs Helm on the chart. `.ci/install` installs it."""
 
 import json
 import shutil

@@ -12,7 +12,7 @@ from tests.support.processes import CALL_SECONDS
 
 OLDEST_PYTHON = "3.11"
 NEWEST_PYTHON = "3.15"
-"""`.ci/run` installs these two."""
+"""`.ci/install` installs these two."""
 IMPORT_EVERYTHING = """
 import importlib, pkgutil, raftctl, raftkv
 for package in (raftctl, raftkv):
@@ -80,5 +80,5 @@ def test_the_lowest_versions_pass_the_tests_of_their_callers(lowest: Installatio
 
 @pytest.mark.parametrize("version", [pytest.param(OLDEST_PYTHON, marks=pytest.mark.soak), NEWEST_PYTHON])
 def test_a_version_of_python_runs_a_cluster(version: str, pure_wheel: Path, tmp_path: Path) -> None:
-    """The oldest Python runs only in `make soak`, because the tests of the lowest versions also use it."""
+    """The oldest Python runs only in `make test SUITE=soak`, because the tests of the lowest versions also use it."""
     check(install(tmp_path / "venv", pure_wheel, python=interpreter(version)), tmp_path)

@@ -1,4 +1,4 @@
-"""Renders the pictures in docs/images from running clusters (`make screenshots`)."""
+"""Renders the pictures in docs/images from running clusters (`python -m tests.packaging.ui.screenshots`)."""
 
 import sys
 from typing import Literal

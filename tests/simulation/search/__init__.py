@@ -1,1 +1,1 @@
-"""Searches through hundreds of seeds. They take minutes, so `make test` leaves them to `make test-all`."""
+"""Searches through hundreds of seeds. They take minutes, so they belong to `make test SUITE=slow`."""

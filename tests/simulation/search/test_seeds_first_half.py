@@ -1,4 +1,4 @@
-"""The first half of the fixed seeds, and those of `make check` and `make test-portable`."""
+"""The first half of the fixed seeds, and those of `make check` and the workflow for macOS."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Lets `make coverage` measure members that tests kill, which would otherwise die with their data unsaved."""
+"""Lets `scripts/coverage.sh` measure members that tests kill, which would otherwise die with their data unsaved."""
 
 import contextlib
 import os

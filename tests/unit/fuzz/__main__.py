@@ -17,7 +17,7 @@ from raftkv.system.stdio import run_command
 
 def main() -> int:
     """Run the targets in turn."""
-    parser = argparse.ArgumentParser(prog="make fuzz ARGS=…", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.unit.fuzz", description=__doc__)
     parser.add_argument("targets", nargs="*", metavar="TARGET", help="default: all targets")
     parser.add_argument(
         "--inputs", type=int, default=1_000_000, help="number of inputs per target (default: 1,000,000)"

@@ -1,4 +1,5 @@
-"""The certificates made by `make certs`: servers and clients accept them, and other users cannot read their keys."""
+"""The certificates made by `scripts/certs.py`: servers and clients accept them, and other users cannot read their
+keys."""
 
 import asyncio
 import ssl

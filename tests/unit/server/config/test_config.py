@@ -286,7 +286,7 @@ def test_the_help_and_the_error_for_an_unknown_command_name_every_command(capsys
 
 
 def test_the_documentation_of_the_settings_is_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`make docs` updates it."""
+    """`make generate` updates it."""
     monkeypatch.setattr(sys, "argv", ["settings.py", "--check"])
     assert settings.main() == 0
 

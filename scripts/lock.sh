@@ -1,0 +1,33 @@
+#!/bin/sh
+# Updates the lock files in requirements/ from pyproject.toml. docs/reference/dependencies.md says what each is for.
+set -eu
+cd "$(dirname "$0")/.."
+
+make -s .venv/bin/python
+.venv/bin/python -m pip install --quiet --disable-pip-version-check uv
+
+# lock NAME ARGUMENT... writes requirements/NAME.lock.
+lock() {
+  name=$1
+  shift
+  .venv/bin/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 --no-annotate --no-header \
+    -o "requirements/$name.lock" "$@"
+}
+
+lower_bounds() {
+  .venv/bin/python -c '
+import sys, tomllib
+project = tomllib.load(sys.stdin.buffer)["project"]
+extras = project["optional-dependencies"]
+for requirement in project["dependencies"] + extras["age"] + extras["s3"]:
+    print(requirement.replace(">=", "==", 1))
+' <pyproject.toml
+}
+
+lock dev --extra dev --extra build pyproject.toml
+lock run --extra age --extra s3 --extra build -c requirements/dev.lock pyproject.toml
+printf '%s\n' setuptools mypy types-protobuf | lock build -c requirements/dev.lock -
+lower_bounds | lock lowest -
+lock protoc --group protoc
+lock site --group site -c requirements/dev.lock
+echo 'cibuildwheel>=4.4' | lock wheels -
