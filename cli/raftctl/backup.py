@@ -32,7 +32,7 @@ and --initial-advertise-peer-urls:
 `etcdutl snapshot restore` takes the same arguments.
 All members must use the same command, and only for one restore. It raises the revision to the current time in
 microseconds, so that clients never see it go back. For another restore, export again.
-The locks, users and passwords of that moment return. Kubernetes also needs its encryption keys of that time."""
+The locks, users and passwords of that point return. Kubernetes also needs its encryption keys of that time."""
 
 backup = CommandGroup(
     "backup",
@@ -59,7 +59,7 @@ identity_option = click.option(
 def list_spans(url: str) -> None:
     """Print the times and revisions that can be restored.
 
-    Every moment from the beginning to the end of a span can be restored. Only the names of the objects are read, so no
+    Every revision and every time within a span is a restore point. Only the names of the objects are read, so no
     key is needed, and damage is not detected. The exit status is 1 if nothing can be restored.
 
     \b
@@ -144,10 +144,10 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> N
 def export_snapshot(
     url: str, path: str, *, rev: int | None, time: int | None, timeline: str | None, identity: str | None, force: bool
 ) -> None:
-    """Write a snapshot of one moment to FILE, and print the command that restores it.
+    """Write a snapshot of one restore point to FILE, and print the command that restores it.
 
-    Without --rev and --time, export the newest moment. The snapshot has etcd's format, so raftkv and etcd both restore
-    it. FILE is created when it is complete. Until then, its directory also needs space for a member's data.
+    Without --rev and --time, export the newest restore point. The snapshot has etcd's format, so raftkv and etcd both
+    restore it. FILE is created when it is complete. Until then, its directory also needs space for a member's data.
 
     \b
     Examples:

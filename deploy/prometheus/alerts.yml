@@ -105,7 +105,7 @@ groups:
         expr: raftkv_quarantined_directories{job=~".*raftkv.*", kind="differed"} > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps a store that differed from the majority."
+          summary: "{{ $labels.instance }} has quarantined a store that differed from the majority."
           runbook: docs/guides/runbook.md#members-differ
 
       - alert: RaftkvStoreRepaired

@@ -1,4 +1,4 @@
-"""What the continuous backup sees of a replica: the changes of each entry, copies, hashes and markers."""
+"""What the continuous backup sees of a replica: each entry's changes, the store, hashes and timeline markers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -18,12 +18,15 @@ T = TypeVar("T")
 
 
 def is_timeline_marker(table: bytes, key: bytes) -> bool:
-    """Return whether an item of a store's tables is the marker."""
+    """Return whether an item of a store's tables is the timeline marker."""
     return table == META and key == TIMELINE_MARKER
 
 
 class ArchiveSource:
-    """Nothing here can delay the replica. The methods that wait raise the errors of a request, such as `Stopped`."""
+    """The archiver's interface to a replica.
+
+    Nothing here can delay the replica. The methods that wait raise the errors of a request, such as `Stopped`.
+    """
 
     def __init__(
         self,
@@ -54,7 +57,7 @@ class ArchiveSource:
 
     @property
     def marker(self) -> log_pb2.TimelineMarker:
-        """The last marker that was applied; empty if there has been none since the cluster was founded or restored."""
+        """The last timeline marker applied; empty if there has been none since the cluster was founded or restored."""
         return log_pb2.TimelineMarker.FromString(self._state.store.get_meta(TIMELINE_MARKER) or b"")
 
     def leads(self, term: int) -> bool:
@@ -67,7 +70,7 @@ class ArchiveSource:
         return self.leads(term)
 
     async def put_marker(self, marker: log_pb2.TimelineMarker) -> None:
-        """Replicate a marker. It has no effect unless the leader of its term appends it."""
+        """Replicate a timeline marker. It has no effect unless the leader of its term appends it."""
         await self._propose("timeline_marker", marker.SerializeToString(), MEMBER)
 
     async def pack_store(self) -> Packer:

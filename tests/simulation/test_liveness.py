@@ -108,7 +108,7 @@ def test_a_cluster_without_a_majority_passes_the_checks_of_safety(busy: Simulati
 
 
 def test_a_cluster_with_a_valid_alarm_passes_the_checks_of_safety(busy: Simulation) -> None:
-    # Between two comparisons, so that no member is compared before the others have changed.
+    # Between two consistency checks, so that no member is compared before the others have changed.
     busy.cluster.run_for(1.0)
     for process in busy.cluster.processes():
         process.replica.state.store.backend.put(META, MARK, b"%d" % process.number)

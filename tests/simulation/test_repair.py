@@ -443,7 +443,7 @@ def test_hashes_of_another_version_are_not_compared(cluster: SimulatedCluster, m
     assert not old.replica.state.alarms.get(CORRUPT)
 
 
-def test_a_store_that_differed_is_kept_and_a_second_one_stops_the_member(cluster: SimulatedCluster) -> None:
+def test_a_store_that_differed_is_quarantined_and_a_second_one_stops_the_member(cluster: SimulatedCluster) -> None:
     machine = cluster.machines[0]
     running(machine).replica.state.store.backend.put(META, MARK, b"first")
     cluster.run_for(1.0)
@@ -588,7 +588,7 @@ def test_entries_that_only_a_damaged_store_holds_reach_the_others(mutant: str | 
 
 
 @replaces_methods
-def test_a_borrowed_value_without_the_right_checksum_is_not_sent(
+def test_a_fetched_value_without_the_right_checksum_is_not_sent(
     simulation: Simulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster, read_value = simulation.cluster, Repairs.read_value
@@ -634,7 +634,7 @@ def test_a_write_without_any_intact_copy_is_beyond_repair_and_is_not_dropped(sim
 
 @with_and_without("does-not-fetch-values")
 def test_a_damaged_leader_transfers_leadership_to_an_intact_voter(mutant: str | None, simulation: Simulation) -> None:
-    """Member 2 needs a snapshot. The leader could borrow the damaged value, but does not depend on that."""
+    """Member 2 needs a snapshot. The leader could fetch the damaged value, but does not depend on that."""
     cluster = simulation.cluster
     commit_last_value(cluster, lose_tail=False)
     erase_value(cluster.machines[0])

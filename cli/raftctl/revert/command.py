@@ -113,7 +113,7 @@ def revert(
                     url, selection, bars, revision=rev, time_us=time, timeline=timeline, identity=identity
                 )
                 if time is not None:
-                    # "10m ago" would be another moment in the next run.
+                    # "10m ago" would be another restore point in the next run.
                     repeat += f" (with --rev {rev} --timeline {timeline} instead of --time)"
             else:
                 assert rev is not None
@@ -139,7 +139,7 @@ def _check_restore_point(revision: int | None, time_us: int | None) -> None:
     if revision is not None and time_us is not None:
         raise Failure("--rev and --time cannot be used together", BAD_ARGUMENTS)
     if time_us is None and (revision is None or revision < 1):
-        raise Failure("give the moment to go back to: --rev with a revision of 1 or more, or --time", BAD_ARGUMENTS)
+        raise Failure("give the restore point: --rev with a revision of 1 or more, or --time", BAD_ARGUMENTS)
 
 
 def _archive_url(source: str | None, **archive_flags: object) -> str | None:

@@ -125,7 +125,7 @@ def from_file(path: str, selection: Selection, revision: int, bars: ProgressBars
 
 
 class Archived(NamedTuple):
-    """Keys of an archive, and the moment that was found there."""
+    """Keys of an archive, and the restore point at which they were read."""
 
     keys: list[KeyValue]
     revision: int
@@ -145,7 +145,7 @@ def from_archive(
     """Export a revision or a time (Unix microseconds) to a temporary file, and return its keys.
 
     Raises:
-        Failure: the moment cannot be restored, or there is no room for the temporary files.
+        Failure: the restore point is unavailable, or there is no room for the temporary files.
     """
     # Imported here because it is slow, and the other sources do not need it.
     from raftkv.backup.archive import Target, export

@@ -1,25 +1,25 @@
-"""Continuous backup: an archive of base backups and changes, from which any moment can be restored
+"""Continuous backup: an archive of base backups and log segments, for point-in-time recovery
 (docs/guides/backup.md).
 
 Writing, in every member, through `raftkv.replica.archive_source`:
-    archiver    keeps applied changes, and uploads them while this member leads
-    backlog     those changes, within a limit
-    maintenance      takes base backups, merges and deletes; `retention` is its policy
-    status      counters, and retries
-    options     limits, threads and the clock
+    archiver     keeps applied changes, and uploads them while this member leads
+    backlog      those changes, within a limit
+    maintenance  takes base backups, merges and deletes; `retention` is its policy
+    status       counters, and retries
+    options      limits, threads and the clock
 
 Reading, without a cluster:
-    catalog     what can be restored, from the names alone
-    targets     the span for a revision or a time
-    replay      rebuilds the store of that moment
-    exporting   writes it as a snapshot file
-    verifying   restores everything, and compares hashes
+    catalog      what can be restored, from the names alone
+    targets      the span for a revision or a time
+    replay       rebuilds the store at that restore point
+    exporting    writes it as a snapshot file
+    verifying    restores everything, and compares hashes
 
 The archive:
-    names       what the name of an object says
-    blocks      what an object holds
-    sealing     checksums, compression and encryption
-    bucket      where objects are kept: `directory` or `s3`, as `urls` chooses
+    names        what the name of an object says
+    blocks       what an object holds
+    block_codec  checksums, compression and encryption
+    bucket       where objects are kept: `directory` or `s3`, as `urls` chooses
 """
 
 from raftkv.backup.archive.archiver import Archiver

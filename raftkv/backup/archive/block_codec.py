@@ -42,7 +42,7 @@ _SECRET_KEY = "AGE-SECRET-KEY-"
 
 
 class BlockEncoder:
-    """Makes blocks. If there are recipients (age public keys), the private key of any of them opens a block.
+    """Encodes blocks. If there are recipients (age public keys), the private key of any of them decrypts a block.
 
     Raises:
         ArchiveError: a recipient is invalid, or the extra `age` is not installed.
@@ -63,7 +63,7 @@ class BlockEncoder:
 
 
 class BlockDecoder:
-    """Reads blocks, using identities (age private keys) for the encrypted ones.
+    """Decodes blocks, using identities (age private keys) for the encrypted ones.
 
     Raises:
         ArchiveError: an identity is invalid, or the extra `age` is not installed.

@@ -1,4 +1,4 @@
-"""What an archive holds, and which moments can be restored from it, according to the names of its objects."""
+"""What an archive holds, and which restore points it offers, according to the names of its objects."""
 
 from collections import defaultdict
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ from raftkv.backup.archive.names import CHANGES, ArchiveSegment, BaseBackup, Res
 
 
 class Span(NamedTuple):
-    """A base backup and all changes that follow it without a gap. Each moment in between can be restored."""
+    """A base backup and all changes that follow it without a gap. Each entry in it is a restore point."""
 
     timeline: str
     first: RestorePoint
@@ -35,7 +35,7 @@ class Timeline:
 
     @property
     def end(self) -> RestorePoint:
-        """The last moment of which there is a trace, whether or not it can be restored."""
+        """The last point of which there is a trace, whether or not it can be restored."""
         points = [base.point for base in (*self.base_backups, *self.partial)] + [one.last for one in self.changes]
         return max(points, default=RestorePoint(0, 0, 0))
 
@@ -51,7 +51,7 @@ class Timeline:
                 changes = waiting.pop()
                 last = max(last, changes.last)
                 size_bytes += changes.size_bytes * (changes.last.index > first.index)
-            # A copy may have a later time than the entries that follow it.
+            # A base backup may have a later time than the entries that follow it.
             last = last._replace(time_us=max(last.time_us, base.point.time_us))
             spans[-1] = Span(self.id, first, last, base_backups + 1, size_bytes + base.size_bytes)
         return spans

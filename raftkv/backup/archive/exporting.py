@@ -1,4 +1,4 @@
-"""Writing a moment of an archive as an ordinary snapshot file, which raftkv and etcd both restore."""
+"""Exporting a restore point as an ordinary snapshot file, which raftkv and etcd both restore."""
 
 import contextlib
 import os
@@ -26,7 +26,7 @@ from raftkv.system.disk import OsDisk
 
 _INVALID_METADATA = (
     "the restored store has leases, users or other metadata that raftkv did not write: "
-    "choose an earlier moment, or an intact copy of the archive"
+    "choose an earlier restore point, or an intact copy of the archive"
 )
 
 

@@ -1,4 +1,4 @@
-"""The leader's care of the archive: base backups, merging and retention.
+"""Archive maintenance on the leader: base backups, merging and retention.
 
 It trusts the listing, not its memory. Whenever no base backup leads to the newest changes, it takes one. That covers
 the first start, a backlog that has overflowed, a new URL, and objects that somebody has deleted.
@@ -32,7 +32,7 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 PART_ATTEMPTS = 3
-"""Attempts to upload a part. Then the copy is given up, because it keeps the store from freeing space."""
+"""Attempts to upload a part. Then the base backup is given up, because it keeps the store from freeing space."""
 MERGES_PER_ROUND = 16
 """Bounds the time for which merging delays a base backup."""
 
@@ -65,7 +65,7 @@ class ArchiveMaintenance:
         """Since when changes cannot be restored, although they are uploaded; 0: they can."""
         self._wanted = asyncio.Event()
         self._attempted: BaseBackup | None = None
-        """The copy in progress, or one that has failed."""
+        """The base backup in progress, or one that has failed."""
 
     def lost_changes(self, since_us: int) -> None:
         """Look at the archive soon, because changes from that time on never got there."""
@@ -85,7 +85,7 @@ class ArchiveMaintenance:
         while True:
             self._wanted.clear()
             if await self._status.persist(self._round):
-                # An archive that is too slow for the writes must not be sent one copy after another.
+                # An archive that is too slow for the writes must not be sent one base backup after another.
                 await asyncio.sleep(min(options.upload_seconds * (2 ** min(base_backups, 10) - 1), interval))
                 base_backups += 1
                 continue
@@ -95,8 +95,8 @@ class ArchiveMaintenance:
                     await self._wanted.wait()
 
     async def _round(self) -> bool:
-        """Take a base backup if one is needed, or else merge. Return whether a copy was taken."""
-        # A copy of a stale state would claim that nothing has happened since.
+        """Take a base backup if one is needed, or else merge. Return whether one was taken."""
+        # A base backup of a stale state would claim that nothing has happened since.
         if not self._source.leads(self._term):
             raise errors.NotLeader
         uploaded = self._uploaded()
@@ -109,16 +109,16 @@ class ArchiveMaintenance:
         elif not self._wanted.is_set():
             self.exposed_since_us = 0
         needs_base_backup = not covered or retention.base_backup_is_due(timeline, now_us, self._options)
-        # Delete before copying, because the archive may be full.
+        # Delete before uploading, because the archive may be full.
         obsolete = retention.expired(timeline, now_us, self._options) + leftovers
-        # Nothing depends on a copy that has failed, unless it has become complete after all.
+        # Nothing depends on a base backup that has failed, unless it has become complete after all.
         if self._attempted is not None and all(one.stem != self._attempted.stem for one in timeline.base_backups):
             obsolete += self._attempted.names
         try:
             await self._call(partial(self._bucket.delete, obsolete))
             self._attempted = None
         except ArchiveError:
-            # Credentials that may not delete must not prevent a copy.
+            # Credentials that may not delete must not prevent a base backup.
             if not needs_base_backup:
                 raise
         if needs_base_backup:

@@ -1,8 +1,8 @@
 """The names of an archive's objects. They say all that planning needs, so it works without the private key.
 
     TIMELINE-base-INDEX-rREVISION-tTIME-PARTofPARTS    a part of a base backup
-    TIMELINE-changes-INDEX-rREVISION-tTIME-fromFIRST   the effects of the entries from FIRST to INDEX
-    TIMELINE-verified-INDEX-rREVISION-tTIME-fromFIRST  at TIME, the copy at FIRST and the changes up to INDEX were sound
+    TIMELINE-changes-INDEX-rREVISION-tTIME-fromFIRST   a log segment: the effects of the entries from FIRST to INDEX
+    TIMELINE-verified-INDEX-rREVISION-tTIME-fromFIRST  at TIME, a replay from the base backup at FIRST reached INDEX
 
 Indexes have 20 digits, so the newest changes of the newest timeline come near the end of a sorted listing.
 """
@@ -37,7 +37,7 @@ def new_timeline(time_us: int, rng: Random) -> str:
 
 
 class RestorePoint(NamedTuple):
-    """The state after one applied entry."""
+    """A position to which a cluster can be restored: the state after one applied entry."""
 
     index: int  # type: ignore[assignment]
     revision: int
@@ -53,7 +53,7 @@ def _stem(timeline: str, kind: str, point: RestorePoint) -> str:
 
 
 class ArchiveSegment(NamedTuple):
-    """An object that is about consecutive entries."""
+    """A log segment in the archive: the changes of consecutive entries, or the record that they were verified."""
 
     timeline: str
     kind: str
@@ -69,7 +69,7 @@ class ArchiveSegment(NamedTuple):
 
 
 class BaseBackup(NamedTuple):
-    """A base backup, which consists of several objects."""
+    """A copy of the whole store, from which a restore starts. It consists of one or more objects."""
 
     timeline: str
     point: RestorePoint
@@ -88,7 +88,7 @@ class BaseBackup(NamedTuple):
 
 
 def parse(name: str, size_bytes: int) -> ArchiveSegment | BaseBackup | None:
-    """Return what an object is, or the copy of which it is a part; None if raftkv does not write such names."""
+    """Return what an object is, or the base backup of which it is a part; None if raftkv does not write such names."""
     if (match := _NAME.fullmatch(name)) is None:
         return None
     timeline, kind, index, revision, time_us, first, part, parts = match.groups()

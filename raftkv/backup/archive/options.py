@@ -15,7 +15,7 @@ class ArchiveOptions:
     upload_seconds: float = 0.5
     """Pause between two uploads of changes. It adds to what the loss of all members can cost."""
     marker_seconds: float = 2.0
-    """Pause between two markers while there are writes."""
+    """Pause between two timeline markers while there are writes."""
     idle_seconds: float = 30.0
     """The same without writes. These markers tell an idle cluster from a backup that has stopped."""
     hash_seconds: float = 10.0

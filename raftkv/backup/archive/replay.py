@@ -1,4 +1,4 @@
-"""Rebuilding the state of a moment from an archive: unpack a base backup, and repeat the changes after it.
+"""Rebuilding the state at a restore point from an archive: unpack a base backup, and repeat the changes after it.
 
 This is offline and has no clock, so no lease expires on the way. Compactions are repeated too, so it needs about as
 much space as a member did. All functions block.
@@ -56,11 +56,11 @@ class Replay:
         directory: str,
         progress: Progress = no_progress,
     ) -> None:
-        """Unpack a copy into an empty directory.
+        """Unpack a base backup into an empty directory.
 
         Raises:
             Unusable: a part cannot be used. The directory is empty again.
-            ArchiveError, OSError: the archive or the disk fails, or the copy is too new for this release.
+            ArchiveError, OSError: the archive or the disk fails, or the base backup is too new for this release.
         """
         self._bucket = bucket
         self._decoder = decoder
@@ -324,7 +324,7 @@ def restore(
     """Rebuild the state of a target in an empty directory. The caller closes the result, and removes the directory.
 
     Raises:
-        ArchiveError: the target cannot be restored. The message names the nearest moment that can.
+        ArchiveError: the target cannot be restored. The message names the nearest restore point.
         OSError: the disk fails.
     """
     catalog = catalog or Catalog.read(bucket)
@@ -356,7 +356,7 @@ def other_base_backup(
 ) -> str:
     """Return the end of the error's message when a span has no usable base backup before a target.
 
-    A copy is read before it is suggested, because a wrong key, for example, opens none of them.
+    A base backup is read before it is suggested, because a wrong key, for example, decrypts none of them.
     """
     earlier = [one for one in timeline.spans() if one.last.index < span.first.index]
     choices = [(one.last, timeline.base_backups_of(one)[-1]) for one in earlier]

@@ -32,7 +32,7 @@ def expired(timeline: Timeline, now_us: int, options: ArchiveOptions) -> list[st
     """Return the names of the objects that are no longer needed, in the order in which to delete them.
 
     The last base backup before the retention period stays, with all that follows it. So do the objects that were last
-    verified, because a newer copy may turn out to be useless: it may be encrypted for a key that nobody has.
+    verified, because a newer base backup may turn out to be useless: it may be encrypted for a key that nobody has.
     """
     horizon_us = now_us - options.retention_seconds * MICROSECONDS
     oldest = max((base.point.index for base in timeline.base_backups if base.point.time_us <= horizon_us), default=0)
@@ -52,7 +52,7 @@ def expired(timeline: Timeline, now_us: int, options: ArchiveOptions) -> list[st
 def merged(timeline: Timeline) -> list[str]:
     """Return the names of objects that an interrupted merge has left, in the order in which to delete them.
 
-    Its result ends at exactly the same moment as its last part, which is deleted last.
+    Its result ends at exactly the same entry as its last part, which is deleted last.
     """
     by_end = {changes.last.index: changes for changes in sorted(timeline.changes, key=lambda one: one.first)}
     names: list[str] = []

@@ -1,4 +1,4 @@
-"""Choosing the part of an archive from which a moment is restored."""
+"""Choosing the part of an archive that contains the requested restore point."""
 
 from dataclasses import dataclass
 
@@ -9,31 +9,31 @@ from raftkv.backup.archive.names import RestorePoint, format_time
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A moment to restore. With neither a revision nor a time, it is the newest one."""
+    """The restore point that a user asks for. With neither a revision nor a time, it is the newest one."""
 
     revision: int | None = None
-    """The last moment at which this was the current revision."""
+    """Selects the last restore point at which this was the current revision."""
     time_us: int | None = None
     """The state after all entries that the archiving leader had applied by then (Unix microseconds)."""
     timeline: str | None = None
-    """Needed only if several timelines have such a moment."""
+    """Needed only if several timelines have such a restore point."""
 
     def __str__(self) -> str:
         if self.revision is not None:
             return f"revision {self.revision}"
-        return "the newest moment" if self.time_us is None else format_time(self.time_us)
+        return "the newest restore point" if self.time_us is None else format_time(self.time_us)
 
     def offset(self, point: RestorePoint) -> int:
-        """Return how far a moment lies after the target, in its unit: negative if it lies before."""
+        """Return how far a restore point lies after the target, in its unit: negative if it lies before."""
         if self.revision is not None:
             return point.revision - self.revision
         return -1 if self.time_us is None else point.time_us - self.time_us
 
 
 def nearest(point: RestorePoint, timeline: str | None = None) -> str:
-    """Return the end of an error's message, which names a moment that can be restored."""
+    """Return the end of an error's message, which suggests a usable restore point."""
     where = f" --timeline {timeline}" if timeline else ""
-    return f"the nearest moment that can be restored is {point} (--rev {point.revision}{where})"
+    return f"the nearest restore point is {point} (--rev {point.revision}{where})"
 
 
 def choose_span(catalog: Catalog, target: Target, url: str) -> Span:

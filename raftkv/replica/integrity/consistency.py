@@ -1,4 +1,4 @@
-"""Comparing members: all replicated state, at one applied index (docs/decisions/0007 and 0026).
+"""The consistency check: members compare their state at one applied index (docs/decisions/0007 and 0026).
 
 Every member puts a check into the log after its start, and the leader does so periodically. Each member that applies
 the check asks the others for their hashes. If a majority of the voters agrees on another one than its own, it stops

@@ -114,7 +114,7 @@ class Repairs:
                 continue
             if any(map(self._outgoing.is_sending, self._node.conf_state.voters)):
                 # The repair may need the voter that waits. An intact member sends its store faster than this one, which
-                # must borrow each damaged value. A damaged one would only hand the leadership back.
+                # must fetch each damaged value. A damaged one would only hand the leadership back.
                 await self._transfer_leadership(await self._intact_members())
             pause = backoff.next_delay()
             if pause == backoff.first_seconds and not self._space_check.missing_bytes:

@@ -24,7 +24,8 @@ RELIEF_SECONDS = 1.0
 
 
 class LowSpaceHandler:
-    """The space that this member lacks for a snapshot, for a repair, or for the entries of a learner."""
+    """Frees and reports the space that this member lacks for a snapshot, for a repair, or for the entries of a
+    learner."""
 
     def __init__(
         self,

@@ -164,7 +164,7 @@ class OutgoingSnapshots:
             except StoreDamaged:
                 if copy.missing is None:
                     raise
-            # Send it at once. The receiver would give up on a sender that is silent while it borrows many values.
+            # Send it at once. The receiver would give up on a sender that is silent while it fetches many values.
             length = min(length, copy.supply(await self._fetch_value(copy.missing)))
 
 

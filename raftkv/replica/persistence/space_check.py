@@ -1,4 +1,4 @@
-"""Room on the disk for a store that another member sends (docs/decisions/0033).
+"""The check for enough disk space to receive a store that another member sends (docs/decisions/0033).
 
 Snapshots, repairs and rejoins all ask here before they write, so a store that does not fit never fills the disk.
 """

@@ -118,7 +118,7 @@ class Config:
     )
     initial_corrupt_check: bool = _setting(True, "Compare this member's state with the others' after its start.")
     scrub_interval_seconds: float = _setting(
-        3600.0, "Pause between two background scrubs of the store for damage; 0s: never scrub.", shown="1h"
+        3600.0, "Pause between two scrubs, which check the store for damage; 0s: never scrub.", shown="1h"
     )
     scrub_bytes_per_second: int = _setting(4 << 20, "Maximum rate at which a background scrub reads.", kinds.BYTES)
     auto_compaction_mode: str = _setting(

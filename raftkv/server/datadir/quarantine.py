@@ -1,4 +1,4 @@
-"""Files that a member has given up, and keeps for inspection.
+"""The quarantine: files that a member no longer uses, but keeps for inspection.
 
     member/quarantine/0001-damaged/    the manifest and the damaged file of a store that was repaired
     member/quarantine/0002-differed/   a whole store that differed from a majority
@@ -83,7 +83,7 @@ class Quarantine:
             )
 
     def files(self, directory: str) -> list[str]:
-        """Return the paths of the files that are kept in a directory. There are none after `make_room`."""
+        """Return the paths of the quarantined files in a directory. There are none after `make_room`."""
         return [os.path.join(directory, name) for name in self._disk.list(directory) if name != REASON]
 
     def _expendable(self) -> list[str]:

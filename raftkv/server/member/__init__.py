@@ -9,7 +9,7 @@ peer_port, client_port  what the ports serve; `listeners` binds them, and `drain
 first_start, join       create the data, or check it; `rejoin_check` keeps a member without data from voting
 witnesses               makes a new member known to a majority, on which `rejoin_check` relies
 markers                 keep a later start from using data that has turned out to be wrong
-repair, rejoin          replace a damaged store, or a member whose data is lost; `kept` holds the old files
+repair, rejoin          replace a damaged store, or a member whose data is lost; `quarantine` holds the old files
 backup                  runs the continuous backup beside each replica
 restore, offline        commands for the data of a stopped member
 """

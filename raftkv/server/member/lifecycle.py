@@ -312,7 +312,7 @@ class MemberLifecycle:
         else:
             # The member then finds its store missing, and repairs that.
             keep = partial(keep_differing_store, self._host.disk, self._data_dir, str(cause))
-            logger.warning("the store that differed is kept in %s", await self._host.blocking(keep))
+            logger.warning("the store that differed is quarantined in %s", await self._host.blocking(keep))
         await self._end_run()
 
     async def _end_run(self) -> None:

@@ -319,7 +319,7 @@ def start_anew(
             failpoint("rejoin-moving")
 
     if paths or quarantine.unfinished(LOST):
-        logger.warning("the old files are kept in %s", quarantine.add(LOST, moving(), lost.problem))
+        logger.warning("the old files are quarantined in %s", quarantine.add(LOST, moving(), lost.problem))
     failpoint("rejoin-moved")
     if known.healthy_majority:
         quarantine.make_room(wanted_bytes)

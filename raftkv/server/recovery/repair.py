@@ -5,7 +5,7 @@ This member has no replica meanwhile, so the same steps serve a store that canno
 1. Another member sends its store as of a new check in the log, and names the hash that a majority has there.
 2. The store is received like any snapshot, beside the old one if it fits there, and its hash is computed here.
 3. The log records it like any snapshot. Term and vote stay, unless the store is from a later term.
-4. The damaged files are kept (`raftkv.server.datadir.quarantine`), and the new manifest is renamed into place.
+4. The damaged files are quarantined (`raftkv.server.datadir.quarantine`), and the new manifest is renamed into place.
 
 Until step 3, it still votes (`raftkv.server.recovery.log_voter`). Nothing is removed before that step.
 After a crash, the store is still damaged or already replaced.
@@ -68,7 +68,7 @@ _WITHOUT_MAJORITY = (
 
 
 def keep_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
-    """Move the whole store to the quarantined files, so that it is never served again. Return its new path. Blocks."""
+    """Move the whole store into quarantine, so that it is never served again. Return its new path. Blocks."""
     # Without its manifest, what a crash leaves of the store cannot be opened.
     names = sorted(disk.list(data_dir.store), key=lambda name: name != MANIFEST)
     return Quarantine(disk, data_dir.path).add(DIFFERED, (os.path.join(data_dir.store, name) for name in names), reason)
@@ -321,8 +321,10 @@ class StoreRepair:
         damaged = {MANIFEST, os.path.basename(self._damage.path)} & {*self._disk.list(directory)}
         if damaged:
             paths = [os.path.join(directory, name) for name in sorted(damaged)]
-            logger.info("the damaged files are kept in %s", self._quarantine.add(DAMAGED, paths, self._damage.problem))
-        failpoint("repair-kept")
+            logger.info(
+                "the damaged files are quarantined in %s", self._quarantine.add(DAMAGED, paths, self._damage.problem)
+            )
+        failpoint("repair-quarantined")
         loaded.store.backend.install()
 
 

@@ -9,7 +9,7 @@ from raftkv.server.gateway.metrics import counter, gauge, missing_space
 
 
 class RepairStatus:
-    """The repairs so far, and the files that they have kept."""
+    """The repairs so far, and the files that they have quarantined."""
 
     def __init__(self) -> None:
         self.repairs = 0
@@ -34,7 +34,7 @@ class RepairStatus:
         self.repairs += 1
 
     def count(self, quarantine: Quarantine) -> None:
-        """Count the directories with files that are kept for inspection. Blocks."""
+        """Count the directories with quarantined files. Blocks."""
         self._quarantined = {
             kind: len([*filter(quarantine.files, quarantine.directories(kind))]) for kind in (DAMAGED, DIFFERED, LOST)
         }
@@ -53,6 +53,6 @@ class RepairStatus:
         missing = "" if self._space_check is None else missing_space({"repair": self._space_check.missing_bytes})
         own = (
             counter("raftkv_store_repairs_total", "Stores replaced with that of another member.", self.repairs),
-            gauge("raftkv_quarantined_directories", "Directories with files that are kept for inspection.", counts),
+            gauge("raftkv_quarantined_directories", "Directories with quarantined files.", counts),
         )
         return "".join((*own, missing)).encode()

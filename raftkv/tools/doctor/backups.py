@@ -28,7 +28,7 @@ def old_backup(facts: Facts) -> Iterator[Finding]:
     if failures := metrics.total("raftkv_backup_failures_total"):
         evidence.append(f"It has counted {plural(failures, 'failure')} of the archive since it started.")
     if metrics.total("raftkv_backup_gaps_total"):
-        evidence.append("It has had to drop changes, so some moments cannot be restored.")
+        evidence.append("It has had to drop changes, so the archive has a gap without restore points.")
     yield Finding(
         "warning",
         "backup-old",

@@ -404,7 +404,7 @@ class Process(SimulatedHost):
         machine, store = self.machine, self.machine.data_dir.store
         differing = None
         if markers.DIFFERS in machine.disk.list(store):
-            # Otherwise the end of a fault would change the files after they have been kept.
+            # Otherwise the end of a fault would change the files after they have been quarantined.
             machine.repair_store()
             differing = machine.disk.synced_files(store)
         self._check_repair()

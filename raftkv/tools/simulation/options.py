@@ -87,7 +87,7 @@ class Options:
     """Keys that a member reads in one event loop iteration."""
     check_seconds: float = 3.0
     scan_seconds: float = 2.0
-    """Pause between two comparisons of the members, and between two scrubs of a store, if the run has `REPAIRS`."""
+    """Pause between two consistency checks, and between two scrubs of a store, if the run has `REPAIRS`."""
     limits: dict[str, float] = field(default_factory=dict)
     """Constants that are smaller than in a real member, as in `LIMITS`."""
     compares_changes: bool = True

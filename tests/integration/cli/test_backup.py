@@ -35,7 +35,7 @@ CONTENTS = {
     5: {"b": "2", "c": "3"},
 }
 """The keys of each revision. Each revision is archived before the next one is written."""
-NEAREST = re.compile(r"the nearest moment that can be restored is revision (\d+) at (\S+) \((.+)\)")
+NEAREST = re.compile(r"the nearest restore point is revision (\d+) at (\S+) \((.+)\)")
 
 
 class Archive(NamedTuple):
@@ -125,7 +125,7 @@ def contents(file: Path) -> dict[str, str]:
 
 
 def exported(archive: Archive, file: Path, *flags: str) -> tuple[int, str]:
-    """Export a moment, check its keys, and return its revision and time. The file is removed."""
+    """Export a restore point, check its keys, and return its revision and time. The file is removed."""
     printed = json.loads(succeeded(raftctl("backup", "export", archive.url, str(file), "-w", "json", *flags)))
     assert contents(file) == CONTENTS[printed["revision"]]
     assert (printed["totalKey"], printed["totalSize"]) == (len(contents(file)), file.stat().st_size)
@@ -144,7 +144,7 @@ def refused(archive: Archive, file: Path, *flags: str, status: int = 1) -> str:
 
 
 def check_nearest(archive: Archive, file: Path, error: str, *flags: str) -> int:
-    """Check that the moment in an error can be restored, by its flags and by its time. Return its revision."""
+    """Check that the restore point in an error can be restored, by its flags and by its time. Return its revision."""
     named = NEAREST.search(error)
     assert named is not None, error
     assert exported(archive, file, *named[3].split(), *flags)[0] == int(named[1])
@@ -283,7 +283,7 @@ def test_wrong_flags(archive: Archive, file: Path, flags: list[str], status: int
     ("flags", "revision"),
     [(["--rev", "0"], 1), (["--rev", "6"], 5), (["--time", "24h ago"], 1), (["--time", "0s ago"], 5)],
 )
-def test_a_moment_that_is_not_covered(archive: Archive, file: Path, flags: list[str], revision: int) -> None:
+def test_a_restore_point_that_is_not_covered(archive: Archive, file: Path, flags: list[str], revision: int) -> None:
     error = refused(archive, file, *flags)
     assert "does not cover" in error
     assert check_nearest(archive, file, error) == revision

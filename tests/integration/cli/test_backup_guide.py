@@ -32,11 +32,11 @@ WALK = (
     "To a directory",
     "See what can be restored",
     "Verify the archive",
-    "Restore an earlier moment",
+    "Restore to a point in time",
     "Timelines",
     "Recover from a lost site",
     "Restore into etcd",
-    "If a moment cannot be restored",
+    "If a restore point is unavailable",
 )
 """Headings of the sections that continue one another."""
 

@@ -99,7 +99,7 @@ def test_a_full_disk_is_named(cluster: Cluster) -> None:
     assert first["summary"] == f"The disk of {victim.name} is full, so the whole cluster refuses puts."
 
 
-def test_a_repair_is_named_and_so_are_the_files_that_it_keeps(cluster: Cluster) -> None:
+def test_a_repair_is_named_and_so_are_the_files_that_it_quarantines(cluster: Cluster) -> None:
     victim = cluster.followers()[0]
     with cluster.kill(victim):
         flip_bit(victim.data / "member/store" / MANIFEST, 20)

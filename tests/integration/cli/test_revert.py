@@ -327,8 +327,8 @@ def test_progress_is_shown_on_a_terminal(keys: Keys) -> None:
 @pytest.mark.parametrize(
     ("flags", "error"),
     [
-        ((), "give the moment"),
-        (("--rev", "0"), "give the moment"),
+        ((), "give the restore point"),
+        (("--rev", "0"), "give the restore point"),
         (("--rev", "2", "--time", "1m ago"), "cannot be used together"),
         (("--time", "1m ago"), "--time needs an archive"),
         (("--time", "1m ago", "--from", "backup.db"), "--time needs an archive"),
@@ -342,7 +342,7 @@ def test_invalid_flags_are_refused_before_connecting(flags: tuple[str, ...], err
 
 
 def archived(url: str, revision: int) -> RestorePoint:
-    """Wait until an archive ends with a revision, and return its last moment."""
+    """Wait until an archive ends with a revision, and return its last restore point."""
 
     def last() -> RestorePoint | None:
         return next(

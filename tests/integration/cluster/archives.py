@@ -80,7 +80,7 @@ def wait_archived(bucket: Bucket, revision: int, *, other_than: str = "") -> Spa
 
 
 def exported_keys(bucket: Bucket, target: Target, directory: Path) -> dict[bytes, bytes]:
-    """Export a moment of an unencrypted archive to `directory`/exported.db, and return its keys and values."""
+    """Export a restore point of an unencrypted archive to `directory`/exported.db, and return its keys and values."""
     path = str(directory / "exported.db")
     export(bucket, BlockDecoder(), target, path)
     with EtcdFile(path) as file:

@@ -170,7 +170,7 @@ def remove_the_votes(member: Process) -> None:
 
 
 @pytest.mark.parametrize("lose", [remove_the_log, remove_the_votes])
-def test_old_files_are_kept_after_a_loss_of_the_log(three: Cluster, lose: Callable[[Process], None]) -> None:
+def test_old_files_are_quarantined_after_a_loss_of_the_log(three: Cluster, lose: Callable[[Process], None]) -> None:
     member = three.members[0]
     before = listed(member)
     member.stop()

@@ -47,7 +47,7 @@ def page(member: Process, path: str) -> tuple[int, str]:
         return error.code, error.read().decode()
 
 
-def kept(member: Process) -> dict[str, list[str]]:
+def quarantined(member: Process) -> dict[str, list[str]]:
     return {path.name: sorted(os.listdir(path)) for path in sorted(member.data.glob("member/quarantine/*"))}
 
 
@@ -94,7 +94,7 @@ def test_a_member_that_reads_a_damaged_value_is_repaired(three: Cluster, role: s
     assert (victim.pid, victim.status().member_id) == (pid, before.member_id)
     assert three.leader() is not victim
     assert role == "follower" or "transferring leadership" in victim.log()[logged:]
-    assert list(kept(victim).values())[-1] == [path.name, MANIFEST, "reason.txt"]
+    assert list(quarantined(victim).values())[-1] == [path.name, MANIFEST, "reason.txt"]
     assert "raftkv_store_repairs_total 0" not in page(victim, "/metrics")[1]
 
 
@@ -125,10 +125,10 @@ def test_a_store_that_cannot_be_opened_is_repaired_and_few_files_are_kept(three:
         damage(victim)
         victim.start()
         check_returned(three, victim, repairs + 1)
-    assert len(kept(victim)) == 3
+    assert len(quarantined(victim)) == 3
 
 
-@pytest.mark.parametrize("step", ["snapshot-received", "repair-confirmed", "repair-recorded", "repair-kept"])
+@pytest.mark.parametrize("step", ["snapshot-received", "repair-confirmed", "repair-recorded", "repair-quarantined"])
 def test_a_crash_during_a_repair_loses_nothing(three: Cluster, step: str) -> None:
     victim = follower_of(three)
     victim.stop()
@@ -314,7 +314,7 @@ def test_without_a_healthy_majority_nothing_is_deleted(tmp_path: Path) -> None:
         assert (status, "this member is being repaired" in text) == (503, True)
         assert 'raftkv_member_state{state="repairing"} 1' in page(victim, "/metrics")[1]
         victim.stop()
-        assert (contents(store_of(victim)), kept(victim)) == (before, {})
+        assert (contents(store_of(victim)), quarantined(victim)) == (before, {})
 
         victim.start()
         down.start()
@@ -337,7 +337,7 @@ def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, f
         check_returned(members, victim)
         with victim.client() as client:
             assert [item.value for item in client.range(prefix="good").items] == [b"value"]
-        assert list(kept(victim)) == ["0001-differed"]
+        assert list(quarantined(victim)) == ["0001-differed"]
         with closing(Backend(str(victim.data / "member/quarantine/0001-differed"))) as old:
             assert any(b"vaLue" in record for *_, record in old.view().records())
 
@@ -348,12 +348,12 @@ def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, f
             victim.start()
             assert victim.wait() == 1
             assert "has differed from a majority again" in victim.log().splitlines()[-1]
-        assert list(kept(victim)) == ["0001-differed", "0002-differed"]
+        assert list(quarantined(victim)) == ["0001-differed", "0002-differed"]
         with members.leader().client() as client:
             client.put("the others", "continue")
 
         assert "To allow another repair, move these directories away" in victim.log().splitlines()[-1]
-        for name in kept(victim):
+        for name in quarantined(victim):
             (victim.data / "member/quarantine" / name).rename(tmp_path / name)
         victim.start()
         check_returned(members, victim, 2)
@@ -380,7 +380,7 @@ def test_a_member_that_has_differed_twice_does_not_rejoin_either(tmp_path: Path)
             assert former in [member.id for member in client.admin.members()]
 
 
-def test_a_store_that_differs_is_kept_with_the_writes_since_its_last_flush(tmp_path: Path) -> None:
+def test_a_store_that_differs_is_quarantined_with_the_writes_since_its_last_flush(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *STABLE_LEADER) as members:
         fill(members)
         victim = follower_of(members)
@@ -464,7 +464,7 @@ def test_without_a_majority_that_agrees_all_members_get_the_alarm(tmp_path: Path
         members.start()
         with members.client() as client:
             until(lambda: client.admin.alarms() == [Alarm(one, "CORRUPT") for one in ids], "the alarms are raised")
-        assert [kept(member) for member in members.members] == [{}] * 3
+        assert [quarantined(member) for member in members.members] == [{}] * 3
 
 
 def test_a_failed_read_that_passes_leaves_no_member_damaged(tmp_path: Path) -> None:

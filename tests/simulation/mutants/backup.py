@@ -17,7 +17,7 @@ from tests.simulation.mutants.registry import replaces, searched
 @searched("I40", "I41", seeds=40, faults="backup,crash")
 @replaces(Archiver, "_follow")
 def followers_trim_too_much(original: Any) -> Any:
-    """At a marker, a follower forgets its whole backlog, including what is not archived yet."""
+    """At a timeline marker, a follower forgets its whole backlog, including what is not archived yet."""
 
     def follow(self: Any, marker: log_pb2.TimelineMarker) -> None:
         original(self, marker)

@@ -196,10 +196,10 @@ def members_in_repair_forget_votes(original: Any) -> Any:
 def does_not_fetch_values(original: Any) -> Any:
     """The transfer of a snapshot ends at a damaged value."""
 
-    async def borrow(self: Any, wanted: Any) -> bytes:
+    async def fetch_value(self: Any, wanted: Any) -> bytes:
         raise wanted.damage
 
-    return borrow
+    return fetch_value
 
 
 @staged("tests/simulation/test_repair.py")
@@ -240,7 +240,7 @@ def does_not_scrub(original: Any) -> Any:
 @searched("I34", seeds=20, faults="differing-state")
 @replaces(Quarantine, "add")
 def deletes_differing_stores(original: Any) -> Any:
-    """Of a store that has differed, the segments are not kept."""
+    """Of a store that has differed, the segments are not quarantined."""
     return lambda self, kind, paths, reason: original(self, kind, [p for p in paths if not p.endswith(".seg")], reason)
 
 

@@ -26,7 +26,7 @@ def decoded(data: bytes, *identities: str) -> list[bytes]:
     return list(BlockDecoder(identities).decode("object", data))
 
 
-def test_concatenated_blocks_are_checked_without_a_key_and_open_in_order(encoder: BlockEncoder) -> None:
+def test_concatenated_blocks_are_checked_without_a_key_and_decoded_in_order(encoder: BlockEncoder) -> None:
     contents = [b"first", b"", LARGE, b"last"]
     merged = b"".join(map(encoder.encode, contents))
     check_blocks("object", merged)

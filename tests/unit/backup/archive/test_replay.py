@@ -1,4 +1,4 @@
-"""Reading an archive: which moment a target means, and which errors it meets."""
+"""Reading an archive: which restore point a target means, and which errors it meets."""
 
 import asyncio
 import re
@@ -135,20 +135,20 @@ def shorten(world: World, name: str) -> None:
 @pytest.mark.parametrize("fault", [remove, flip, exchange, alienate, shorten])
 @pytest.mark.parametrize("target", [Target(), Target(revision=10)])
 @in_virtual_time
-async def test_an_error_names_a_moment_that_can_be_restored(
+async def test_an_error_names_a_usable_restore_point(
     tmp_path: Path, fault: Callable[[World, str], None], target: Target
 ) -> None:
     async with World(tmp_path) as world:
         await world.write(10, pause=1)
         fault(world, holding(world, 6).name)
         (out := tmp_path / "out").mkdir()
-        with pytest.raises(ArchiveError, match="nearest moment") as error:
+        with pytest.raises(ArchiveError, match="nearest restore point") as error:
             export(world.bucket, BlockDecoder(), target, str(out / "file"))
         assert not list(out.iterdir())
         (revision,) = map(int, re.findall(r"--rev (\d+)", str(error.value)))
         assert revision in (5, 6)
         world.check_restores(revision)
-        with pytest.raises(ArchiveError, match="nearest moment"):
+        with pytest.raises(ArchiveError, match="nearest restore point"):
             verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
 
 

@@ -172,7 +172,7 @@ class World:
         shutil.rmtree(directory)
 
     def check_restores(self, revision: int | None = None) -> None:
-        """Check that a revision, by default the newest moment, is restored as the member has it."""
+        """Check that a revision, by default the newest restore point, is restored as the member has it."""
         with self.restored(revision=revision) as replay:
             assert replay.store.revision == (revision or self.store.revision)
             assert keys_of(replay.store) == keys_of(self.store, revision or 0)

@@ -17,7 +17,7 @@ def test_the_stream_is_complete_although_every_segment_is_lost(length: int) -> N
     for path, image in stores.files(disk).items():
         if path.endswith(".seg"):
             disk.damage(path, bytes(len(image)))
-    packer, stream, borrowed = Packer(damaged), b"", 0
+    packer, stream, fetched = Packer(damaged), b"", 0
     while len(stream) < packer.size_bytes:
         if (missing := packer.missing) is not None:
             with pytest.raises(StoreDamaged, match="checksum"):
@@ -28,11 +28,11 @@ def test_the_stream_is_complete_although_every_segment_is_lost(length: int) -> N
             assert missing.matches(value)
             assert not missing.matches(value[:-1] + b"?")
             packer.supply(value)
-            borrowed += 1
+            fetched += 1
         with contextlib.suppress(StoreDamaged):
             stream += packer.read(length)
     assert stream == expected
-    assert borrowed == sum(bool(value) for *_, value in lender.view().records())
+    assert fetched == sum(bool(value) for *_, value in lender.view().records())
 
 
 def test_a_compacted_value_is_not_lent() -> None:

@@ -480,7 +480,7 @@ def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: W
     assert "accept-loss" not in str(world.findings()), "one member is no majority"
 
 
-def test_damage_and_what_repairs_have_kept(world: World) -> None:
+def test_damage_and_what_repairs_have_quarantined(world: World) -> None:
     world.metric(1, "raftkv_store_damaged", 1)
     world.metric(2, 'raftkv_quarantined_directories{kind="differed"}', 1)
     world.metric(3, 'raftkv_quarantined_directories{kind="differed"}', 0)
