@@ -35,7 +35,7 @@ from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.recovery import markers, rejoin
-from raftkv.server.recovery.repair import StoreRepair, keep_differing_store, other_urls
+from raftkv.server.recovery.repair import StoreRepair, other_urls, quarantine_differing_store
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.store.engine import StoreDamaged
 
@@ -311,8 +311,8 @@ class MemberLifecycle:
             await self._repair(cause)
         else:
             # The member then finds its store missing, and repairs that.
-            keep = partial(keep_differing_store, self._host.disk, self._data_dir, str(cause))
-            logger.warning("the store that differed is quarantined in %s", await self._host.blocking(keep))
+            quarantine = partial(quarantine_differing_store, self._host.disk, self._data_dir, str(cause))
+            logger.warning("the store that differed is quarantined in %s", await self._host.blocking(quarantine))
         await self._end_run()
 
     async def _end_run(self) -> None:

@@ -29,7 +29,7 @@ from raftkv.server.datadir.quarantine import DIFFERED, LOST, Quarantine
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import check_cluster_version
-from raftkv.server.recovery.repair import keep_differing_store
+from raftkv.server.recovery.repair import quarantine_differing_store
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk
@@ -308,7 +308,7 @@ def start_anew(
         _make_room_for_quarantine(disk, data_dir, wanted_bytes)
     if markers.DIFFERS in disk.list(data_dir.store) or quarantine.unfinished(DIFFERED):
         # Among the other old files, it could be deleted for space.
-        keep_differing_store(disk, data_dir, "it differed from a majority")
+        quarantine_differing_store(disk, data_dir, "it differed from a majority")
     paths = [os.path.join(part, name) for part in (data_dir.wal, data_dir.store) for name in disk.list(part)]
     if known_peers.FILE in disk.list(data_dir.path):
         paths.append(os.path.join(data_dir.path, known_peers.FILE))

@@ -67,7 +67,7 @@ _WITHOUT_MAJORITY = (
 )
 
 
-def keep_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
+def quarantine_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
     """Move the whole store into quarantine, so that it is never served again. Return its new path. Blocks."""
     # Without its manifest, what a crash leaves of the store cannot be opened.
     names = sorted(disk.list(data_dir.store), key=lambda name: name != MANIFEST)
@@ -200,7 +200,7 @@ class StoreRepair:
 
     def _check_history(self) -> None:
         if self._quarantine.unfinished(DIFFERED):
-            keep_differing_store(self._disk, self._data_dir, "it differed from a majority")
+            quarantine_differing_store(self._disk, self._data_dir, "it differed from a majority")
         self._quarantine.check_differences()
 
     async def _fetch(self, url: str, source: NodeId, *, as_leader: bool) -> str | None:

@@ -17,7 +17,7 @@ from raftkv.raft import Entry, EntryKind, LostEntries
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.recovery.markers import write_marker
-from raftkv.server.recovery.repair import keep_differing_store
+from raftkv.server.recovery.repair import quarantine_differing_store
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
@@ -338,7 +338,7 @@ def test_a_store_that_differed_is_salvaged_until_a_repair_has_replaced_it(source
     source.close()
     data_dir = DataDir(str(source.root))
     write_marker(OsDisk(), data_dir, StateDiffers())
-    keep_differing_store(OsDisk(), data_dir, "a test")
+    quarantine_differing_store(OsDisk(), data_dir, "a test")
     (problem,) = saved(source)[0].lost
     assert "has differed" in problem
 
