@@ -117,7 +117,7 @@ def test_concurrent_calls_share_a_connection_and_end_in_any_order(run: Run) -> N
     async def scenario() -> None:
         async with served() as (pool, peer):
             tasks = [start_call(pool, peer, b"q%d" % number) for number in range(20)]
-            await peer.until(lambda: len(peer.ended) == 20)
+            await until(lambda: len(peer.ended) == 20)
             wanted = {":method": "POST", ":path": METHOD, ":scheme": "http", "te": "trailers", "some-name": "x"}
             for stream in sorted(peer.ended, reverse=True):
                 assert wanted.items() <= peer.headers[stream].items()
@@ -137,7 +137,7 @@ def test_large_requests_and_responses_respect_flow_control(window: int, run: Run
         answer = bytes(10 << 20)
         async with served(window) as (pool, peer):
             tasks = [start_call(pool, peer, message), start_call(pool, peer, message[::-1])]
-            await peer.until(lambda: len(peer.ended) == 2)
+            await until(lambda: len(peer.ended) == 2)
             assert sorted(peer.bodies.values()) == sorted((framed(message), framed(message[::-1])))
             for stream in sorted(peer.ended):
                 await peer.answer(stream, answer)
@@ -154,7 +154,7 @@ def test_a_grpc_status_differs_from_a_transport_error(run: Run, monkeypatch: pyt
                 (3, [("grpc-status", "77")], "UNKNOWN"),
             ):
                 task = start_call(pool, peer, b"x")
-                await peer.until(lambda stream=stream: stream in peer.ended)
+                await until(lambda stream=stream: stream in peer.ended)
                 peer.h2.send_headers(stream, [(":status", "200"), *headers], end_stream=True)
                 peer.flush()
                 with pytest.raises(StatusError) as status:
@@ -165,20 +165,20 @@ def test_a_grpc_status_differs_from_a_transport_error(run: Run, monkeypatch: pyt
                 (7, [(":status", "200"), ("grpc-status", "0")], "not a single message"),
             ):
                 task = start_call(pool, peer, b"x")
-                await peer.until(lambda stream=stream: stream in peer.ended)
+                await until(lambda stream=stream: stream in peer.ended)
                 peer.h2.send_headers(stream, headers, end_stream=True)
                 peer.flush()
                 with pytest.raises(ConnectionError, match=words):
                     await task
             task = start_call(pool, peer, b"x")
-            await peer.until(lambda: 9 in peer.ended)
+            await until(lambda: 9 in peer.ended)
             peer.h2.reset_stream(9, 2)
             peer.flush()
             with pytest.raises(ConnectionError, match="reset with HTTP/2 error 2"):
                 await task
             monkeypatch.setattr(connection, "MAX_ANSWER_BYTES", 100)
             task = start_call(pool, peer, b"x")
-            await peer.until(lambda: 11 in peer.ended)
+            await until(lambda: 11 in peer.ended)
             await peer.answer(11, bytes(200))
             with pytest.raises(ConnectionError, match="larger than 100 bytes"):
                 await task
@@ -192,10 +192,10 @@ def test_a_call_that_times_out_is_reset_and_others_continue(run: Run) -> None:
         async with served() as (pool, peer):
             patient = start_call(pool, peer, b"patient")
             # The short timeout must not include the time to connect.
-            await peer.until(lambda: 1 in peer.ended)
+            await until(lambda: 1 in peer.ended)
             with pytest.raises(ConnectionError, match=r"no response within 0\.2 s"):
                 await start_call(pool, peer, b"late", 0.2)
-            await peer.until(lambda: peer.reset == {3})
+            await until(lambda: peer.reset == {3})
             assert peer.headers[3]["grpc-timeout"] == "200m"
             await peer.answer(1, b"yes")
             assert await patient == b"yes"
@@ -212,13 +212,13 @@ def test_calls_fail_with_their_connection_and_the_next_call_opens_a_new_one(run:
             ):
                 peer.ended.clear()
                 task = start_call(pool, peer, b"x")
-                await peer.until(lambda: peer.ended)
+                await until(lambda: peer.ended)
                 lost()
                 with pytest.raises(ConnectionError):
                     await task
             peer.ended.clear()
             tasks = [start_call(pool, peer, b"before"), start_call(pool, peer, b"after")]
-            await peer.until(lambda: len(peer.ended) == 2)
+            await until(lambda: len(peer.ended) == 2)
             peer.h2.close_connection(last_stream_id=1)
             peer.flush()
             with pytest.raises(ConnectionError, match="refuses calls"):
@@ -228,7 +228,7 @@ def test_calls_fail_with_their_connection_and_the_next_call_opens_a_new_one(run:
                 await tasks[0]
             assert peer.connections == 3
             task = start_call(pool, peer, b"x")
-            await peer.until(lambda: peer.connections == 4)
+            await until(lambda: peer.connections == 4)
             pool.close()
             with pytest.raises(ConnectionError, match="closed here"):
                 await task
@@ -260,7 +260,7 @@ def test_a_connection_that_receives_data_does_not_time_out(monkeypatch: pytest.M
     async def scenario() -> None:
         async with served(1 << 24) as (pool, peer):
             task = start_call(pool, peer, b"x")
-            await peer.until(lambda: peer.ended)
+            await until(lambda: peer.ended)
             (client,) = pool._made
             monkeypatch.setattr(connection, "PONG_SECONDS", 3600.0)
             client._ping()
@@ -286,10 +286,10 @@ def test_a_connection_without_free_stream_ids_is_replaced_but_completes_its_call
             tasks = []
             for stream in (1, 3, 5):
                 tasks.append(start_call(pool, peer, b"x"))
-                await peer.until(lambda wanted=stream: wanted in peer.ended)
+                await until(lambda wanted=stream: wanted in peer.ended)
             first, first_writer = peer.h2, peer.writer
             again = start_call(pool, peer, b"again")
-            await peer.until(lambda: peer.connections == 2 and peer.bodies[1] == framed(b"again"))
+            await until(lambda: peer.connections == 2 and peer.bodies[1] == framed(b"again"))
             await peer.answer(1, b"new")
             assert await again == b"new"
             peer.h2, peer.writer = first, first_writer
@@ -333,7 +333,7 @@ def test_an_attempt_to_connect_outlives_the_call_that_started_it(run: Run) -> No
                         await start_call(pool, peer, b"x", 0.01)
                 dial.proceed.set()
                 task = start_call(pool, peer, b"x")
-                await peer.until(lambda: peer.ended)
+                await until(lambda: peer.ended)
                 await peer.answer(1, b"yes")
                 assert (await task, dial.attempts) == (b"yes", 1)
 
