@@ -4,6 +4,9 @@ import posixpath
 import re
 from collections.abc import Iterable, Iterator
 
+_FIELDS = {"Args:": "param", "Raises:": "raises"}
+"""Sphinx's name for the entries below each heading of a docstring."""
+
 
 def navigation(contents: str, pages: Iterable[str]) -> str:
     """Return the sidebar. It has the sections and links of `contents`, which is docs/README.md, and then other pages.
@@ -25,15 +28,15 @@ def navigation(contents: str, pages: Iterable[str]) -> str:
 
 
 def restructured(docstring: Iterable[str]) -> Iterator[str]:
-    """Yield a docstring's lines as reStructuredText: `Raises:` as fields, and indented paragraphs as examples."""
-    indented, raises, before = False, False, ""
+    """Yield a docstring as reStructuredText: `Args:` and `Raises:` as fields, and indented paragraphs as examples."""
+    indented, field, before = False, "", ""
     for line in docstring:
-        raises = line == "Raises:" or (raises and line != "")
-        if raises:
-            yield "" if line == "Raises:" else re.sub(r"^    (\w[\w., ]*):", r":raises \1:", line)
+        field = _FIELDS.get(line, field) if line else ""
+        if field:
+            yield "" if line in _FIELDS else re.sub(r"^    (\w[\w., ]*):", rf":{field} \1:", line)
         elif line != "Example:":
             if line.startswith("    ") and not indented and before in ("", "Example:"):
                 yield from ("", ".. code-block:: python", "")
             yield line
-        indented = line.startswith(" ") and not raises if line else indented
+        indented = line.startswith(" ") and not field if line else indented
         before = line
