@@ -31,7 +31,7 @@ class AsyncSession:
         """The lock objects that each task has entered, by their stored names."""
         self._closed = False
         self._connect(settings)
-        forks.PROCESS.add(self)
+        forks.HOOK.add(self)
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a client and its handles cannot be pickled or copied: create one in each process")

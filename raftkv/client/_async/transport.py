@@ -19,8 +19,8 @@ from raftkv.client._core.channels import (
     status,
     stream_ended,
 )
-from raftkv.client._process import forks
-from raftkv.client._process.threads import spawn
+from raftkv.client._process import forks, gates
+from raftkv.client._process.threads import POLL_SECONDS, run_all, spawn
 from raftkv.client.rpcs import A, Metadata, Q, Rpc
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system import processes
@@ -107,7 +107,7 @@ class _Channel:
     def __init__(self, settings: ChannelSettings) -> None:
         self.inherited = False
         """Whether it belongs to the parent process, so that nothing may touch it."""
-        forks.PROCESS.channel_opened()
+        forks.HOOK.channel_opened()
         credentials = settings.credentials()
         self.grpc: Any = (
             grpc.aio.insecure_channel(settings.address, settings.options)
@@ -147,7 +147,7 @@ class Transport:
     def obstacle(self) -> str:
         """Return why this process cannot make calls; empty if it can."""
         # `grpc.aio` does not restart its thread after a fork, and would take the notifications of the parent.
-        return forks.PROCESS.inheritance.value
+        return forks.HOOK.inheritance.value
 
     def check_usable(self) -> None:
         """Bind the transport to the running event loop.
@@ -170,8 +170,8 @@ class Transport:
         """Make a unary call."""
         call = object()
         try:
-            while not forks.ASYNC.admits(call):
-                await asyncio.sleep(forks.POLL_SECONDS)
+            while not gates.ASYNC.admits(call):
+                await asyncio.sleep(POLL_SECONDS)
             channel = self._channels.get(target) or self._open_channel(target)
             response = await (channel.methods.get(rpc.path) or channel.unary(rpc.path))(
                 request.SerializeToString(), timeout=grpc_timeout(seconds), metadata=_converted(metadata)
@@ -184,7 +184,7 @@ class Transport:
             _raise_if_closed()
             raise
         finally:
-            forks.ASYNC.calls.pop(call, None)
+            gates.ASYNC.calls.pop(call, None)
         return parse(rpc, response)
 
     async def read(
@@ -193,8 +193,8 @@ class Transport:
         """Make a call whose response is a stream."""
         entry, call = object(), None
         try:
-            while not forks.ASYNC.admits(entry):
-                await asyncio.sleep(forks.POLL_SECONDS)
+            while not gates.ASYNC.admits(entry):
+                await asyncio.sleep(POLL_SECONDS)
             channel = self._channels.get(target) or self._open_channel(target)
             data = request.SerializeToString()
             call = channel.grpc.unary_stream(rpc.path)(data, timeout=grpc_timeout(seconds), metadata=metadata)
@@ -210,7 +210,7 @@ class Transport:
         finally:
             if call is not None and not channel.inherited:
                 call.cancel()
-            forks.ASYNC.calls.pop(entry, None)
+            gates.ASYNC.calls.pop(entry, None)
 
     def open(
         self,
@@ -222,15 +222,15 @@ class Transport:
         """Open a bidirectional stream."""
         call = object()
         try:
-            if not forks.ASYNC.admits(call):
+            if not gates.ASYNC.admits(call):
                 raise closed_for_fork()
             stream = BidiStream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
         except BaseException:
-            forks.ASYNC.calls.pop(call, None)
+            gates.ASYNC.calls.pop(call, None)
             raise
         self._streams.add(stream)
         stream.reader.add_done_callback(lambda _: self._streams.discard(stream))
-        stream.reader.add_done_callback(lambda _: forks.ASYNC.calls.pop(call, None))
+        stream.reader.add_done_callback(lambda _: gates.ASYNC.calls.pop(call, None))
         return stream
 
     async def close(self) -> None:
@@ -249,7 +249,7 @@ class Transport:
             with contextlib.suppress(RuntimeError):
                 if self._loop.is_closed():
                     closing = [channel.close_idle for channel in self._take_channels()]
-                    spawn("raftkv-channel", lambda: forks.run_all(closing))
+                    spawn("raftkv-channel", lambda: run_all(closing))
                 else:
                     self._loop.call_soon_threadsafe(lambda: _keep(asyncio.create_task(self.close())))
 
@@ -260,7 +260,7 @@ class Transport:
 
     def detach_channels(self) -> list[Callable[[], None]]:
         """Stop using the current channels before a fork, if all are idle. Return the functions that close them."""
-        return [] if forks.ASYNC.threads() else [channel.close_idle for channel in self._take_channels()]
+        return [] if gates.ASYNC.threads() else [channel.close_idle for channel in self._take_channels()]
 
     def disown(self) -> None:
         """Leave all channels to the parent process."""

@@ -1,1 +1,9 @@
-"""Keeps clients working across forks, signals and greenlets."""
+"""Keeps clients working across forks, signals and greenlets, which grpcio does not expect (docs/decisions/0022).
+
+- `forks`: the hook that stops grpcio before a fork.
+- `gates`: tracks running calls, and holds new ones back during a fork.
+- `grpc_threads`: finds out whether grpcio's threads have ended.
+- `interrupts`: releases grpcio's locks after an exception from a signal handler.
+- `greenlets`: adapts grpcio to gevent.
+- `threads`: starts threads and waits for them, without locks.
+"""

@@ -1,9 +1,15 @@
-"""Start threads from places where `threading.Thread.start` is not safe."""
+"""Starting threads and waiting for them where locks are not safe: in finalizers, signal handlers and fork hooks."""
 
 import _thread
 import sys
 import threading
+import time
 from collections.abc import Callable
+
+from raftkv.system import clocks
+
+POLL_SECONDS = 0.002
+"""Time between checks of a condition, both in a fork and in the calls that wait for it."""
 
 
 def are_greenlets() -> bool:
@@ -26,3 +32,20 @@ def spawn(name: str, function: Callable[[], object]) -> None:
         _thread.start_new_thread(function, ())
     else:
         _thread.start_new_thread(lambda: threading.Thread(target=function, name=name, daemon=True).start(), ())
+
+
+def run_all(functions: list[Callable[[], None]]) -> None:
+    """Call the functions, and remove each when it has returned, so that another thread can wait for an empty list."""
+    while functions:
+        functions[-1]()
+        functions.pop()
+
+
+def poll_until(condition: Callable[[], bool], seconds: float) -> bool:
+    """Wait up to `seconds` for a condition, even if a test has frozen time. Return whether it holds."""
+    deadline = clocks.real_monotonic() + seconds
+    while not condition():
+        if clocks.real_monotonic() >= deadline:
+            return False
+        time.sleep(POLL_SECONDS)
+    return True

@@ -24,8 +24,8 @@ from raftkv.client._core.channels import (
     status,
     stream_ended,
 )
-from raftkv.client._process import forks, greenlets, interrupts
-from raftkv.client._process.threads import are_greenlets, spawn
+from raftkv.client._process import forks, gates, greenlets, interrupts
+from raftkv.client._process.threads import POLL_SECONDS, are_greenlets, run_all, spawn
 from raftkv.client._sync.runtime import Signal
 from raftkv.client.rpcs import A, Metadata, Q, Rpc
 from raftkv.protocol.status import Code, StatusError
@@ -48,11 +48,11 @@ class _Channel:
         """Whether it is being closed because of a fork."""
         self.inherited = False
         """Whether it belongs to the parent process, so that nothing may touch it."""
-        self._futures = forks.PROCESS.inheritance is forks.Inheritance.RUNNING
+        self._futures = forks.HOOK.inheritance is forks.Inheritance.RUNNING
         if are_greenlets():
             self._futures = True
             greenlets.prepare(self)
-        forks.PROCESS.channel_opened()
+        forks.HOOK.channel_opened()
         credentials = settings.credentials()
         self.grpc: Any = (
             grpc.insecure_channel(settings.address, settings.options)
@@ -145,7 +145,7 @@ class _Responses:
     def run(self) -> None:
         end: Exception | None = None
         try:
-            _enter(forks.WRITES, self)
+            _enter(gates.WRITES, self)
             self._call = self._start()
             while not self._closed and (response := next(self._call, None)) is not None:
                 self._ready.append(response)
@@ -155,7 +155,7 @@ class _Responses:
             end = _as_status(error) or error
         finally:
             self._cancel()
-            forks.WRITES.calls.pop(self, None)
+            gates.WRITES.calls.pop(self, None)
             self._ready.append(end)
             self._changed.notify()
 
@@ -174,7 +174,7 @@ class _Responses:
     def close(self) -> None:
         self._closed = True
         self._changed.notify()
-        if self in forks.WRITES.calls:
+        if self in gates.WRITES.calls:
             with contextlib.suppress(RuntimeError):
                 spawn(_THREAD, self._cancel)
 
@@ -194,7 +194,7 @@ class Transport:
 
     def obstacle(self) -> str:
         """Return why this process cannot make calls; empty if it can."""
-        inheritance = forks.PROCESS.inheritance
+        inheritance = forks.HOOK.inheritance
         return inheritance.value if inheritance is forks.Inheritance.DAMAGED else ""
 
     def check_usable(self) -> None:
@@ -208,12 +208,12 @@ class Transport:
 
     def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
         """Make a unary call."""
-        gate, call = forks.READS if rpc.repeatable else forks.WRITES, object()
+        gate, call = gates.READS if rpc.repeatable else gates.WRITES, object()
         while True:
             channel, begun = None, time.monotonic()
             try:
                 while not gate.admits(call):
-                    time.sleep(forks.POLL_SECONDS)
+                    time.sleep(POLL_SECONDS)
                 channel = self._channels.get(target) or self._open_channel(target)
                 return parse(rpc, channel.call(rpc.path, request.SerializeToString(), seconds, metadata))
             except BaseException as error:
@@ -256,12 +256,12 @@ class Transport:
         """Open a bidirectional stream. The main thread must not call this."""
         call = object()
         try:
-            _enter(forks.READS, call)
+            _enter(gates.READS, call)
             return BidiStream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
         except ValueError as error:
             raise _as_status(error) or error from None
         finally:
-            forks.READS.calls.pop(call, None)
+            gates.READS.calls.pop(call, None)
 
     def close(self) -> None:
         """Close all channels. This cancels their calls."""
@@ -305,9 +305,9 @@ class Transport:
             raise channel_closed()
 
 
-def _enter(gate: forks.Gate, call: object) -> None:
+def _enter(gate: gates.Gate, call: object) -> None:
     while not gate.admits(call):
-        time.sleep(forks.POLL_SECONDS)
+        time.sleep(POLL_SECONDS)
 
 
 def _as_status(error: BaseException) -> StatusError | None:
@@ -325,7 +325,7 @@ def _close(channels: list[_Channel], seconds: float) -> None:
     closing, finished = [channel.close for channel in channels], Signal()
 
     def run() -> None:
-        forks.run_all(closing)
+        run_all(closing)
         finished.notify()
 
     # While the interpreter exits, threads do not start, and the system is about to close the connections.

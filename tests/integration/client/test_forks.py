@@ -51,6 +51,18 @@ def test_the_example_of_the_guide_runs(live: str, monkeypatch: pytest.MonkeyPatc
         assert process.communicate(timeout=WAIT_SECONDS)[0].splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
 
 
+def test_the_first_client_installs_the_hook() -> None:
+    code = """
+from raftkv.system import processes
+processes.register_at_fork = lambda **hooks: print("installed")
+from raftkv.client import Client
+print("imported")
+Client("localhost:1"), Client("localhost:1")
+"""
+    with started("-c", code) as process:
+        assert process.communicate(timeout=WAIT_SECONDS)[0].split() == ["imported", "installed"]
+
+
 def test_inherited_handles_raise_in_the_child_and_go_on_in_the_parent(live: str, prefix: str, first: str) -> None:
     assert run(forks.handles, live, prefix, first=first) == "the parent goes on\n"
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 import grpc
 
 from raftkv.client import AsyncClient, Client, Closed, LeadershipLost, LeaseLost, LockLost, codecs, rpcs
-from raftkv.client._process import forks
+from raftkv.client._process import gates
 from raftkv.client._process.threads import are_greenlets
 from raftkv.pb import rpc_pb2
 from tests.integration.client.programs import WAIT_SECONDS, eventually, raises
@@ -267,8 +267,8 @@ def frozen(endpoint: str, prefix: str, member: int) -> None:
         use(client, prefix)
 
     for gate, call, status in (
-        (forks.READS, lambda: client.get(prefix), 0),
-        (forks.WRITES, lambda: client.put(prefix, ""), REFUSED),
+        (gates.READS, lambda: client.get(prefix), 0),
+        (gates.WRITES, lambda: client.put(prefix, ""), REFUSED),
     ):
         os.kill(member, signal.SIGSTOP)
         with repeating(call):
