@@ -6,8 +6,9 @@ tolerates any order, but rejects an append that overtakes another, which costs a
 
 Sending never blocks, and memory use is limited. A full lane drops the newest message, so that the remaining ones are
 contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
-because only the latest heartbeat or vote request matters, and each failed attempt to connect empties the bulk lane. A
-loss is reported once, and again only after messages have flowed.
+because only the latest heartbeat or vote request matters. A failed attempt to connect empties the bulk lane, including
+forwarded writes, unless the peer has called meanwhile. A loss is reported once, and again only after messages have
+flowed.
 
 A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
 one with the new commit index. The next entry carries that index as well, so during such a series the silent append
