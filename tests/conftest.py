@@ -2,6 +2,7 @@
 
 import logging
 import os
+import random
 import signal
 import sys
 from collections.abc import Generator, Iterator
@@ -82,6 +83,12 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     report = yield
     skips.fail_in_ci(report)
     return report
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item) -> None:
+    """Seed `random` with the name of the test, so that each run chooses the same faults. Soak tests get new seeds."""
+    random.seed(None if item.get_closest_marker("soak") else item.nodeid)
 
 
 listener = secrets.Listener()

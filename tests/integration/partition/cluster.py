@@ -36,7 +36,7 @@ class FaultyCluster(Cluster):
     """A cluster that has not started yet.
 
     It uses namespaces unless they are not permitted, `proxies` is set, or RAFTKV_PARTITION=proxies.
-    RAFTKV_PARTITION_SEED is the seed for faults of messages; by default it is random.
+    RAFTKV_PARTITION_SEED is the seed for faults of messages. By default, only soak tests get a new one in each run.
     """
 
     def __init__(self, directory: Path, size: int, *, proxies: bool) -> None:

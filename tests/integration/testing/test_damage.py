@@ -37,4 +37,4 @@ def test_a_fault_hits_bytes_that_are_in_use(tmp_path: Path, fault: str, seed: in
 
 def test_unknown_arguments_are_refused(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="choose one of flip"):
-        damage_file(tmp_path, "wal", "flip", random.Random())
+        damage_file(tmp_path, "wal", "flip", random.Random(0))

@@ -41,7 +41,8 @@ class Shell:
     """One session of bash. The pages' ports are kept, and are free because the loopback address is a random one."""
 
     def __init__(self, directory: Path) -> None:
-        self.host = "127." + ".".join(str(random.randint(1, 254)) for _ in range(3))
+        # Not seeded, because two runs on one machine need different addresses.
+        self.host = "127." + ".".join(str(random.SystemRandom().randint(1, 254)) for _ in range(3))
         constraints = directory.parent / "constraints"
         constraints.write_text("\n".join(pins("dev")))
         variables = environment(

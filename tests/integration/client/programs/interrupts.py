@@ -18,6 +18,7 @@ from tests.integration.client.programs import WAIT_SECONDS, eventually
 from tests.integration.client.programs.forks import in_child, use
 
 TTL = 2
+RANDOM = random.Random(0)
 
 
 def _works_in_another_thread(client: Client, prefix: str) -> None:
@@ -38,7 +39,7 @@ def in_watch(endpoint: str, prefix: str) -> None:
     deadline = time.monotonic() + WAIT_SECONDS
     while len(events) < len(names) and time.monotonic() < deadline:
         with contextlib.suppress(KeyboardInterrupt):
-            signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-4, 1e-3))
+            signal.setitimer(signal.ITIMER_REAL, RANDOM.uniform(1e-4, 1e-3))
             events.extend(itertools.islice(watch, len(names) - len(events)))
             signal.setitimer(signal.ITIMER_REAL, 0)
     assert [event.key for event in events] == names
@@ -57,7 +58,7 @@ def at_random(endpoint: str, prefix: str, count: int) -> None:
         at_entry = frame.f_lineno == frame.f_code.co_firstlineno and "raftkv" in frame.f_code.co_filename
         if at_entry and frame.f_code.co_name in ("__enter__", "__exit__", "kept"):
             return
-        raised.append(random.choice((TimeoutError, KeyboardInterrupt))())
+        raised.append(RANDOM.choice((TimeoutError, KeyboardInterrupt))())
         raise raised[-1]
 
     def lock() -> None:
@@ -96,7 +97,7 @@ def at_random(endpoint: str, prefix: str, count: int) -> None:
         for _ in range(count):
             before, caught = len(raised), None
             try:
-                signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-6, min(durations)))
+                signal.setitimer(signal.ITIMER_REAL, RANDOM.uniform(1e-6, min(durations)))
                 operation()
                 signal.setitimer(signal.ITIMER_REAL, 0)
             except (TimeoutError, KeyboardInterrupt) as error:
