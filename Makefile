@@ -60,6 +60,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/python scripts/docstrings.py
+	@$(BIN)/python scripts/references.py
 	@$(BIN)/lint-imports --no-cache
 	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|processes|resources|signals|sockets)\.py:' || \
 		{ echo "differences between systems belong in raftkv/system" >&2; exit 1; }
@@ -69,6 +70,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/python scripts/proto.py --check
 	@$(BIN)/python scripts/sync_client.py --check
 	@$(BIN)/python scripts/settings.py --check
+	@$(BIN)/python -m scripts.simulation --check
 	@$(BIN)/python -m scripts.kubernetes.generate --check
 
 format: $(READY) ## format the code and sort its imports
@@ -79,6 +81,7 @@ generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous clie
 	@$(BIN)/python scripts/proto.py
 	@$(BIN)/python scripts/sync_client.py
 	@$(BIN)/python scripts/settings.py
+	@$(BIN)/python -m scripts.simulation
 	@if command -v go >/dev/null; then $(BIN)/python -m scripts.kubernetes.generate; \
 	else echo "Kubernetes' types are not regenerated: Go is not installed"; fi
 
