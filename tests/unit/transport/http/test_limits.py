@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.server.config import Config
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen, unread_responses
+from raftkv.transport.http import limits as http_limits
 from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES
 from raftkv.transport.http.limits import BATCH_WORK
