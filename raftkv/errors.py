@@ -360,7 +360,7 @@ class NotLeader(EtcdError):
 
 
 class LeaderChanged(EtcdError):
-    """The leader changed during the request. Only etcd returns this error."""
+    """The leader changed during the request."""
 
     CODE = Code.UNAVAILABLE
     TEXT = "etcdserver: leader changed"

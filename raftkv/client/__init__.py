@@ -1,4 +1,18 @@
-"""The Python client: `Client` for threads, `AsyncClient` for asyncio. docs/guides/client.md is the guide."""
+"""The Python client: `Client` for threads, `AsyncClient` for asyncio. docs/guides/client.md is the guide.
+
+Import all classes from this package. Its public modules are:
+
+- `codecs`: conversions between values and stored bytes.
+- `errors`: the errors of the client, and what each says about the outcome of a request.
+- `rpcs`: the RPCs of etcd, for raw calls.
+"""
+
+# The private modules:
+#   _async     the asyncio client, in which all logic is written
+#   _sync      the blocking client, generated from it
+#   _core      what both share: requests, failover and settings
+#   _process   forks, signals and greenlets
+#   _results   the types that reads, transactions and watches return
 
 from raftkv.client import codecs
 from raftkv.client._async.admin import AsyncAdmin

@@ -46,7 +46,10 @@ def _blank(kind: type[ClientError]) -> ClientError:
 
 
 class Refused(ClientError):
-    """The server refused the request, or it cannot succeed. Nothing was changed, except perhaps by etcd's `NoSpace`."""
+    """The server refused the request, or it cannot succeed. Nothing was changed.
+
+    The one exception is etcd, which may carry out a write and still report `NoSpace`.
+    """
 
 
 class Conflict(Refused):

@@ -1,1 +1,10 @@
-"""Encodings and constants that the server and its clients share."""
+"""Encodings and constants that the server and its clients share.
+
+- `status`: gRPC status codes, and the exception that carries one.
+- `wire`: protobuf's wire format.
+- `chunked`: large messages, kept in chunks.
+- `enum_names`: names of protobuf enum values.
+- `prefix`: the key range of a prefix.
+- `duration`: durations in Go's notation.
+- `drain`: how a member sends raftkv's client to another member.
+"""

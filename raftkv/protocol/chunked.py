@@ -8,7 +8,7 @@ CHUNK_BYTES = 128 << 10
 """Larger bodies are sent in chunks of this size. Otherwise, a body that a slow client reads would block the other
 streams of its connection."""
 _SMALL_BYTES = 4 << 10
-"""Smaller parts are joined with the next one."""
+"""Size below which a part is joined with the next one, instead of being sent alone."""
 
 Part = tuple[list[bytes], int]
 

@@ -16,9 +16,9 @@ from raftkv.system.histogram import Histogram
 T = TypeVar("T")
 
 MORE_FILES = "raise the limit on open files (`ulimit -n`, or LimitNOFILE in a systemd unit)"
-"""The remedy for EMFILE and ENFILE, which are not the fault of the disk."""
+"""Advice for error messages when the limit on open files is reached (EMFILE, ENFILE)."""
 RETRY_SECONDS = (0.1, 0.3, 0.9)
-"""Pauses before a start repeats a read that has failed."""
+"""Pauses between the attempts of a read that fails while a member is starting."""
 _PAGE_BYTES = 4096
 
 
@@ -223,7 +223,7 @@ class OsDisk:
 def with_retries(disk: Disk, read: Callable[[], T]) -> T:
     """Return the result of `read`, which is repeated after each of `RETRY_SECONDS` while it fails with EIO. Blocks.
 
-    A start gives up the files that it cannot read, and a brief outage of the disk must not cause that.
+    A starting member treats unreadable files as damaged. A brief outage of the disk must not have that effect.
     """
     for seconds in RETRY_SECONDS:
         try:

@@ -15,7 +15,8 @@ from raftkv.system import signals
 
 VARIABLE = "RAFTKV_FAILPOINTS"
 SETTING = os.environ.get(VARIABLE, "")
-"""Empty in production. Frequent operations test it before they call `inject`."""
+"""The value of RAFTKV_FAILPOINTS, which is empty in production. Frequent operations test it before they call
+`inject`."""
 _ERRORS = {"enospc": errno.ENOSPC, "eio": errno.EIO}
 
 

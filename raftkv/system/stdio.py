@@ -161,7 +161,7 @@ def _lines(stream: _Output, encoding: str, errors: str) -> TextIO:
 
 
 def _reserve_descriptors() -> None:
-    """Occupy closed standard descriptors. Otherwise a file would get one, and receive what libraries print."""
+    """Occupy descriptors 0 to 2 if they are closed. Otherwise a data file could get one, and be printed into."""
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
         pass
     os.close(descriptor)

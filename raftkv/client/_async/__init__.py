@@ -2,4 +2,12 @@
 
 `runtime` and `transport` are the only modules that know about asyncio. scripts/sync_client.py generates a twin of every
 other module in `raftkv.client._sync`, by removing `async` and `await`.
+
+- `client`, `namespace`, `keyspace`, `admin`, `auth`: the methods that programs call.
+- `watch`, `lease`, `stm`: the handles that those methods return.
+- `recipes`, `holder`: locks, elections and other coordination, and their base class.
+- `session`: the state that a client shares with its handles.
+- `watch_stream`, `lease_stream`, `shared_stream`: one stream for all watches, one for all leases, and their base class.
+- `connections`, `login`: sending a request, with failover and authentication.
+- `transport`, `runtime`: gRPC channels, waiting and background work.
 """

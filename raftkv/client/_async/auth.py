@@ -12,7 +12,7 @@ from raftkv.pb import rpc_pb2 as pb
 
 
 class AsyncAuth:
-    """The access control of a cluster. Timeouts and errors are those of the client."""
+    """The access control of a cluster: `client.auth`. `AsyncClient` describes timeouts and the common errors."""
 
     def __init__(self, session: AsyncSession) -> None:
         self._session = session
@@ -20,74 +20,155 @@ class AsyncAuth:
     async def enable(self, *, timeout: float | None = None) -> None:
         """Require authentication.
 
+        etcd RPC: `Auth.AuthEnable`.
+
         Raises:
             RootUserNotExist, RootRoleNotExist: there is no user `root` with the role `root`.
         """
         await self._call(rpcs.AUTH_ENABLE, pb.AuthEnableRequest(), timeout)
 
     async def disable(self, *, timeout: float | None = None) -> None:
-        """Allow all requests without authentication."""
+        """Allow all requests without authentication.
+
+        etcd RPC: `Auth.AuthDisable`.
+        """
         await self._call(rpcs.AUTH_DISABLE, pb.AuthDisableRequest(), timeout)
 
     async def status(self, *, timeout: float | None = None) -> AuthStatus:
-        """Return whether authentication is required."""
+        """Return whether authentication is required.
+
+        etcd RPC: `Auth.AuthStatus`.
+        """
         response = await self._call(rpcs.AUTH_STATUS, pb.AuthStatusRequest(), timeout)
         return AuthStatus(response.enabled, response.authRevision)
 
     async def authenticate(self, user: str, password: str, *, timeout: float | None = None) -> str:
         """Return a token for another client. This client goes on using its own.
 
+        etcd RPC: `Auth.Authenticate`.
+
         Raises:
             AuthFailed: the user or the password is wrong.
+            AuthNotEnabled: authentication is disabled.
+            NoPasswordUser: the user has no password.
         """
         return (
             await self._call(rpcs.AUTHENTICATE, pb.AuthenticateRequest(name=user, password=password), timeout)
         ).token
 
     async def users(self, *, timeout: float | None = None) -> list[str]:
-        """Return the names of all users."""
+        """Return the names of all users.
+
+        etcd RPC: `Auth.UserList`.
+        """
         return list((await self._call(rpcs.USER_LIST, pb.AuthUserListRequest(), timeout)).users)
 
     async def add_user(self, user: str, password: str | None, *, timeout: float | None = None) -> None:
-        """Add a user. Without a password, the user can authenticate only with a client certificate."""
+        """Add a user. Without a password, the user can authenticate only with a client certificate.
+
+        etcd RPC: `Auth.UserAdd`.
+
+        Raises:
+            UserAlreadyExist: the name is taken.
+            UserEmpty: the name is empty.
+            Refused: the password is too long for bcrypt.
+        """
         options = auth_pb2.UserAddOptions(no_password=password is None)
         await self._call(rpcs.USER_ADD, pb.AuthUserAddRequest(name=user, password=password, options=options), timeout)
 
     async def delete_user(self, user: str, *, timeout: float | None = None) -> None:
-        """Delete a user."""
+        """Delete a user.
+
+        etcd RPC: `Auth.UserDelete`.
+
+        Raises:
+            UserNotFound: the user does not exist.
+            InvalidAuthMgmt: the user is `root`, and authentication is enabled.
+        """
         await self._call(rpcs.USER_DELETE, pb.AuthUserDeleteRequest(name=user), timeout)
 
     async def change_password(self, user: str, password: str, *, timeout: float | None = None) -> None:
-        """Change the password of a user."""
+        """Change the password of a user.
+
+        etcd RPC: `Auth.UserChangePassword`.
+
+        Raises:
+            UserNotFound: the user does not exist.
+            Refused: the password is too long for bcrypt.
+        """
         request = pb.AuthUserChangePasswordRequest(name=user, password=password)
         await self._call(rpcs.USER_CHANGE_PASSWORD, request, timeout)
 
     async def user_roles(self, user: str, *, timeout: float | None = None) -> list[str]:
-        """Return the names of a user's roles."""
+        """Return the names of a user's roles.
+
+        etcd RPC: `Auth.UserGet`.
+
+        Raises:
+            UserNotFound: the user does not exist.
+        """
         return list((await self._call(rpcs.USER_GET, pb.AuthUserGetRequest(name=user), timeout)).roles)
 
     async def grant_role(self, user: str, role: str, *, timeout: float | None = None) -> None:
-        """Give a role to a user."""
+        """Give a role to a user.
+
+        etcd RPC: `Auth.UserGrantRole`.
+
+        Raises:
+            UserNotFound: the user does not exist.
+            RoleNotFound: the role does not exist.
+        """
         await self._call(rpcs.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=user, role=role), timeout)
 
     async def revoke_role(self, user: str, role: str, *, timeout: float | None = None) -> None:
-        """Take a role from a user."""
+        """Take a role from a user.
+
+        etcd RPC: `Auth.UserRevokeRole`.
+
+        Raises:
+            UserNotFound: the user does not exist.
+            RoleNotGranted: the user does not have the role.
+            InvalidAuthMgmt: the user and the role are `root`, and authentication is enabled.
+        """
         await self._call(rpcs.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest(name=user, role=role), timeout)
 
     async def roles(self, *, timeout: float | None = None) -> list[str]:
-        """Return the names of all roles."""
+        """Return the names of all roles.
+
+        etcd RPC: `Auth.RoleList`.
+        """
         return list((await self._call(rpcs.ROLE_LIST, pb.AuthRoleListRequest(), timeout)).roles)
 
     async def add_role(self, role: str, *, timeout: float | None = None) -> None:
-        """Add a role without permissions."""
+        """Add a role without permissions.
+
+        etcd RPC: `Auth.RoleAdd`.
+
+        Raises:
+            RoleAlreadyExist: the name is taken.
+            RoleEmpty: the name is empty.
+        """
         await self._call(rpcs.ROLE_ADD, pb.AuthRoleAddRequest(name=role), timeout)
 
     async def delete_role(self, role: str, *, timeout: float | None = None) -> None:
-        """Delete a role, and take it from all users."""
+        """Delete a role, and take it from all users.
+
+        etcd RPC: `Auth.RoleDelete`.
+
+        Raises:
+            RoleNotFound: the role does not exist.
+            InvalidAuthMgmt: the role is `root`, and authentication is enabled.
+        """
         await self._call(rpcs.ROLE_DELETE, pb.AuthRoleDeleteRequest(role=role), timeout)
 
     async def permissions(self, role: str, *, timeout: float | None = None) -> list[Permission]:
-        """Return the permissions of a role."""
+        """Return the permissions of a role.
+
+        etcd RPC: `Auth.RoleGet`.
+
+        Raises:
+            RoleNotFound: the role does not exist.
+        """
         response = await self._call(rpcs.ROLE_GET, pb.AuthRoleGetRequest(role=role), timeout)
         return [Permission.of(permission) for permission in response.perm]
 
@@ -101,7 +182,22 @@ class AsyncAuth:
         prefix: AnyKey | None = None,
         timeout: float | None = None,
     ) -> None:
-        """Give a role access to one key, to [key, end), or to all keys with a prefix."""
+        """Give a role access to one key, to [key, end), or to all keys with a prefix.
+
+        etcd RPC: `Auth.RoleGrantPermission`.
+
+        Args:
+            role: the name of the role.
+            access: "read", "write" or "readwrite".
+            key: the key, or with `end` the first key of a range.
+            end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
+            prefix: selects all keys that begin with it, instead of `key` and `end`.
+            timeout: the time limit in seconds; None: that of the client.
+
+        Raises:
+            RoleNotFound: the role does not exist.
+            InvalidAuthMgmt: the key or the range is empty.
+        """
         if access not in get_args(Access):
             raise ValueError(f"access must be read, write or readwrite, not {access!r}")
         first, range_end = key_range(key, end, prefix)
@@ -118,7 +214,21 @@ class AsyncAuth:
         prefix: AnyKey | None = None,
         timeout: float | None = None,
     ) -> None:
-        """Take a permission from a role. The keys must be exactly those that were granted."""
+        """Take a permission from a role. The keys must be exactly those that were granted.
+
+        etcd RPC: `Auth.RoleRevokePermission`.
+
+        Args:
+            role: the name of the role.
+            key: the key, or with `end` the first key of a range.
+            end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
+            prefix: selects all keys that begin with it, instead of `key` and `end`.
+            timeout: the time limit in seconds; None: that of the client.
+
+        Raises:
+            RoleNotFound: the role does not exist.
+            PermissionNotGranted: the role has no permission for exactly this range.
+        """
         first, range_end = key_range(key, end, prefix)
         request = pb.AuthRoleRevokePermissionRequest(role=role, key=first, range_end=range_end)
         await self._call(rpcs.ROLE_REVOKE_PERMISSION, request, timeout)

@@ -19,8 +19,25 @@ class AsyncClient(AsyncNamespace[bytes]):
     """A client of a raftkv or etcd cluster, with one connection to each endpoint that it has used.
 
     A request that only reads, or that was certainly not carried out, moves on to another endpoint. Any other write is
-    never sent twice (`raftkv.client._core.failover`). Several tasks may share a client. docs/guides/client.md is the
-    guide.
+    never sent twice. Several tasks may share a client. docs/guides/client.md is the guide.
+
+    A `timeout` is in seconds, and None means that of the client, unless a method says otherwise.
+
+    Each method that sends requests names its etcd RPCs and its own errors. It may also raise these common errors:
+
+    - `Unavailable`: a read got no response in time. If it is a `NotConnected`, no read or write was sent.
+    - `OutcomeUnknown`: a write got no definite response, and was carried out once or not at all.
+    - `Refused`: the server rejected the request.
+    - `Closed`: the client is closed, or cannot be used after a fork.
+    - `TypeError`, `ValueError`: an argument is not valid, or the codec cannot encode a value.
+
+    An error that the server reports is one of the first three, and also an instance of its class in `raftkv.errors`.
+    These are not specific to a method:
+
+    - Access: `PermissionDenied`, `UserEmpty`, `AuthFailed`, `NoPasswordUser`, `InvalidAuthToken`, `AuthOldRevision`.
+    - Limits: `RequestTooLarge`, `RequestTooManyRequests`.
+    - State of the member: `NoLeader`, `LeaderChanged`, `Stopped`, `NotSupportedForLearner`, `Corrupt`.
+    - The server's own time limit: `Timeout`, `TimeoutDueToLeaderFail`, `TimeoutDueToConnectionLost`.
     """
 
     def __init__(
@@ -37,15 +54,19 @@ class AsyncClient(AsyncNamespace[bytes]):
     ) -> None:
         """Create a client, which connects when it is first used.
 
-        `endpoints` are host:port, http:// or https:// URLs, separated by commas or as a list. With `tls`, host:port
-        means https. Without endpoints, the client uses the variables of raftctl and etcdctl for everything that is not
+        Without endpoints, the client reads the environment variables of raftctl and etcdctl for everything that is not
         given: ENDPOINTS, CACERT, CERT, KEY, TLS_SERVER_NAME, USER, PASSWORD and AUTH_JWT_TOKEN, each after `RAFTCTL_`
         or `ETCDCTL_`. Then it tries ETCD_ENDPOINTS, and finally localhost:2379.
 
-        `timeout` is the default limit of a call in seconds, including the wait for a member that is starting. A shorter
-        `dial_timeout` ends that wait sooner. With `user` and `password`, the client logs in when needed, and again when
-        its token expires. A `token` from elsewhere replaces both. With `follow_members`, it also uses the client
-        URLs of all voting members, which it lists every few seconds.
+        Args:
+            endpoints: host:port, or http:// or https:// URLs, separated by commas or as a list.
+            timeout: the default limit of a call in seconds, including the wait for a member that is starting.
+            dial_timeout: a shorter limit, in seconds, for finding a member that responds.
+            user: the user to log in as. The client logs in when needed, and again when its token expires.
+            password: the password of that user.
+            token: a token that was issued elsewhere, instead of `user` and `password`.
+            tls: the certificates to trust and to present. With them, host:port means https.
+            follow_members: also use the client URLs of all voters, which the client lists every few seconds.
 
         Raises:
             ValueError: an argument, a variable or a TLS file is not valid.
@@ -97,17 +118,35 @@ class AsyncClient(AsyncNamespace[bytes]):
         await self._session.close()
 
     async def call(self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None) -> A:
-        """Send a protobuf message of `raftkv.pb` with an RPC of `raftkv.client.rpcs`; with `endpoint`, only there.
+        """Call any unary RPC of etcd's API, and return the protobuf response.
+
+        Args:
+            rpc: a constant of `raftkv.client.rpcs`.
+            request: its request, a message of `raftkv.pb`.
+            endpoint: the only endpoint to try; None: any.
+            timeout: the time limit in seconds; None: that of the client.
 
         Raises:
             TypeError: the RPC takes another message.
+            EtcdError: any error of that RPC.
         """
         return await self._session.connections.call(rpc, _checked(rpc, request), timeout, endpoint)
 
     async def call_stream(
         self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None
     ) -> AsyncGenerator[A, None]:
-        """Make a `call` whose response is a stream. `timeout` limits all of it; None: no limit once it has begun."""
+        """Call an RPC whose response is a stream, and yield the protobuf responses.
+
+        Args:
+            rpc: a constant of `raftkv.client.rpcs`.
+            request: its request, a message of `raftkv.pb`.
+            endpoint: the only endpoint to try; None: any.
+            timeout: the time limit of the whole stream in seconds; None: no limit once it has begun.
+
+        Raises:
+            TypeError: the RPC takes another message.
+            EtcdError: any error of that RPC.
+        """
         responses = self._session.connections.call_stream(rpc, _checked(rpc, request), timeout, endpoint)
         async with contextlib.aclosing(responses):
             async for response in responses:

@@ -142,7 +142,7 @@ class AsyncConnections:
             await self._transport.call(target, rpcs.PROBE, rpcs.PROBE.request(), deadline - time.monotonic(), ())
         except StatusError as status:
             if not causes.is_response(status.code, status.message):
-                # A slow handshake goes on, and says nothing about the settings.
+                # A timeout does not show that the TLS settings are wrong: the handshake may still succeed.
                 if status.code is not Code.DEADLINE_EXCEEDED:
                     self._working.discard(target)
                 tls = self.settings.tls

@@ -1,4 +1,4 @@
-"""One acquisition of a lock or of a leadership, and the queue for both, with the keys that etcd's clients use.
+"""The base of locks and elections: a queue of keys, in the layout that etcd's own clients use.
 
 Each participant grants a lease and creates the key `name/lease ID` with it. The owner of the oldest key holds the lock
 or leads. The others each wait for the deletion of the key before their own. The create revision of a key is a fencing
@@ -42,7 +42,7 @@ def _within(lease: AsyncLease, seconds: float) -> float:
 
 
 class AsyncHolder(Generic[V]):
-    """One acquisition. It ends with `release`, at the end of an `async with` block, or when its lease is lost.
+    """A held lock, term or job. It ends with `release`, at the end of an `async with` block, or with its lease.
 
     After a loss, another client may take over before this one notices. To be safe, pass the holder as the `fence` of
     writes, or let other resources reject a `token` that is lower than the highest that they have seen.
@@ -77,7 +77,16 @@ class AsyncHolder(Generic[V]):
     async def acquire(
         cls, session: AsyncSession, scope: Scope[V], name: AnyKey, value: bytes, ttl: int, deadline: Deadline
     ) -> Self:
-        """Join the queue with `value`, and wait to be the first. Programs use locks and elections instead."""
+        """Join the queue with `value`, and wait to be the first. Programs use locks and elections instead.
+
+        Args:
+            session: the state of the client.
+            scope: the namespace of the queue.
+            name: the name of the lock or election.
+            value: the encoded value of this participant's key.
+            ttl: the TTL of its lease in seconds.
+            deadline: when to stop waiting.
+        """
         lease = await AsyncLease.grant(session, ttl, timeout=deadline.request_seconds(session.timeout))
         try:
             holder = cls(session, scope, name, await lease.__aenter__())
@@ -170,6 +179,8 @@ class AsyncHolder(Generic[V]):
         """Wait up to `timeout` seconds for the end of the acquisition; None: no limit. Return whether it has ended.
 
         This watches the key, so it also notices immediately if someone deletes the key or revokes the lease.
+
+        etcd RPC: `Watch.Watch`.
         """
         deadline = Deadline(timeout)
         with contextlib.suppress(Lost, Closed):
@@ -185,7 +196,10 @@ class AsyncHolder(Generic[V]):
         return self.lost
 
     async def release(self, *, timeout: float | None = None) -> None:
-        """End the acquisition, unless it has ended. If this raises an error, it ends when the lease expires."""
+        """End the acquisition, unless it has ended. If this raises an error, it ends when the lease expires.
+
+        etcd RPC: `Lease.LeaseRevoke`.
+        """
         if not self._released:
             try:
                 self._released = True

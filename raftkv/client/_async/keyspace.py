@@ -51,8 +51,8 @@ class AsyncKeyspace(Generic[V]):
     """The keys under a prefix, with values of type `V`.
 
     `timeout` is in seconds, and None means that of the client, unless a method says otherwise. A write with a `fence`
-    takes effect only while that lock or term is held, and otherwise raises its kind of `Lost`. All methods may raise
-    the errors of `raftkv.client.errors`: reads `Unavailable`, writes `OutcomeUnknown`, and both `Refused`.
+    takes effect only while that lock or term is held, and otherwise raises its kind of `Lost`. `AsyncClient` lists
+    the errors that are common to all methods.
     """
 
     def __init__(self, session: AsyncSession, scope: Scope[V]) -> None:
@@ -62,9 +62,21 @@ class AsyncKeyspace(Generic[V]):
     async def get(
         self, key: AnyKey, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
     ) -> Item[V] | None:
-        """Return a key, or None if it does not exist; at an old `revision` if one is given.
+        """Return a key with its value, or None if it does not exist. By default, the read is linearizable.
 
-        The read is linearizable. With `serializable`, any member answers from its own store, which may be stale.
+        etcd RPC: `KV.Range`.
+
+        Args:
+            key: the key to read.
+            revision: the revision to read at; 0: the current one.
+            serializable: let any member answer from its own store, which needs no quorum but may be stale.
+            timeout: the time limit in seconds; None: that of the client.
+
+        Raises:
+            Compacted: `revision` has been compacted.
+            FutureRev: `revision` is above the current revision.
+            EmptyKey: a key is empty.
+            DecodeError: the codec does not accept a stored value.
         """
         request = rpc_pb2.RangeRequest(key=self._scope.key(key))
         return self._scope.first(await self._read(request, revision, serializable, timeout))
@@ -82,13 +94,40 @@ class AsyncKeyspace(Generic[V]):
         serializable: bool = False,
         timeout: float | None = None,
     ) -> Range[V]:
-        """Read [key, end), or all keys with a prefix, in one request. `limit` applies after sorting; 0: no limit."""
+        """Read [key, end), or all keys with a prefix, in one request. Use `scan` or `pages` for a large range.
+
+        etcd RPC: `KV.Range`.
+
+        Args:
+            key: the key, or with `end` the first key of a range.
+            end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
+            prefix: selects all keys that begin with it, instead of `key` and `end`.
+            limit: the maximum number of keys, applied after sorting; 0: no limit.
+            sort_by: the field to sort by.
+            descending: reverse the order.
+            revision: the revision to read at; 0: the current one.
+            serializable: let any member answer from its own store, which needs no quorum but may be stale.
+            timeout: the time limit in seconds; None: that of the client.
+
+        Raises:
+            Compacted: `revision` has been compacted.
+            FutureRev: `revision` is above the current revision.
+            EmptyKey: a key is empty.
+            DecodeError: the codec does not accept a stored value.
+        """
         operation = GetRange(key, end, prefix=prefix, limit=limit, sort_by=sort_by, descending=descending)
         response = await self._read(operation.request(self._scope), revision, serializable, timeout)
         return self._scope.range(response, revision or response.header.revision)
 
     async def count(self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None) -> int:
-        """Return the number of keys with a prefix."""
+        """Return the number of keys with a prefix.
+
+        etcd RPC: `KV.Range`.
+
+        Raises:
+            Compacted: `revision` has been compacted.
+            FutureRev: `revision` is above the current revision.
+        """
         request = GetRange(prefix=prefix).request(self._scope)
         request.count_only = True
         return (await self._read(request, revision, False, timeout)).count
@@ -98,8 +137,12 @@ class AsyncKeyspace(Generic[V]):
     ) -> AsyncGenerator[Item[V], None]:
         """Yield all keys with a prefix in order, as they were at one revision. `timeout` applies to each page.
 
+        etcd RPC: `KV.Range`.
+
         Raises:
             Compacted: that revision was compacted before the last page was read.
+            FutureRev: `revision` is above the current revision.
+            DecodeError: the codec does not accept a stored value.
         """
         async for _, page in self._pages(GetRange(prefix=prefix).request(self._scope), revision, timeout):
             for kv in page.kvs:
@@ -108,7 +151,14 @@ class AsyncKeyspace(Generic[V]):
     async def keys(
         self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None
     ) -> AsyncGenerator[str, None]:
-        """Yield the keys that `scan` would, without reading their values."""
+        """Yield the keys that `scan` would, without reading their values.
+
+        etcd RPC: `KV.Range`.
+
+        Raises:
+            Compacted: the revision was compacted before the last page was read.
+            FutureRev: `revision` is above the current revision.
+        """
         request = GetRange(prefix=prefix).request(self._scope)
         request.keys_only = True
         async for _, page in self._pages(request, revision, timeout):
@@ -127,6 +177,21 @@ class AsyncKeyspace(Generic[V]):
         """Yield [key, end), or all keys with a prefix, as `scan` does, but in pages of about 1 MiB.
 
         There is always a first page. The `count` of a page includes the pages after it.
+
+        etcd RPC: `KV.Range`.
+
+        Args:
+            key: the key, or with `end` the first key of a range.
+            end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
+            prefix: selects all keys that begin with it, instead of `key` and `end`.
+            revision: the revision to read at; 0: the current one.
+            timeout: the time limit of each page in seconds; None: that of the client.
+
+        Raises:
+            Compacted: the revision was compacted before the last page was read.
+            FutureRev: `revision` is above the current revision.
+            EmptyKey: a key is empty.
+            DecodeError: the codec does not accept a stored value.
         """
         async for read, page in self._pages(GetRange(key, end, prefix=prefix).request(self._scope), revision, timeout):
             yield self._scope.range(page, read)
@@ -141,10 +206,26 @@ class AsyncKeyspace(Generic[V]):
         fence: AsyncHolder[Any] | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Write a key, and return the revision of the change. The key is attached to `lease`, or to none.
+        """Write a key, and return the revision of the change.
+
+        etcd RPCs: `KV.Put`, or `KV.Txn` with `if_revision` or `fence`.
+
+        Args:
+            key: the key to write.
+            value: the new value.
+            lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
+            if_revision: change the key only if this is its `Item.revision`; 0 stands for a missing key.
+            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            timeout: the time limit in seconds; None: that of the client.
 
         Raises:
             Conflict: `if_revision` is given, and is not the key's `Item.revision`, or 0 for a missing key.
+            EmptyKey: a key is empty.
+            LeaseNotFound: the lease does not exist.
+            LeaseLost: the lease is known to be lost, so nothing was sent.
+            Lost: `fence` is no longer held.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+            DecodeError: there is a conflict, and the codec does not accept the current value.
         """
         if if_revision is None and fence is None:
             request = put_request(self._scope, key, value, lease)
@@ -163,8 +244,22 @@ class AsyncKeyspace(Generic[V]):
     ) -> int:
         """Delete one key, [key, end), or all keys with a prefix. Return the number of keys deleted.
 
+        etcd RPCs: `KV.DeleteRange`, or `KV.Txn` with `if_revision` or `fence`.
+
+        Args:
+            key: the key, or with `end` the first key of a range.
+            end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
+            prefix: selects all keys that begin with it, instead of `key` and `end`.
+            if_revision: change the key only if this is its `Item.revision`; 0 stands for a missing key.
+            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            timeout: the time limit in seconds; None: that of the client.
+
         Raises:
             Conflict: `if_revision` is given, and is not the key's `Item.revision`.
+            EmptyKey: a key is empty.
+            Lost: `fence` is no longer held.
+            DecodeError: there is a conflict, and the codec does not accept the current value.
+            TypeError: `if_revision` is combined with a range.
         """
         delete = Delete(key, end=end, prefix=prefix)
         if if_revision is None and fence is None:
@@ -184,7 +279,24 @@ class AsyncKeyspace(Generic[V]):
         fence: AsyncHolder[Any] | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Write a key unless it exists. Return whether it was written."""
+        """Write a key unless it exists. Return whether it was written.
+
+        etcd RPC: `KV.Txn`.
+
+        Args:
+            key: the key to create.
+            value: the new value.
+            lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
+            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            timeout: the time limit in seconds; None: that of the client.
+
+        Raises:
+            EmptyKey: a key is empty.
+            LeaseNotFound: the lease does not exist.
+            LeaseLost: the lease is known to be lost, so nothing was sent.
+            Lost: `fence` is no longer held.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+        """
         put = Put(key, value, lease=lease)
         return (await self.txn(when=[Key(key).missing], then=[put], fence=fence, timeout=timeout)).succeeded
 
@@ -197,7 +309,22 @@ class AsyncKeyspace(Generic[V]):
         fence: AsyncHolder[Any] | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Replace the value of a key if it is `expected`. Return whether it was replaced. The key keeps its lease."""
+        """Replace the value of a key if it is `expected`. Return whether it was replaced. The key keeps its lease.
+
+        etcd RPC: `KV.Txn`.
+
+        Args:
+            key: the key to change.
+            expected: the value that it must have. A missing key never matches.
+            value: the new value.
+            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            timeout: the time limit in seconds; None: that of the client.
+
+        Raises:
+            EmptyKey: a key is empty.
+            Lost: `fence` is no longer held.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+        """
         put = Put(key, value, keep_lease=True)
         return (await self.txn(when=[Key(key).value == expected], then=[put], fence=fence, timeout=timeout)).succeeded
 
@@ -212,14 +339,24 @@ class AsyncKeyspace(Generic[V]):
     ) -> V:
         """Replace the value of a key with `function(value)`, atomically, and return the new value.
 
-        A missing key counts as `default`. The key keeps its lease. The function runs again if the key has changed in
-        the meantime, so it should have no side effects. `timeout` limits the repetitions; None: no limit.
+        etcd RPCs: `KV.Range`, then `KV.Txn`.
+
+        Args:
+            key: the key to change. It keeps its lease.
+            function: computes the new value. It runs again after a conflict, so it should have no side effects.
+            default: the value that the function receives if the key is missing.
+            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            timeout: the time limit of all attempts in seconds; None: no limit.
 
         Raises:
             KeyError: the key does not exist, and there is no default.
             TypeError: the function returned a coroutine, or None for a value that was not None.
             TimeoutError: the key changed during each attempt.
             OutcomeUnknown: the value may have been replaced. The function is not applied again.
+            EmptyKey: a key is empty.
+            DecodeError: the codec does not accept a stored value.
+            Lost: `fence` is no longer held.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         deadline = Deadline(timeout)
         for attempt in itertools.count():
@@ -252,10 +389,28 @@ class AsyncKeyspace(Generic[V]):
         fence: AsyncHolder[Any] | None = None,
         timeout: float | None = None,
     ) -> TxnResult:
-        """Run the operations of `then` if all conditions hold, and those of `otherwise` if not, in one revision.
+        """Check some conditions and run one of two lists of operations, atomically and in one revision.
+
+        etcd RPC: `KV.Txn`.
+
+        Args:
+            when: the conditions, such as `Key("a").exists`.
+            then: the operations to run if all conditions hold.
+            otherwise: the operations to run if one does not.
+            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            timeout: the time limit in seconds; None: that of the client.
 
         Raises:
             DecodeError: the codec does not accept a value that was read. The writes have taken effect.
+            TooManyOps: there are more conditions or operations than `--max-txn-ops` allows.
+            DuplicateKey: the operations could change the same key twice.
+            EmptyKey: a key is empty.
+            KeyNotFound: the key of a `Put` with `keep_lease` does not exist.
+            LeaseProvided: a `Put` has both `lease` and `keep_lease`.
+            LeaseNotFound: the lease does not exist.
+            LeaseLost: the lease is known to be lost, so nothing was sent.
+            Lost: `fence` is no longer held.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         return await self._txn(Txn(when=when, then=then, otherwise=otherwise), self._scope, fence, timeout)
 
@@ -271,9 +426,17 @@ class AsyncKeyspace(Generic[V]):
         The function reads and writes through its argument. It runs again if a key that it read has changed, so it
         should have no other side effects. `timeout` limits the repetitions; None: no limit.
 
+        etcd RPCs: `KV.Range` for each key that is read, then `KV.Txn`.
+
         Raises:
             TimeoutError: a key changed during each attempt.
             OutcomeUnknown: the transaction may have committed. It is not run again.
+            TooManyOps: the function read or wrote more keys than `--max-txn-ops` allows.
+            EmptyKey: a key is empty.
+            DecodeError: the codec does not accept a stored value.
+            LeaseNotFound: the lease does not exist.
+            Lost: `fence` is no longer held.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         deadline, encoded = Deadline(timeout), Scope(self._scope.prefix, codecs.BYTES)
         for attempt in itertools.count():
@@ -305,10 +468,24 @@ class AsyncKeyspace(Generic[V]):
         progress_notify: bool = False,
         timeout: float | None = None,
     ) -> AsyncWatch[V]:
-        """Watch one key, [key, end), or all keys with a prefix, from `start_revision` on; 0: from now on.
+        """Watch one key, [key, end), or all keys with a prefix. The watch is active when this returns.
 
-        The watch is active when this returns, and `timeout` limits only the time until then. With `previous`, events
-        include the key before the change. With `progress_notify`, the server reports progress when it is idle.
+        etcd RPC: `Watch.Watch`.
+
+        Args:
+            key: the key, or with `end` the first key of a range.
+            end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
+            prefix: selects all keys that begin with it, instead of `key` and `end`.
+            start_revision: the first revision to report; 0: from now on. If it has been compacted, reading the watch
+                raises `WatchCompacted`.
+            previous: include in each event the key as it was before.
+            puts: report puts.
+            deletes: report deletions.
+            progress_notify: let the server report its revision from time to time while there are no events.
+            timeout: the seconds to wait until the watch is active; None: the timeout of the client.
+
+        Raises:
+            Refused: the server did not create the watch, for example because the range is empty.
         """
         first, range_end = self._scope.key_range(key, end, prefix)
         kind = rpc_pb2.WatchCreateRequest
@@ -326,13 +503,19 @@ class AsyncKeyspace(Generic[V]):
     async def lease(self, ttl: int, *, lease_id: int = 0, timeout: float | None = None) -> AsyncLease:
         """Grant a lease of `ttl` seconds, with a random ID unless one is given. An `async with` block keeps it alive.
 
+        etcd RPCs: `Lease.LeaseGrant`, and `Lease.LeaseKeepAlive` for renewals.
+
         Raises:
             LeaseExist: a lease with the given ID exists.
+            LeaseTTLTooLarge: the TTL is above the server's maximum.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         return await AsyncLease.grant(self._session, ttl, lease_id, timeout)
 
     async def renew_lease(self, lease_id: int, *, timeout: float | None = None) -> int:
-        """Renew any lease once, and return its TTL in seconds.
+        """Renew the lease with this ID once, and return its TTL in seconds. Another client may have granted it.
+
+        etcd RPC: `Lease.LeaseKeepAlive`.
 
         Raises:
             LeaseNotFound: the lease does not exist.
@@ -344,7 +527,9 @@ class AsyncKeyspace(Generic[V]):
         return response.TTL
 
     async def revoke_lease(self, lease_id: int, *, timeout: float | None = None) -> None:
-        """Revoke any lease, and delete its keys.
+        """Revoke the lease with this ID, and delete its keys. Another client may have granted it.
+
+        etcd RPC: `Lease.LeaseRevoke`.
 
         Raises:
             LeaseNotFound: the lease does not exist.
@@ -352,14 +537,20 @@ class AsyncKeyspace(Generic[V]):
         await self._session.connections.call(rpcs.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id), timeout)
 
     async def lease_info(self, lease_id: int, *, keys: bool = False, timeout: float | None = None) -> LeaseInfo | None:
-        """Return the remaining time of any lease, and its `keys` if requested; None: it does not exist."""
+        """Return the remaining time of any lease, and its `keys` if requested; None: it does not exist.
+
+        etcd RPC: `Lease.LeaseTimeToLive`.
+        """
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
         response = await self._session.connections.call(rpcs.LEASE_TIME_TO_LIVE, request, timeout)
         names = [self._scope.name(key) for key in sorted(response.keys) if key.startswith(self._scope.prefix)]
         return LeaseInfo(lease_id, response.grantedTTL, max(0, response.TTL), names) if response.grantedTTL else None
 
     async def lease_ids(self, *, timeout: float | None = None) -> list[int]:
-        """Return the IDs of all leases that the responding member knows."""
+        """Return the IDs of all leases that the responding member knows.
+
+        etcd RPC: `Lease.LeaseLeases`.
+        """
         response = await self._session.connections.call(rpcs.LEASE_LEASES, rpc_pb2.LeaseLeasesRequest(), timeout)
         return [lease.ID for lease in response.leases]
 

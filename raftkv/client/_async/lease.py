@@ -1,4 +1,4 @@
-"""A lease as its holder sees it."""
+"""The handle of a lease: it renews and revokes the lease, and reports its loss."""
 
 import contextlib
 import math
@@ -35,7 +35,14 @@ class AsyncLease:
 
     @classmethod
     async def grant(cls, session: AsyncSession, ttl: int, lease_id: int = 0, timeout: float | None = None) -> Self:
-        """Grant a lease. Programs use `AsyncClient.lease`, which lists the errors."""
+        """Grant a lease. Programs use `AsyncClient.lease`, which lists the errors.
+
+        Args:
+            session: the state of the client.
+            ttl: the requested TTL in seconds.
+            lease_id: the ID; 0: a random one.
+            timeout: the time limit in seconds; None: that of the client.
+        """
         # With a random ID, a request without a response can be sent again: if the lease exists then, it is ours.
         request = rpc_pb2.LeaseGrantRequest(TTL=valid_ttl(ttl), ID=lease_id or secrets.randbits(62) + 1)
         stream = session.leases
@@ -61,9 +68,11 @@ class AsyncLease:
     async def __aenter__(self) -> Self:
         """Renew the lease whenever a third of its TTL has passed, at any endpoint that responds.
 
+        etcd RPC: `Lease.LeaseKeepAlive`.
+
         Raises:
             LeaseLost: it is lost already.
-            RuntimeError: it is in another block, which would end when this one does.
+            RuntimeError: another block is already keeping it alive.
         """
         self.check()
         if self._entered:
@@ -139,6 +148,8 @@ class AsyncLease:
     async def renew(self, *, timeout: float | None = None) -> None:
         """Renew the lease once.
 
+        etcd RPC: `Lease.LeaseKeepAlive`.
+
         Raises:
             LeaseLost: it is lost.
         """
@@ -152,7 +163,10 @@ class AsyncLease:
         self._validity.lose("this client has given it up")
 
     async def revoke(self, *, timeout: float | None = None) -> None:
-        """Revoke the lease and delete its keys, unless that has happened already."""
+        """Revoke the lease and delete its keys, unless that has happened already.
+
+        etcd RPC: `Lease.LeaseRevoke`.
+        """
         if timeout is None:
             # Waiting longer than the lease lasts would not delete its keys sooner.
             timeout = min(self._session.timeout, max(self._validity.until - time.monotonic(), MIN_REQUEST_SECONDS))

@@ -27,7 +27,7 @@ class AsyncLogin:
         Raises:
             ClientError: a server refused to issue one, or none could be reached.
         """
-        # Checking a password is costly for the server, so callers share a login. They do not depend on it, though.
+        # Checking a password is costly for the server, so wait for a login in progress before starting another.
         await self._finished.wait_for(lambda: not self._busy, (time.monotonic() + deadline) / 2)
         if (token := self.token) is not None:
             return token

@@ -56,7 +56,7 @@ class AsyncSession:
         return self.connections.detach_channels()
 
     def forked(self) -> None:
-        """Begin again in a child process. Inherited leases and watches keep the old connections, which have ended."""
+        """Create new connections in a child process. Inherited leases and watches keep the old, closed ones."""
         self.connections.disown()
         # Greenlets survive a fork, so the streams must be woken to end.
         self._finalizer()
@@ -65,7 +65,7 @@ class AsyncSession:
             self._connect(self.connections.settings)
 
     def deadline(self, timeout: float | None) -> Deadline:
-        """Return the deadline of an operation that repeats its requests. The default outlasts a frozen leader."""
+        """Return the deadline of an operation that repeats its requests. The default allows for a failover."""
         return Deadline(3 * self.timeout if timeout is None else timeout)
 
     async def repeat(self, operation: Callable[[float], Awaitable[T]], deadline: Deadline) -> T:

@@ -80,7 +80,7 @@ class AsyncSharedStream(ABC, Generic[Q, A]):
 
     @abstractmethod
     def _refused(self, error: ClientError) -> None:
-        """Handle an error that another attempt would meet too. `_reset` follows."""
+        """Handle a permanent error, which a new stream would not cure. `_reset` follows."""
 
     @abstractmethod
     def _reset(self) -> None:
@@ -130,7 +130,7 @@ class AsyncSharedStream(ABC, Generic[Q, A]):
             self._failed(classify(status.code, status.message, repeatable=True))
 
     def _deliver(self, stream: BidiStream[Q, A], message: A | StatusError) -> None:
-        # After the end, nothing would take the stream out of the inbox. It would keep grpcio running.
+        # Once the connections have ended, nobody empties the inbox. A stream left there would keep grpcio running.
         if not self.connections.ended:
             self.post(lambda: self._handle(stream, message))
 
@@ -152,7 +152,7 @@ class AsyncSharedStream(ABC, Generic[Q, A]):
         self.problem, self._logins = None, 0
 
     def _new_token_may_help(self, error: ClientError) -> bool:
-        """Return whether the next stream should be tried with a new token. A stream keeps its first one."""
+        """Return whether the next stream should be tried with a new token. An open stream cannot change it."""
         if not self.connections.login.rejected(self._token, error):
             return False
         # After giving up, start to count again. Otherwise no later token would ever be tried.

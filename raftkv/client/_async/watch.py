@@ -1,4 +1,4 @@
-"""A watch as its reader sees it."""
+"""The handle of a watch, from which a program reads events. `watch_stream` fills its buffer."""
 
 import copy
 import weakref
@@ -47,7 +47,14 @@ class AsyncWatch(Generic[V]):
     async def start(
         cls, session: AsyncSession, scope: Scope[V], request: rpc_pb2.WatchCreateRequest, timeout: float | None
     ) -> Self:
-        """Return a watch once a server has created it. Programs use `AsyncClient.watch`, which lists the errors."""
+        """Return a watch once a server has created it. Programs use `AsyncClient.watch`, which lists the errors.
+
+        Args:
+            session: the state of the client.
+            scope: the prefix and the codec of the events.
+            request: the keys to watch, and the options.
+            timeout: the time limit in seconds; None: that of the client.
+        """
         deadline = Deadline(session.timeout if timeout is None else timeout)
         await session.connections.connect(timeout)
         watch = cls(session, scope, request)
@@ -137,6 +144,8 @@ class AsyncWatch(Generic[V]):
 
         The report may answer an earlier request on the same stream. Ask again if its revision is too old. With
         etcd before 3.4.31 or 3.5.13, whose reports can overtake events, the revision advances only with events.
+
+        etcd RPC: `Watch.Watch`.
         """
         self._stream.request_progress(self._watcher)
 

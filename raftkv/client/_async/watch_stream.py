@@ -48,7 +48,7 @@ ALL_WATCHERS = -1
 
 
 class Subscription:
-    """What the stream and one watch share. The stream appends to the buffer, and the watch takes from it."""
+    """The buffer and state of one watch. The stream appends to the buffer, and the watch takes from it."""
 
     def __init__(self, request: WatchCreateRequest) -> None:
         self.place = ResumePoint(request)
@@ -57,7 +57,7 @@ class Subscription:
         """Number of times that a server has created the watcher."""
         self.paused = False
         self.error: ClientError | None = None
-        """What ended the watcher after the responses in the buffer."""
+        """The error that ended the watcher. The reader raises it once the buffer is empty."""
         self.buffer: deque[tuple[WatchResponse, int]] = deque()
         """Each response, and the bytes that had been received before it."""
         self._received_bytes = 0
@@ -146,7 +146,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
         """Endpoints that have refused a watcher for lack of memory, or for damage, since all were last created."""
         self._ids = itertools.count(FIRST_ID)
         self._isolating = False
-        """Whether a request has ended the stream, and it is not known yet which one."""
+        """Whether watchers are being created one at a time, to find the request that made the server end the stream."""
         self._probe_seconds = PROBE_SECONDS
 
     @property
@@ -251,7 +251,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
             return ""
         # etcd does not answer a request for progress while a watcher lags, so silence alone proves nothing.
         cause = await self.connections.probe(self._target, self._probe_seconds)
-        # On a slow link, a large event may be in the way. It must get through eventually.
+        # On a slow link, a large event can delay the probe. Allow more time after each failure.
         self._probe_seconds = self._probe_seconds * 2 if cause else PROBE_SECONDS
         return cause
 
@@ -260,7 +260,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
         try:
             status = await self.connections.call(rpcs.STATUS, StatusRequest(), PROBE_SECONDS, self._target)
         except ClientError as error:
-            # Only newer versions check who makes this call.
+            # Only versions with reliable progress require a permission for this call.
             if error.code is Code.PERMISSION_DENIED or rejects_token(error):
                 return True
             return None if is_transient(error) or error.code in (*BROKEN, Code.RESOURCE_EXHAUSTED) else False

@@ -1,1 +1,11 @@
-"""The logic that the asynchronous and the blocking client share."""
+"""The logic that the asynchronous and the blocking client share.
+
+- `settings`, `endpoints`, `tls`: the configuration of a client.
+- `failover`, `deadline`: where a request goes, how long it may take, and whether it is sent again.
+- `channels`, `causes`: grpcio's options, and the meaning of its errors.
+- `scope`: the prefix and the codec of a namespace.
+- `conditions`, `operations`: the parts of a transaction.
+- `paging`, `resume`: the position in a large range, and in a watch.
+- `candidates`, `view`: the state of an election, and of a mirror.
+- `cluster`: the results of administrative calls.
+"""

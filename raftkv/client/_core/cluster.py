@@ -41,7 +41,7 @@ class Status:
     """The commit index."""
     raft_applied_index: int
     db_size: int
-    """Size of the store's file in bytes, including free pages."""
+    """Size of the store on disk in bytes, including space that defragmentation would free."""
     db_size_in_use: int
     db_size_quota: int
     version: str
@@ -49,7 +49,7 @@ class Status:
     downgrade_target: str
     """Version to which the cluster is being downgraded; empty: none."""
     errors: list[str]
-    """The active alarms, and a missing leader."""
+    """A message for each active alarm, and one if the member has no leader."""
 
     @property
     def is_leader(self) -> bool:

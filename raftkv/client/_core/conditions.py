@@ -20,7 +20,7 @@ _TARGETS = {
 class Key:
     """One key, the range [key, end), or all keys with a prefix. A condition on several keys must hold for each one.
 
-    The numbers of a missing key are 0. No comparison with the value of a missing key holds, not even `!=`.
+    The revisions, version and lease of a missing key are 0. No comparison with its value holds, not even `!=`.
     """
 
     key: AnyKey | None = None

@@ -30,7 +30,7 @@ class Deadline:
         return max(0.0, self.at - time.monotonic())
 
     def request_seconds(self, default: float) -> float:
-        """Return the timeout of the next request, at most `default`. A timeout of 0 limits only the waits."""
+        """Return the timeout of the next request, at most `default`. Requests get time even if `timeout` is 0."""
         return min(default, max(self.remaining, MIN_REQUEST_SECONDS)) if self._timeout else default
 
     def error(self, what: str) -> TimeoutError:

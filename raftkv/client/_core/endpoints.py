@@ -1,4 +1,4 @@
-"""The ways to write an endpoint, and the one form that the client uses for it: its target."""
+"""Parsing of endpoints. A target is an endpoint in normal form: host:port, https://host:port or unix:path."""
 
 import contextlib
 import re

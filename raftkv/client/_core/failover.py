@@ -26,7 +26,7 @@ PAUSE_SECONDS = 0.1
 FIRST_PROBE_SECONDS = 0.5
 """Time limit of a probe in the first round over several endpoints. It doubles with each round."""
 MAX_ATTEMPT_TIMEOUT_SECONDS = 2.0
-"""Maximum time after which a read moves on (rule 3)."""
+"""Maximum wait for the response to a read before another endpoint is tried (rule 3)."""
 MAX_RESERVE_SECONDS = 1.0
 """Maximum time at the end of a call in which no attempt begins. A write that is cut off has an unknown outcome."""
 
@@ -102,7 +102,7 @@ class Attempts:
         self._causes: dict[str, str] = {}
         self._refusals: dict[str, ClientError] = {}
         self._pauses_left = timeout
-        """Seconds. The pauses also use up the time limit, in case a test has frozen the clock."""
+        """Seconds left for pauses between attempts. This ends the call even if a test has frozen the clock."""
 
     @property
     def target(self) -> str:

@@ -60,7 +60,7 @@ def configure(
     follow_members: bool,
 ) -> Settings:
     """Check the arguments of `Client`, which describes them and their errors."""
-    # The variables describe one cluster. Another one must not receive its password.
+    # Explicit endpoints may be another cluster, which must not receive the password from the environment.
     if endpoints is None:
         endpoints = _variable("ENDPOINTS") or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT
         tls = tls or _tls_from_environment()

@@ -26,7 +26,7 @@ from raftkv.system import files
 
 
 class Admin:
-    """The administration of a cluster. Timeouts and errors are those of the client.
+    """The administration of a cluster: `client.admin`. `Client` describes timeouts and the common errors.
 
     Methods with an `endpoint` concern the member at that endpoint; None: any member that responds.
     """
@@ -35,7 +35,10 @@ class Admin:
         self._session = session
 
     def members(self, *, linearizable: bool = False, timeout: float | None = None) -> list[Member]:
-        """Return the members, as known to the member that responds or, if `linearizable`, to the cluster."""
+        """Return the members, as known to the member that responds or, if `linearizable`, to the cluster.
+
+        etcd RPC: `Cluster.MemberList`.
+        """
         rpc = rpcs.LINEARIZABLE_MEMBER_LIST if linearizable else rpcs.MEMBER_LIST
         response = self._call(rpc, pb.MemberListRequest(linearizable=linearizable), timeout)
         return [Member.of(member) for member in response.members]
@@ -43,54 +46,109 @@ class Admin:
     def add_member(
         self, peer_urls: str | Iterable[str], *, learner: bool = False, timeout: float | None = None
     ) -> Member:
-        """Add a member with these peer URLs, as a voter or as a learner, and return it."""
+        """Add a member with these peer URLs, as a voter or as a learner, and return it.
+
+        etcd RPC: `Cluster.MemberAdd`.
+
+        Raises:
+            MemberBadURLs: the URLs are missing or malformed.
+            PeerURLExist: another member has one of the URLs.
+            MemberExist: the ID that the server chose is taken.
+            TooManyLearners: the cluster has as many learners as `--max-learners` allows.
+            MemberNotEnoughStarted: too few voters have started to form a quorum after the change.
+            Unhealthy: too few voters are reachable to make the change safely.
+        """
         request = pb.MemberAddRequest(peerURLs=_urls(peer_urls), isLearner=learner)
         return Member.of((self._call(rpcs.MEMBER_ADD, request, timeout)).member)
 
     def remove_member(self, member_id: int, *, timeout: float | None = None) -> None:
-        """Remove a member permanently."""
+        """Remove a member permanently.
+
+        etcd RPC: `Cluster.MemberRemove`.
+
+        Raises:
+            MemberNotFound: no member has this ID.
+            MemberNotEnoughStarted: too few voters have started to form a quorum after the change.
+            Unhealthy: too few voters are reachable to make the change safely.
+        """
         self._call(rpcs.MEMBER_REMOVE, pb.MemberRemoveRequest(ID=member_id), timeout)
 
     def update_member(self, member_id: int, peer_urls: str | Iterable[str], *, timeout: float | None = None) -> None:
-        """Change the peer URLs of a member."""
+        """Change the peer URLs of a member.
+
+        etcd RPC: `Cluster.MemberUpdate`.
+
+        Raises:
+            MemberNotFound: no member has this ID.
+            MemberBadURLs: the URLs are missing or malformed.
+            PeerURLExist: another member has one of the URLs.
+        """
         self._call(rpcs.MEMBER_UPDATE, pb.MemberUpdateRequest(ID=member_id, peerURLs=_urls(peer_urls)), timeout)
 
     def promote_member(self, member_id: int, *, timeout: float | None = None) -> None:
         """Make a learner a voter.
 
+        etcd RPC: `Cluster.MemberPromote`.
+
         Raises:
             LearnerNotReady: it has not caught up with the leader yet.
+            MemberNotFound: no member has this ID.
+            MemberNotLearner: it is already a voter.
+            MemberNotEnoughStarted: too few voters have started to form a quorum after the change.
+            Unhealthy: too few voters are reachable to make the change safely.
         """
         self._call(rpcs.MEMBER_PROMOTE, pb.MemberPromoteRequest(ID=member_id), timeout)
 
     def move_leader(self, member_id: int, *, timeout: float | None = None) -> None:
         """Transfer the leadership to a voter.
 
+        etcd RPC: `Maintenance.MoveLeader`.
+
         Raises:
             NotLeader: the leader is not among the endpoints of the client.
+            BadLeaderTransferee: no voter has this ID.
+            TimeoutLeaderTransfer: the member was not elected in time.
         """
         self._call(rpcs.MOVE_LEADER, pb.MoveLeaderRequest(targetID=member_id), timeout)
 
     def status(self, endpoint: str | None = None, *, timeout: float | None = None) -> Status:
-        """Return the state of a member."""
+        """Return the state of a member.
+
+        etcd RPC: `Maintenance.Status`.
+        """
         return Status.of(self._call(rpcs.STATUS, pb.StatusRequest(), timeout, endpoint))
 
     def health(self, endpoint: str | None = None, *, timeout: float | None = None) -> float:
-        """Return the seconds that a linearizable read takes. A read without permission counts as healthy."""
+        """Return the seconds that a linearizable read takes. A read without permission counts as healthy.
+
+        etcd RPC: `KV.Range`.
+        """
         started = time.monotonic()
         with contextlib.suppress(errors.PermissionDenied):
             self._call(rpcs.RANGE, pb.RangeRequest(key=b"health"), timeout, endpoint)
         return time.monotonic() - started
 
     def compact(self, revision: int, *, physical: bool = False, timeout: float | None = None) -> None:
-        """Discard the history before `revision`. With `physical`, wait until the member has removed it from disk."""
+        """Discard the history before `revision`. With `physical`, wait until the member has removed it from disk.
+
+        etcd RPC: `KV.Compact`.
+
+        Raises:
+            Compacted: `revision` has been compacted.
+            FutureRev: `revision` is above the current revision.
+        """
         request = pb.CompactionRequest(revision=not_negative("revision", revision), physical=physical)
         self._call(rpcs.COMPACT, request, timeout)
 
     def defragment(self, endpoint: str | None = None, *, timeout: float | None = None) -> None:
-        """Return the free pages of a member's store to the file system; None: of each endpoint in turn.
+        """Return the unused space of a store to the file system. Without `endpoint`, do so at each endpoint in turn.
 
         `timeout` applies to each member; None: no limit once it has responded, because a large store takes long.
+
+        etcd RPCs: `Maintenance.Status`, then `Maintenance.Defragment`.
+
+        Raises:
+            NoSpace: the disk has no room to rewrite the store.
         """
         seconds = math.inf if timeout is None else timeout
         for target in [endpoint] if endpoint else self._session.connections.rotation.targets:
@@ -98,16 +156,25 @@ class Admin:
             self._call(rpcs.DEFRAGMENT, pb.DefragmentRequest(), seconds, target)
 
     def alarms(self, *, timeout: float | None = None) -> list[Alarm]:
-        """Return the active alarms."""
+        """Return the active alarms.
+
+        etcd RPC: `Maintenance.Alarm`.
+        """
         response = self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)
         return [Alarm.of(alarm) for alarm in response.alarms]
 
     def raise_alarm(self, member_id: int, kind: AlarmKind, *, timeout: float | None = None) -> None:
-        """Activate an alarm for a member. NOSPACE refuses writes that need space, and CORRUPT refuses all requests."""
+        """Activate an alarm for a member. NOSPACE refuses writes that need space, and CORRUPT refuses all writes.
+
+        etcd RPC: `Maintenance.Alarm`.
+        """
         self._call(rpcs.ALARM, pb.AlarmRequest(action="ACTIVATE", memberID=member_id, alarm=kind), timeout)
 
     def disarm(self, *, timeout: float | None = None) -> list[Alarm]:
-        """Deactivate all alarms, and return them. `timeout` applies to each request."""
+        """Deactivate all alarms, and return them. `timeout` applies to each request.
+
+        etcd RPC: `Maintenance.Alarm`.
+        """
         alarms = (self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)).alarms
         for alarm in alarms:
             request = pb.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)
@@ -115,21 +182,44 @@ class Admin:
         return [Alarm.of(alarm) for alarm in alarms]
 
     def hash_keys(self, endpoint: str | None = None, *, revision: int = 0, timeout: float | None = None) -> KeyHash:
-        """Return the hash of a member's keys and their history up to `revision`; 0: the current one."""
+        """Return the hash of a member's keys and their history up to `revision`; 0: the current one.
+
+        etcd RPC: `Maintenance.HashKV`.
+
+        Raises:
+            Compacted: `revision` has been compacted.
+            FutureRev: `revision` is above the current revision.
+        """
         response = self._call(rpcs.HASH_KV, pb.HashKVRequest(revision=revision), timeout, endpoint)
         return KeyHash(response.hash, response.hash_revision or response.header.revision, response.compact_revision)
 
     def hash_store(self, endpoint: str | None = None, *, timeout: float | None = None) -> int:
-        """Return the CRC-32C of a member's whole store."""
+        """Return a 32-bit hash of a member's store. raftkv and etcd compute it differently.
+
+        etcd RPC: `Maintenance.Hash`.
+        """
         return (self._call(rpcs.HASH, pb.HashRequest(), timeout, endpoint)).hash
 
     def downgrade(self, version: str, *, validate_only: bool = False, timeout: float | None = None) -> str:
-        """Prepare the cluster for a downgrade to `version`, or only check that. Return its current version."""
+        """Prepare the cluster for a downgrade to `version`, or only check that. Return its current version.
+
+        etcd RPC: `Maintenance.Downgrade`.
+
+        Raises:
+            WrongDowngradeVersionFormat: `version` is not a version number.
+            InvalidDowngradeTargetVersion: the cluster cannot be downgraded to it. raftkv refuses every version.
+        """
         request = pb.DowngradeRequest(action="VALIDATE" if validate_only else "ENABLE", version=version)
         return (self._call(rpcs.DOWNGRADE, request, timeout)).version
 
     def cancel_downgrade(self, *, timeout: float | None = None) -> None:
-        """Cancel a downgrade."""
+        """Cancel a downgrade.
+
+        etcd RPC: `Maintenance.Downgrade`.
+
+        Raises:
+            NoInflightDowngrade: no downgrade is in progress.
+        """
         self._call(rpcs.DOWNGRADE, pb.DowngradeRequest(action="CANCEL"), timeout)
 
     def save_snapshot(
@@ -142,7 +232,13 @@ class Admin:
     ) -> Snapshot:
         """Save the store of a member. The file is replaced only after the snapshot has been verified and synced.
 
-        `progress` receives the bytes so far and the expected total. `timeout` limits the transfer; None: no limit.
+        etcd RPC: `Maintenance.Snapshot`.
+
+        Args:
+            path: the file to write.
+            endpoint: the member to ask; None: any that responds.
+            progress: called with the bytes received so far and the expected total.
+            timeout: the time limit of the transfer in seconds; None: no limit.
 
         Raises:
             Unavailable: the transfer broke off, or the snapshot does not match its checksum.

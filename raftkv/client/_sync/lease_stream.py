@@ -23,9 +23,9 @@ from raftkv.protocol.status import Code
 
 MIN_RENEWAL_TIMEOUT_SECONDS = 1.0
 MAX_RENEWAL_TIMEOUT_SECONDS = 3.0
-"""Limits of the time, a third of the TTL, after which unanswered renewals go to another endpoint."""
+"""Bounds of the renewal timeout, which is a third of the TTL. After it, unanswered renewals go to another endpoint."""
 MAX_ROUNDS = 3
-"""Maximum number of times that this time is extended, once for each round over all endpoints without a response."""
+"""Maximum number of extensions of the renewal timeout. It grows whenever all endpoints in turn have timed out."""
 EXPIRED = "it was not renewed in time"
 GONE = "it has expired or was revoked"
 
@@ -38,7 +38,7 @@ class Validity:
     """
 
     def __init__(self, lease_id: int, ttl: int, sent: float) -> None:
-        """The lease was granted by a request that was sent at this time."""
+        """Begin the TTL at the time when the request for the grant was sent."""
         self.id = lease_id
         self.ttl = ttl
         self.until = sent + ttl
@@ -122,7 +122,7 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
         return bool(self._leases)
 
     def _may_send(self) -> bool:
-        # The first renewal goes alone. If the stream is refused, no write is in progress that could hide the reason.
+        # Send one renewal until the stream works: grpcio loses the server's error if it arrives during a write.
         return bool(self._schedule) and (self._works or not self._unanswered)
 
     def _due(self) -> float:
@@ -132,7 +132,7 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
         """Return the time at which the member counts as frozen, unless it answers before."""
         if not self._unanswered:
             return math.inf
-        # If all members are slow, none is frozen. Long leases must still get through.
+        # If every member times out, the cluster is slow rather than frozen, so wait longer in each round.
         rounds = self._timeouts // len(self.connections.rotation.targets)
         return max(self._unanswered[0][1], self._answered_at) + self._renewal_timeout * (1 + min(rounds, MAX_ROUNDS))
 

@@ -17,7 +17,10 @@ W = TypeVar("W")
 
 
 class Namespace(Keyspace[V]):
-    """The keys under a prefix, with values of type `V`. Keys are given and returned without the prefix."""
+    """The keys under a prefix, with values of type `V`. Keys are given and returned without the prefix.
+
+    It has the methods of `Client` for keys, transactions, watches, leases and recipes, with the same errors.
+    """
 
     @overload
     def namespace(self, prefix: AnyKey = "") -> "Namespace[V]": ...
@@ -43,14 +46,27 @@ class Namespace(Keyspace[V]):
         return Election(self._session, self._scope, name, ttl)
 
     def mirror(self, prefix: AnyKey = "", *, timeout: float | None = None) -> Mirror[V]:
-        """Return a mapping that follows a prefix, once it has all its keys. `timeout` applies to each page."""
+        """Load all keys with a prefix into a local mapping that stays up to date. `timeout` applies to each page.
+
+        etcd RPCs: `KV.Range`, then `Watch.Watch`.
+        """
         return Mirror.start(self._session, Scope(self._scope.key(prefix), self._scope.codec), timeout)
 
     def register(self, key: AnyKey, value: V | str, *, ttl: int = 10, timeout: float | None = None) -> Registration[V]:
-        """Write a key, and keep it in place during a `with` block. After a crash, it lasts `ttl` seconds.
+        """Write a key, and keep it in place during a `with` block, for example to announce a service.
 
-        The key exists when this returns, and replaces any earlier one. `timeout` limits only the time until then, in
-        seconds; None: three times the timeout of the client.
+        etcd RPCs: `Lease.LeaseGrant`, `KV.Range` and `KV.Txn`, then `Watch.Watch` and `Lease.LeaseKeepAlive`.
+
+        Args:
+            key: the key, which exists when this returns. An existing key is replaced.
+            value: its value, such as the address of a service.
+            ttl: the seconds for which the key outlasts a crash of this program.
+            timeout: the seconds to wait for the first write; None: three times the timeout of the client.
+
+        Raises:
+            EmptyKey: a key is empty.
+            LeaseTTLTooLarge: the TTL is above the server's maximum.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         return Registration.start(self._session, self._scope, key, value, ttl, timeout)
 

@@ -57,7 +57,7 @@ class Session:
         return self.connections.detach_channels()
 
     def forked(self) -> None:
-        """Begin again in a child process. Inherited leases and watches keep the old connections, which have ended."""
+        """Create new connections in a child process. Inherited leases and watches keep the old, closed ones."""
         self.connections.disown()
         # Greenlets survive a fork, so the streams must be woken to end.
         self._finalizer()
@@ -66,7 +66,7 @@ class Session:
             self._connect(self.connections.settings)
 
     def deadline(self, timeout: float | None) -> Deadline:
-        """Return the deadline of an operation that repeats its requests. The default outlasts a frozen leader."""
+        """Return the deadline of an operation that repeats its requests. The default allows for a failover."""
         return Deadline(3 * self.timeout if timeout is None else timeout)
 
     def repeat(self, operation: Callable[[float], T], deadline: Deadline) -> T:

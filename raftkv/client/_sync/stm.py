@@ -37,7 +37,16 @@ class Transaction(Generic[V]):
         """Whether a read has failed because the revision of this run was compacted."""
 
     def get(self, key: AnyKey) -> V | None:
-        """Return a key's value, or None. It stays the same until this transaction writes the key."""
+        """Return a key's value, or None. It stays the same until this transaction writes the key.
+
+        etcd RPC: `KV.Range`.
+
+        Raises:
+            EmptyKey: a key is empty.
+            DecodeError: the codec does not accept a stored value.
+            Compacted: the revision of this run was compacted. Let it pass, so that `stm` starts again.
+            RuntimeError: the transaction has ended.
+        """
         name = self._name(key)
         if (written := self._writes.get(name)) is not None:
             return self._scope.decode(key_text(name), written.value) if isinstance(written, Put) else None
@@ -47,11 +56,20 @@ class Transaction(Generic[V]):
         return None if kv is None else self._scope.item(kv).value
 
     def put(self, key: AnyKey, value: V | str, *, lease: AnyLease = None) -> None:
-        """Write a key when the transaction commits."""
+        """Write a key when the transaction commits.
+
+        Raises:
+            LeaseLost: the lease is known to be lost, so nothing was sent.
+            RuntimeError: the transaction has ended.
+        """
         self._writes[self._name(key)] = Put(key, self._scope.encode(value), lease=lease_id(lease))
 
     def delete(self, key: AnyKey) -> None:
-        """Delete a key when the transaction commits."""
+        """Delete a key when the transaction commits.
+
+        Raises:
+            RuntimeError: the transaction has ended.
+        """
         self._writes[self._name(key)] = Delete(key)
 
     def finish(self) -> Txn | None:

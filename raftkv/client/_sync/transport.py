@@ -132,7 +132,7 @@ class BidiStream(Generic[Q, A]):
 
 
 class _Responses:
-    """The responses of one call, which another thread reads one ahead."""
+    """The responses of a streaming call. A background thread fetches each one before the caller asks for it."""
 
     def __init__(self, start: Callable[[], Any], inherited: Callable[[], bool]) -> None:
         self._start = start

@@ -35,9 +35,12 @@ class AsyncTerm(AsyncHolder[V]):
     async def proclaim(self, value: V | str, *, timeout: float | None = None) -> None:
         """Change the value that observers see.
 
+        etcd RPC: `KV.Txn`.
+
         Raises:
             LeadershipLost: the term has ended.
             OutcomeUnknown: the value may have been changed.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         put = Put(self.key, value, keep_lease=True)
         await AsyncKeyspace(self._session, self._scope).txn(then=[put], fence=self, timeout=timeout)
@@ -58,10 +61,14 @@ class AsyncElection(Generic[V]):
 
         The term lasts until its `release`, or the end of an `async with` block.
 
+        etcd RPCs: `Lease.LeaseGrant` and `KV.Txn`, then `Watch.Watch` while waiting.
+
         Raises:
             TimeoutError: this client was not elected in time, and is no longer a candidate.
             LeadershipLost: the place in the queue was lost.
             Unavailable, Refused: the cluster did not respond, or refused.
+            LeaseTTLTooLarge: the TTL is above the server's maximum.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         return (await self._campaign(value, Deadline(timeout))).kept()
 
@@ -70,9 +77,13 @@ class AsyncElection(Generic[V]):
 
         Outages and lost leases only delay the next term. `timeout` limits the wait for each one, in seconds.
 
+        etcd RPC: those of `campaign`, and `Lease.LeaseRevoke`.
+
         Raises:
             TimeoutError, Unavailable, Lost: this client was not elected in time.
             Refused: the cluster does not permit it.
+            LeaseTTLTooLarge: the TTL is above the server's maximum.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         while True:
             term = await self._campaign_until_elected(value, Deadline(timeout))
@@ -83,7 +94,13 @@ class AsyncElection(Generic[V]):
                     await term.release()
 
     async def leader(self, *, timeout: float | None = None) -> Item[V] | None:
-        """Return the key and value of the leader, or None if there is no leader."""
+        """Return the key and value of the leader, or None if there is no leader.
+
+        etcd RPC: `KV.Range`.
+
+        Raises:
+            DecodeError: the codec does not accept a stored value.
+        """
         request = oldest(self._name).request(self._scope)
         return self._scope.first(await self._session.connections.call(rpcs.RANGE, request, timeout))
 
@@ -92,9 +109,12 @@ class AsyncElection(Generic[V]):
 
         Leaders are left out only if the history was compacted during an outage. `timeout` limits the wait for each one.
 
+        etcd RPCs: `KV.Range`, then `Watch.Watch`.
+
         Raises:
             TimeoutError: there was no change in time.
             Unavailable: the cluster did not respond at the start, or until the timeout.
+            DecodeError: the codec does not accept a stored value.
         """
         follower = AsyncFollower(self._session, self._scope, key_bytes(self._name) + b"/")
         candidates = Candidates[V]()

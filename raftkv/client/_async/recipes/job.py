@@ -73,15 +73,25 @@ class AsyncJob(AsyncHolder[V]):
         The operations use the namespace of the queue. A request without a response is repeated for up to `timeout`
         seconds; None: three times the timeout of the client.
 
+        etcd RPCs: `KV.Txn`, then `Lease.LeaseRevoke`.
+
         Raises:
             JobLost: the claim has ended, and nothing was changed. Another worker may have the job.
             OutcomeUnknown: the job was either completed with its operations, or returns to the queue without them.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+            Refused: the operations of `then` caused one of the errors of `AsyncClient.txn`.
         """
         self._decided = True
         return self._complete(then, timeout)
 
     def release(self, *, timeout: float | None = None) -> Coroutine[Any, Any, None]:
-        """Return the job to its place in the queue. If this raises an error, it returns when the lease expires."""
+        """Return the job to its place in the queue. If this raises an error, it returns when the lease expires.
+
+        etcd RPCs: `KV.Txn`, then `Lease.LeaseRevoke`.
+
+        Raises:
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+        """
         self._decided = True
         return self._release(timeout)
 

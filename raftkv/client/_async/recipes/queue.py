@@ -63,9 +63,13 @@ class AsyncQueue(Generic[V]):
         If the request gets no response, this finds out whether it took effect, and sends it again only if it did not.
         `timeout` limits all of that, in seconds; None: three times the timeout of the client.
 
+        etcd RPCs: `KV.Range` and `KV.Txn`; after a lost response, also `KV.Put` and `Watch.Watch`.
+
         Raises:
             OutcomeUnknown: the cluster did not recover in time. The job was added once or not at all.
             TimeoutError: no attempt took effect in time.
+            Lost: `fence` is no longer held.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         stored, deadline = self._scope.encode(value), self._session.deadline(timeout)
         while True:
@@ -95,15 +99,22 @@ class AsyncQueue(Generic[V]):
         The claim is kept alive for as long as the job takes. If the worker fails, it ends after `ttl` seconds. Outages
         only delay the claim.
 
+        etcd RPCs: `KV.Txn` and `Lease.LeaseGrant`, and `Watch.Watch` while waiting.
+
         Raises:
             TimeoutError: there was no job in time.
             Unavailable, OutcomeUnknown: the cluster did not respond until the timeout. No job is lost.
+            LeaseTTLTooLarge: the TTL is above the server's maximum.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         deadline, ttl = Deadline(timeout), valid_ttl(ttl)
         return await self._session.repeat(lambda _: self._claim(ttl, deadline), deadline)
 
     async def count(self, *, timeout: float | None = None) -> int:
-        """Return the number of jobs that are not completed, including those that are claimed."""
+        """Return the number of jobs that are not completed, including those that are claimed.
+
+        etcd RPC: `KV.Range`.
+        """
         return await self._keys.count("jobs/", timeout=timeout)
 
     async def _was_added(self, job: str, after: int, deadline: Deadline) -> bool:
@@ -220,7 +231,7 @@ class AsyncQueue(Generic[V]):
 
 
 def _offers_work(events: list[Event[bytes]]) -> bool:
-    """Return whether a job began to wait, or lost its owner without ceasing to run."""
+    """Return whether the events show a new waiting job, or a running job whose worker's lease has ended."""
     added = (event.key.startswith("waiting/") for event in events if not event.deleted)
     deleted = Counter(event.key.partition("/")[0] for event in events if event.deleted)
     # The recovery of a job could balance the counts, but it also adds a waiting key.

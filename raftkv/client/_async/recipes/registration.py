@@ -2,7 +2,7 @@
 
 The key is attached to a lease, and that lease shows whose registration it is. A new registration replaces any other.
 After that it writes the key only if the key is missing or has one of its own leases, so two never fight. Each write
-depends on what was just read, so a delayed one cannot overwrite a successor.
+depends on what was just read, so a delayed one cannot overwrite a successor: a later registration of the same key.
 """
 
 import logging
@@ -69,7 +69,7 @@ class _Registrar(AsyncKeeper):
             except Conflict:
                 pass
             else:
-                # An `update` in the meantime has missed the key if it had no lease or another one.
+                # A concurrent `update` may have changed the value without writing it. Then write again.
                 self._lease, self._leases, self._problem = lease, [lease], ""
                 if value == self._value:
                     return revision
@@ -183,19 +183,25 @@ class AsyncRegistration(Generic[V]):
         return self._registrar.active
 
     async def update(self, value: V | str, *, timeout: float | None = None) -> bool:
-        """Change the value. Return whether it was written; False: the key is missing, or a successor has it.
+        """Change the value. Return whether it was written; False: the key is missing, or another client has it.
 
         In both cases the new value is used from now on, and also after `Unavailable` or `OutcomeUnknown`. `timeout` is
         in seconds; None: three times that of the client.
 
+        etcd RPC: `KV.Txn`.
+
         Raises:
             Closed: the registration has ended.
             Refused: the server refused the value. The previous one remains.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         return await self._registrar.update(self._scope.encode(value), self._registrar.session.deadline(timeout))
 
     async def close(self) -> None:
-        """End the registration, and delete the key unless a successor has it. If no member responds, it expires."""
+        """End the registration, and delete the key unless another client has it. In an outage, it expires.
+
+        etcd RPC: `Lease.LeaseRevoke`.
+        """
         self._registrar.stop("it is closed")
         await self._registrar.withdraw()
         await self._registrar.join()

@@ -25,7 +25,7 @@ class Keeper(ABC):
         # After a fork the session has other connections. The child must not use those for this keeper.
         self.connections = session.connections
         self.name = name
-        """What is kept, for messages."""
+        """Description of the mirror or registration, for errors and logs."""
         self.changed = Signal()
         """Notified after each step, and when the keeper ends."""
         self._stopped = ""
@@ -39,7 +39,7 @@ class Keeper(ABC):
         return self._stopped or self.connections.ended
 
     def check(self) -> None:
-        """Make sure that the keeper is at work.
+        """Check that the keeper is still running.
 
         Raises:
             Closed: it has ended. If an error ended it, that is the cause.

@@ -40,10 +40,14 @@ class Lock:
     def acquire(self, *, timeout: float | None = None) -> HeldLock:
         """Wait for the lock, which is then held until its `release`. A `timeout` in seconds replaces that of the lock.
 
+        etcd RPCs: `Lease.LeaseGrant` and `KV.Txn`, then `Watch.Watch` while waiting.
+
         Raises:
             TimeoutError: the lock was not acquired in time.
             LockLost: the place in the queue was lost.
             Unavailable, Refused: the cluster did not respond, or refused.
+            LeaseTTLTooLarge: the TTL is above the server's maximum.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         return (self._acquire(self._timeout if timeout is None else timeout)).kept()
 
@@ -57,7 +61,7 @@ class Lock:
         # A child process may have inherited the entry, which then counts as lost.
         if owner in self._blocks and self._blocks[owner].lease.loss != INHERITED:
             raise self._reentered()
-        # `client.lock(name)` returns a new object each time. With a timeout, that one may wait for the first.
+        # `client.lock(name)` returns a new object each time. Detect nesting across them, unless a timeout ends it.
         entered = self._session.locks.setdefault(owner, weakref.WeakValueDictionary())
         outer = entered.get(self._stored_name, self)._blocks.get(owner)
         if outer is None or outer.lost:

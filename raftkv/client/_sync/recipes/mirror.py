@@ -26,7 +26,7 @@ log = logging.getLogger("raftkv.client")
 
 
 class _Copier(Keeper, Generic[V]):
-    """Replaces `view` after each change."""
+    """The background thread of a mirror. It reads the watch, and replaces `view` after each change."""
 
     def __init__(self, session: Session, scope: Scope[V]) -> None:
         super().__init__(session, f"the mirror of {key_text(scope.prefix)!r}")
@@ -162,7 +162,7 @@ class Mirror(Mapping[str, V]):
 
     @property
     def problem(self) -> ClientError | None:
-        """Why the mirror is out of touch with the cluster; None: it is not, as far as this client knows.
+        """The error that keeps the mirror from receiving changes; None: this client knows of none.
 
         A frozen member, or one without a leader, is noticed after several seconds. To be certain, use `catch_up`.
         """
@@ -200,6 +200,8 @@ class Mirror(Mapping[str, V]):
         """Wait until the mirror includes every write that was acknowledged before this call, to any client.
 
         `timeout` is in seconds; None: three times that of the client.
+
+        etcd RPCs: `KV.Range`, and a progress request on `Watch.Watch`.
 
         Raises:
             Unavailable: the cluster did not respond.
