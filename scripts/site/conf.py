@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv import __version__
-from scripts.site import markup, reference
+from scripts.site import client_api, markup, reference
 
 ROOT = Path(__file__).parents[2]
 
@@ -44,7 +44,7 @@ def setup(app: Any) -> None:
 
 
 def _complete_page(app: Any, name: str, source: list[str]) -> None:
-    source[0] = reference.filled(source[0])
+    source[0] = client_api.filled(reference.filled(source[0]))
     if name == root_doc:
         source[0] += markup.navigation(source[0], app.env.found_docs)
     elif name == "docs/decisions/README":

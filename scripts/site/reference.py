@@ -17,7 +17,6 @@ from raftkv.testing import MemberGroup
 
 _SCRAPE_SECONDS = 60
 _MODULES = (
-    "raftkv.client",
     "raftkv.client.codecs",
     "raftkv.client.rpcs",
     "raftkv.errors",
