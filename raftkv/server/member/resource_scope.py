@@ -15,11 +15,11 @@ T = TypeVar("T")
 
 
 class ResourceScope:
-    """What the current resource scope has opened. After `end`, the same object collects what the next one opens."""
+    """A set of open resources that are closed together. After `end`, the same object collects the next set."""
 
     def __init__(self) -> None:
         self.closing = contextlib.AsyncExitStack()
-        """Ends the resource scope, in the reverse order of its beginning."""
+        """The callbacks that `end` runs, the newest first."""
 
     async def end(self) -> None:
         """Close everything, even if the caller is cancelled meanwhile."""
