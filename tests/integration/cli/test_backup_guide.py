@@ -27,7 +27,7 @@ from tests.support.s3_server import CREDENTIALS, s3_server
 PAGE = (ROOT / "docs" / "guides" / "backup.md").read_text()
 BLOCK = re.compile(r"^```(sh|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COPIED = r"\d{4}-\d\d-\d\dT[\d:.]+Z|\b[0-9a-f]{16}\b|\b\d{10,}\b"
-COUNTED = r"[\d.]+ (?:k?B|objects?|hash(?:es)?|full cop(?:y|ies))\b"
+COUNTED = r"[\d.]+ (?:k?B|objects?|hash(?:es)?|base backups?)\b"
 WALK = (
     "To a directory",
     "See what can be restored",
