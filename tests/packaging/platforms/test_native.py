@@ -17,8 +17,7 @@ def test_the_program_for_windows_works_on_linux() -> None:
 @pytest.mark.soak
 @pytest.mark.parametrize("platform", ["linux", "macos"])
 def test_cibuildwheel_builds_one_wheel_for_each_supported_python(platform: str) -> None:
-    run("make", ".venv/cibuildwheel/ready", cwd=ROOT)
-    tool = ROOT / ".venv/cibuildwheel/bin/cibuildwheel"
+    tool = ROOT / "scripts/release_wheels.sh"
     builds = run(tool, "--print-build-identifiers", "--platform", platform, cwd=ROOT).split()
     supported = re.findall(r"Python :: 3\.(\d+)", (ROOT / "pyproject.toml").read_text())
     assert [build.partition("-")[0] for build in builds] == [f"cp3{minor}" for minor in supported]
