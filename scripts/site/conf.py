@@ -39,6 +39,7 @@ def setup(app: Any) -> None:
     """Register the hooks."""
     app.connect("source-read", _complete_page)
     app.connect("doctree-read", _link_directories)
+    app.connect("doctree-resolved", _hide_private_paths)
     app.connect("autodoc-process-docstring", _convert_docstring)
     app.connect("build-finished", _write_entry_page)
 
@@ -62,6 +63,12 @@ def _link_directories(app: Any, document: Any) -> None:
             link.attributes.update(refdomain="doc", reftarget=f"{directory.relative_to(ROOT)}/README", reftargetid=None)
         else:
             link.replace_self(link.children)
+
+
+def _hide_private_paths(_app: Any, document: Any, _name: str) -> None:
+    """Remove the tooltips of links that name the private module in which a class is defined."""
+    for link in document.findall(lambda node: node.tagname == "reference" and "._" in node.get("reftitle", "")):
+        del link["reftitle"]
 
 
 def _convert_docstring(_app: Any, _kind: str, _name: str, _object: object, _options: object, lines: list[str]) -> None:
