@@ -4,6 +4,7 @@ NAME is `reads-locally`, or a mutant of the simulation.
 """
 
 import sys
+from collections.abc import Callable
 from unittest.mock import patch
 
 from raftkv.main import main
@@ -17,5 +18,6 @@ def reads_locally() -> None:
 
 
 if __name__ == "__main__":
-    {**MUTANTS, "reads-locally": reads_locally}[sys.argv.pop(1)]()
+    bugs: dict[str, Callable[[], None]] = {**MUTANTS, "reads-locally": reads_locally}
+    bugs[sys.argv.pop(1)]()
     sys.exit(main())
