@@ -1,23 +1,48 @@
 """Deterministic simulation of a whole cluster: the production code, with virtual time, network, disks and clocks.
 
-    scheduler   the heap of events, and an event loop for each process
-    disk        a disk that loses unsynced data in a power failure
-    network     links between members and clients
-    calls       gRPC calls over these links
-    transport   the Raft messages, calls and snapshots of one member
-    hardware    the volumes of one machine, their speed and their faults
-    threads     jobs that take virtual time
-    host        the event loop, threads and ports of one process
-    machine     one member: assembled from the production code, killed and restarted
-    cluster     all members, and the invariants that are checked after every event
-    archivers   the continuous backup, with its `bucket`; `archive_checks` restores it
-    replay      the state that follows from the committed log, which the checks expect
-    limits      small limits for the store
-    faults      what goes wrong, and when; also `staged` and `store_faults`
-    clients     random operations, and the history of their results
-    liveness    the rule that says when a cluster must recover by itself
-    run         a phase with faults, the recovery, and the final checks, which use `raftkv.testing.checkers`
-
 The seed determines everything: the order of events, lost messages, faults and delays. There are no sockets, threads or
-real delays, and nothing depends on PYTHONHASHSEED.
+real delays, and nothing depends on PYTHONHASHSEED. Numbers such as I4 refer to docs/explanations/guarantees.md.
+
+A run:
+
+    run             a phase with faults, the recovery, and the final checks, which use `raftkv.testing.checkers`
+    options         what the seed chooses, including the small constants in `limits`
+    clients         random operations, and the history of their results
+    members         an operator that changes the membership
+    command         `raftkv sim`; `trace`, `timeline` and `shrink` help to understand a failing seed
+
+The simulated cluster:
+
+    scheduler       the heap of events, and an event loop for each process
+    disk            a disk that loses unsynced data in a power failure
+    network         links between members and clients
+    calls           gRPC calls over these links
+    transport       the Raft messages, calls and snapshots of one member
+    hardware        the volumes of one machine, their speed and their faults
+    threads         jobs that take virtual time
+    host            the event loop, threads and ports of one process
+    machine         one member: assembled from the production code, killed and restarted
+    cluster         all members, and the checks after every event
+    archivers       the continuous backup, with its `bucket`
+
+Faults:
+
+    faults          the plan of a run, and simple faults of processes, links and disks
+    staged          faults with several steps, which may wait for a `trigger`
+    store_faults    interrupted flushes, full disks, and temporary damage to the store
+    log_faults      torn writes and lost log tails; `copies` finds out which members still hold an entry
+    rejoin_faults   lost and rolled-back volumes
+    repair_faults   lasting damage, which the members must repair
+
+Checks:
+
+    invariants      the safety properties of Raft; `observed_wal` records which entries are durable
+    replay          the expected state, which follows from the committed log
+    liveness        the rule that says when a cluster must recover by itself
+    rejoin_checks   when a leader may replace a member
+    repair_checks   what a repair must preserve
+    archive_checks  restores from the continuous backup
+    stalls          availability while disks stall
+    failover        availability when the leader dies
+    space           availability while one disk is too small
 """

@@ -37,7 +37,7 @@ class ModelState(NamedTuple):
 
 
 class ArchiveChecks:
-    """The checks of one run, and their counts."""
+    """The checks of a run's continuous backup, which compare restores from its archive with the committed log."""
 
     def __init__(self, cluster: SimulatedCluster, archivers: Archivers) -> None:
         self._restores = self._hashes = 0
@@ -49,7 +49,7 @@ class ArchiveChecks:
         self._states: list[ModelState] = []
 
     def statistics(self) -> dict[str, int]:
-        """Return the counts of the backup. `archived_hashes` are those that a replay has matched."""
+        """Return the backup's statistics. `archived_hashes` counts the state hashes that a replay has verified."""
         statuses = [archiver.status for archiver in self._archivers.archivers.values()]
         return {
             "restores": self._restores,
@@ -60,7 +60,7 @@ class ArchiveChecks:
         }
 
     def keep(self) -> None:
-        """Keep the archive for `check_restores`, as the loss of all members would leave it now."""
+        """Save a copy of the archive for `check_restores`. It is what would remain if all members were lost now."""
         self._kept.append(MemoryBucket(dict(self._archivers.bucket.contents.objects)))
 
     def run(self) -> None:
@@ -78,7 +78,7 @@ class ArchiveChecks:
         self.check_restores()
 
     def check_restores(self) -> None:
-        """End the backup, and check the restores from its archive and from those that were kept (I38).
+        """End the backup, and check the restores from its archive and from the copies that `keep` saved (I38).
 
         Raises:
             Violation: a check fails.
@@ -93,14 +93,14 @@ class ArchiveChecks:
                 raise Violation(f"I38: {error}") from error
 
     def _has_caught_up(self, index: int) -> bool:
-        """Whether an entry or a later one can be restored, and all members report that."""
+        """Whether entry `index` or a later one can be restored, and all members report an up-to-date backup."""
         archivers = self._archivers
         if any(archivers.archivers[process.replica].age_seconds for process in self._cluster.serving()):
             return False
         return max(restorable(archivers.bucket.contents.list()), default=0) >= index
 
     def _needless_gap(self, end: int) -> list[int]:
-        """Return the entries up to `end` that no upload has had, although a member that still runs has kept them."""
+        """Return the entries up to `end` that were never uploaded, although a running member had them."""
         archivers = self._archivers
         if archivers.bucket.has_failed or archivers.options.backlog_bytes < AMPLE_BYTES:
             return []
@@ -122,7 +122,8 @@ class ArchiveChecks:
             with contextlib.closing(restore(bucket, BlockDecoder(), target, FaultyDisk(), DIRECTORY)) as replay:
                 self._compare(replay, target, spans)
             self._restores += 1
-        # A leader whose state differs archives that state, and `verify` rightly reports it.
+        # Skip the verification if a fault may have changed a leader's state. Such a leader archives the wrong state,
+        # which `verify_span` would rightly report.
         if "differing-state" not in self._cluster.options.faults:
             for span in spans:
                 timeline = catalog.timelines[span.timeline]

@@ -22,7 +22,7 @@ T = TypeVar("T")
 EPOCH_US = 1_800_000_000 * MICROSECONDS
 """Unix time at which a run begins."""
 AMPLE_BYTES = 64 << 20
-"""A backlog that no run fills."""
+"""A limit for the backlog that is so high that no run reaches it."""
 CHOICES: dict[str, tuple[Any, ...]] = {
     "retention_seconds": (3.0, 8.0, 3600.0, 3600.0),
     "upload_seconds": (0.2, 0.5),
@@ -49,7 +49,10 @@ SKEW_SECONDS = (0.0, 0.2, 2.0)
 
 
 class _ObservedStatus(ArchiveStatus):
-    """Reports the errors that an archiver would only log and retry, although no fault can cause them."""
+    """An `ArchiveStatus` that fails the run on errors that no fault can cause.
+
+    A real archiver would only log such errors and retry, which would hide the bug.
+    """
 
     def __init__(self, fail: Callable[[str], None]) -> None:
         super().__init__()
@@ -72,7 +75,14 @@ class Archivers:
     """One archive, and the archivers that write to it."""
 
     def __init__(self, seed: int, scheduler: Scheduler, committed_at: list[int], fail: Callable[[str], None]) -> None:
-        """`committed_at` grows with the time (ns) of each commit. `fail` ends the run with a violation."""
+        """Draw the options of the archivers, and create an empty archive.
+
+        Args:
+            seed: the seed of the run.
+            scheduler: the source of virtual time.
+            committed_at: the commit time (ns) of each entry, in a list that grows during the run.
+            fail: ends the run with a violation.
+        """
         self.options = ArchiveOptions(
             **{
                 name: generator(seed, f"archive/{_GENERATOR_NAMES.get(name, name)}").choice(values)
@@ -83,7 +93,7 @@ class Archivers:
         self._skew_seconds = self._rng.choice(SKEW_SECONDS)
         self.bucket = FaultyBucket(scheduler, self._rng, self._check_deletion)
         self.archivers: dict[Replica, Archiver] = {}
-        """Those of earlier replicas too."""
+        """The archiver of each replica, including replicas that have stopped."""
         self.applied: dict[Replica, range] = {}
         """Indexes of the entries that each replica has applied since it started, or last installed a snapshot."""
         self._scheduler = scheduler
@@ -125,7 +135,7 @@ class Archivers:
     def _check_deletion(self, before: dict[str, int]) -> None:
         """Check that every state which can no longer be restored had ended before the retention period (I39)."""
         lost = restorable(before) - restorable(self.bucket.contents.list())
-        # One clock has dated the base backup, and another one has judged its age.
+        # Allow for the skew twice: one member's clock dated the base backup, and another's judged its age.
         horizon = self._scheduler.now - (self.options.retention_seconds - 2 * self._skew_seconds) * SECOND
         if lost and (max(lost) >= len(self._committed_at) or self._committed_at[max(lost)] > horizon):
             self._fail(f"I39: after a deletion, entry {max(lost)} cannot be restored, although it has not expired")

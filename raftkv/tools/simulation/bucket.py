@@ -45,7 +45,7 @@ class FaultyBucket:
         self.contents = MemoryBucket({})
         self.url = self.contents.url
         self.stored: set[str] = set()
-        """Names of all objects that it has ever held."""
+        """Names of all objects that the bucket has ever held."""
         self.has_failed = False
         self._scheduler = scheduler
         self._rng = rng
@@ -118,8 +118,10 @@ class FaultyBucket:
 
 
 class BucketThread:
-    """Runs jobs that call the archive, one after another. The last job of a process may outlive it, as a request that
-    it has sent can."""
+    """A simulated thread that runs jobs that call the archive, one after another.
+
+    The job in progress may take effect after its process has died, like a request that was already sent.
+    """
 
     def __init__(self, bucket: FaultyBucket, loop: ProcessLoop, rng: random.Random) -> None:
         self._bucket = bucket

@@ -18,6 +18,7 @@ from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
 
 WINDOW_BYTES = 64 << 10
+"""Size of the flow-control window for the responses of one call."""
 _PREFIX = struct.Struct(">BI")
 _MAX_BYTES = 1 << 30
 _TRAILERS: dict[str, dict[str, object]] = {"http.response.trailers": {}}
@@ -46,7 +47,17 @@ class Exchange:
         port: str = "client",
         metadata: Metadata = (),
     ) -> None:
-        """Call the process on machine number `target`."""
+        """Open a call.
+
+        Args:
+            caller: the endpoint and the event loop of the client.
+            target: the number of the server's machine.
+            path: the gRPC method, such as `/etcdserverpb.KV/Put`.
+            on_message: called with each encoded response.
+            on_end: called when the call ends, unless the client has closed it.
+            port: `client` or `peer`.
+            metadata: the gRPC metadata of the request.
+        """
         self._caller = caller
         self._target = target
         self.port = port
@@ -66,7 +77,7 @@ class Exchange:
         self._over = False
         """Whether the client no longer waits for responses."""
         self._gone = False
-        """Whether nothing serves the call any more."""
+        """Whether the server side has ended: the call was refused, its handler has ended, or its process died."""
         self._up.put(self._open)
 
     # The client
@@ -232,7 +243,14 @@ class SimulatedCaller:
     def __init__(
         self, network: SimulatedNetwork, find_server: Callable[[int], Server | None], endpoint: int, loop: ProcessLoop
     ) -> None:
-        """`find_server` returns the server on the machine with a number, or None if no process runs there."""
+        """Attach a caller to the network.
+
+        Args:
+            network: the links that carry the calls.
+            find_server: returns the server on the machine with a number, or None if no process runs there.
+            endpoint: the caller's machine number, or a negative number for a client.
+            loop: the event loop that receives the responses.
+        """
         self.network = network
         self.find_server = find_server
         self.endpoint = endpoint
@@ -248,11 +266,19 @@ class SimulatedCaller:
         port: str = "client",
         metadata: Metadata = (),
     ) -> bytes:
-        """Make a call with a single response.
+        """Make a call, and return its single encoded response.
+
+        Args:
+            target: the number of the server's machine.
+            path: the gRPC method.
+            requests: the encoded request messages.
+            timeout: seconds to wait for the response.
+            port: `client` or `peer`.
+            metadata: the gRPC metadata of the request.
 
         Raises:
-            StatusError: The server returned an error.
-            ConnectionError: There was no connection, or no response within `timeout` seconds.
+            StatusError: the server returned an error.
+            ConnectionError: there was no connection, or no response in time.
         """
         ended: asyncio.Future[tuple[int | None, str]] = self.loop.create_future()
         responses: list[bytes] = []
@@ -277,7 +303,14 @@ class SimulatedCaller:
         return responses[0]
 
     async def try_call(self, target: int, path: str, request: bytes, timeout: float) -> bytes | None:
-        """Make a unary call. Return None if it failed for any reason."""
+        """Make a unary call to a client port. Return the encoded response, or None if the call failed.
+
+        Args:
+            target: the number of the server's machine.
+            path: the gRPC method.
+            request: the encoded request.
+            timeout: seconds to wait for the response.
+        """
         try:
             return await self.call(target, path, [request], timeout)
         except (StatusError, ConnectionError):

@@ -50,9 +50,11 @@ WEIGHTS = {
     "lease": 6,
     "read_txn": 3,
 }
-"""Relative frequency of each method of `RandomClient`. The seed chooses that of compactions."""
+"""Relative frequency of each method of `RandomClient`. Compactions get theirs from `Options.compactions`."""
 CROWDS = (30, 100)
+"""Possible numbers of operations that `Clients.crowd` starts."""
 CROWD_NUMBER = 300
+"""Lowest number of the short-lived clients that faults and probes start."""
 PROBE_SECONDS = 1.0
 """Timeout of each put that finds out whether the cluster accepts writes again."""
 
@@ -100,7 +102,7 @@ class Clients:
             self.run(self.operator.run())
 
     def crowd(self, rng: random.Random, seconds: float) -> None:
-        """Start many operations within some seconds, without waiting for each other. Call it in the event loop."""
+        """Start many concurrent operations, at random times within `seconds`. Call it in the event loop."""
         for _ in range(rng.choice(CROWDS)):
             client = RandomClient(self, CROWD_NUMBER + len(self.tasks))
             self.run(client.run_once(rng.random() * seconds))
@@ -151,7 +153,7 @@ class _Client:
         return self.cluster.scheduler.now
 
     def key(self) -> bytes:
-        # The minimum of two draws: low numbers are frequent.
+        # The minimum of two draws favours low numbers, so that some keys are hot.
         count = self.cluster.options.keys
         return b"k/%03d" % min(self.rng.randrange(count), self.rng.randrange(count))
 
@@ -221,7 +223,7 @@ class RandomClient(_Client):
             await self.rng.choice((self._put, self._put, self._txn, self._range, self._delete))()
 
     async def read_everything(self, member: int) -> None:
-        """Read all keys at a member, which does not wait for the entry that it is applying."""
+        """Read all keys at a member. The read is serializable, so it can run while an entry is half applied."""
         self.member = member
         await self.call("range", rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", serializable=True))
 
@@ -235,7 +237,10 @@ class RandomClient(_Client):
             await asyncio.sleep(0.05)
 
     async def purge(self) -> None:
-        """Delete many keys and compact at that revision. A new watcher is then canceled, and continues there."""
+        """Delete many keys, compact at that revision, and start a watcher at the first revision.
+
+        The server cancels that watcher, which then resumes at the compacted revision.
+        """
         deletion = await self.call("delete", rpc_pb2.DeleteRangeRequest(key=b"k/", range_end=b"k0"))
         if deletion.ok:
             await self.call("compact", rpc_pb2.CompactionRequest(revision=deletion.response.header.revision))
@@ -440,7 +445,8 @@ class RoleClient(_Client):
         while not self.clients.stopping:
             await asyncio.sleep(rng.expovariate(1.5))
             role = f"role {rng.randrange(3)}"
-            # Often both: then the resulting state does not show whether they were applied once or twice.
+            # Often add and then delete the role. The set of roles then does not show whether these entries were applied
+            # once or twice.
             which = rng.random()
             if which < 0.7:
                 await self._change("RoleAdd", rpc_pb2.AuthRoleAddRequest(name=role))
@@ -473,7 +479,7 @@ class RandomWatcher(_Client):
         self.record.segments.append(self._segment)
         self.problem = ""
         self.damage_met = 0
-        """Number of times that it was canceled because a member's store was damaged."""
+        """Number of times that the watch was canceled because a member's store was damaged."""
         self._ended = self.cluster.client_loop.create_future()
 
     async def run(self) -> None:
@@ -503,8 +509,9 @@ class RandomWatcher(_Client):
         self.member = self.cluster.any_member(rng)
 
     def _leave(self, ended: "asyncio.Future[None]") -> None:
-        # The timer of an earlier stream may end the current one, so that streams end at every stage. That must stop
-        # when the watcher has to finish: short streams leave many timers, which keep all later streams short.
+        # The timer of an earlier stream may end the current stream, so that streams end at every stage. Such timers are
+        # ignored once the watcher has to catch up: short streams leave many timers, which would keep all later streams
+        # short too.
         if ended is self._ended or not self.clients.final_revision:
             self._stream_ended(None, "enough")
 

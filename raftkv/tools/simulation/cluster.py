@@ -29,7 +29,7 @@ from raftkv.tools.simulation.trigger import Trigger
 CLIENTS = 1000
 """Number of the event loop that all clients share. Their endpoints are negative."""
 RESTART_SECONDS = 1.0
-"""Delay after which a member that its disk has stopped is started again, as a service manager would."""
+"""Delay before a member that has stopped by itself is restarted, as a service manager would do."""
 
 
 class SimulatedCluster:
@@ -56,15 +56,15 @@ class SimulatedCluster:
         self.on_lost_change: Trigger[list[Process]] = Trigger()
         """Fires with the members that are about to be stopped because of `lost_change`."""
         self.paused_entries = self.paused_notifications = 0
-        """Number of iterations that ended in the middle of an entry, and of the work for watchers."""
+        """Number of iterations that ended with an entry half applied, and with watchers still to be notified."""
 
         self._dead: list[Process] = []
         self.lost_tails = 0
         """Number of times that a fault has damaged the end of a log."""
         self.lost_change = 0
-        """Index of a membership change that all its voters have lost, and a leader was elected without; 0: none."""
+        """Index of a committed membership change that a new leader lacks because all its voters lost it; 0: none."""
         self._judged: set[tuple[int, NodeId]] = set()
-        """Term and ID of the leaders that were examined for that."""
+        """Term and ID of the leaders that have already been checked for a lost change."""
         self.stops = 0
         """Number of members that stopped by themselves, as they must when their disk fails."""
         self.client_loop = ProcessLoop(
@@ -120,7 +120,7 @@ class SimulatedCluster:
         self.machines.append(self._machine(number, config))
         self.members[member] = number
         self.in_service.append(number)
-        # As an event of its own: the caller may be in the middle of an iteration.
+        # Start the machine in a separate event, because the caller may be in the middle of a loop iteration.
         self.scheduler.after(0.0, self.start, number)
         return number
 
@@ -143,7 +143,7 @@ class SimulatedCluster:
             initial_cluster_state="existing",
         )
 
-    # Parts
+    # Lookups
 
     def any_member(self, rng: random.Random) -> int:
         """Draw the number of a member in service."""
@@ -176,6 +176,7 @@ class SimulatedCluster:
         return None if process is None else process.transport
 
     def processes(self) -> list[Process]:
+        """Return all processes that run a replica."""
         return [machine.process for machine in self.machines if machine.process is not None]
 
     def serving(self) -> list[Process]:
@@ -206,7 +207,10 @@ class SimulatedCluster:
         return machine.process is None and machine.running is not None
 
     def unsound(self) -> list[int]:
-        """Return the numbers of the machines in service whose store is damaged for good, or has a mark."""
+        """Return the numbers of the machines in service that need a repair.
+
+        Their store has lasting damage, or the mark with which a fault makes a state differ (see `repair_checks`).
+        """
         current = {number: member for member, number in self.members.items()}
         marks = self.repair_checks.marks
         return [one for one in self.in_service if not self.machines[one].is_sound() or marks.get(current[one])]
@@ -231,7 +235,7 @@ class SimulatedCluster:
         leading = [process for process in self.processes() if process.replica.node.role is Role.LEADER]
         return max(leading, key=lambda process: process.replica.node.term, default=None)
 
-    # Life
+    # Starting and stopping members, and running the cluster
 
     def start(self, number: int) -> None:
         """Start a process on a machine that has none, as `Machine.start` does."""
@@ -239,21 +243,25 @@ class SimulatedCluster:
             self.machines[number].start()
 
     def kill(self, number: int, *, power: bool) -> None:
-        """Kill the process on a machine, if there is one, or cut the power of the machine. Jobs in progress may be
-        interrupted halfway."""
+        """Kill the process on a machine, if there is one, or cut the power of the machine.
+
+        Jobs in progress may be interrupted halfway.
+        """
         machine = self.machines[number]
         if machine.running is not None:
-            # Kept alive, because freeing its coroutines would run their `finally` blocks.
+            # Keep a reference to the process, because freeing its coroutines would run their `finally` blocks.
             self._dead.append(machine.running)
         if machine.process is not None:
             self.invariants.died(machine.process.replica.node.id)
         machine.kill(power=power)
 
     def kill_and_restart(self, number: int, seconds: float) -> None:
+        """Cut the power of a machine, and start it again after a delay."""
         self.kill(number, power=True)
         self.scheduler.after(seconds, self.start, number)
 
     def member_started(self, process: Process) -> None:
+        """Check a replica that has just opened its data, and attach the observers and the archiver."""
         try:
             self.invariants.started(process)
         except Violation as violation:
@@ -302,19 +310,20 @@ class SimulatedCluster:
         """Record that a member has stopped by itself, which only a removal or a failed disk may cause."""
         machine = self.machines[number]
         if machine.process is not None:
-            # Its last iteration may have applied its own removal.
+            # Check the member once more, because its last iteration may have applied its own removal.
             self.after_iteration(machine.process)
         if any(self.members.get(member) == number for member in self.invariants.removed - self.replaced):
             if number in self.in_service:
                 self.in_service.remove(number)
         elif isinstance(error, DataLost) and not machine.starts and self._has_lost_a_known_peers_file():
-            # It has never started, but must count as a known peer. The operator takes the hint in the error.
+            # This member has never started, but a peer that lost its `known-peers` file must assume that it has. Enable
+            # --auto-rejoin, as the error advises the operator.
             machine.config = replace(machine.config, auto_rejoin=True)
             self.scheduler.after(RESTART_SECONDS, self.start, number)
         elif not machine.explains(error) and not self._allows_another_repair(machine, error):
             self.fail(f"I24: member {number} stopped by itself: {reason}")
         elif machine.running is not None and not (machine.running.booting and machine.explains(error)):
-            # After a refusal at once, the end of the fault starts it again.
+            # A member that a fault keeps from booting is restarted when that fault ends. Restart all others here.
             self.scheduler.after(RESTART_SECONDS, self.start, number)
         self.stops += 1
         self.kill(number, power=False)
@@ -323,7 +332,10 @@ class SimulatedCluster:
         return any(f"{one.data_dir.path}/{known_peers.FILE}" in one.disk.damaged for one in self.machines)
 
     def _allows_another_repair(self, machine: Machine, error: BaseException | None) -> bool:
-        """Act as the operator of a member that has stopped because it has differed twice. Return whether it has."""
+        """Clear the quarantine of a member that stopped because its state differed twice, as its operator would.
+
+        Return whether that was the reason for the stop.
+        """
         try:
             differed = "differed from a majority again" in str(error)
             return differed and self.repair_checks.clear_differed(machine.disk, machine.data_dir)
@@ -371,7 +383,8 @@ class SimulatedCluster:
     def after_iteration(self, process: Process) -> None:
         """Check a process after an iteration of its event loop."""
         if process.machine.rolled_back:
-            # Its old log would violate the invariants, but it affects no other member: its messages are dropped.
+            # Skip a rolled-back member. Its old log would violate the invariants, but cannot affect other members,
+            # because its messages are dropped.
             return
         if self.lost_tails and self._has_lost_change(process.replica.node):
             self.scheduler.after(0.0, self._stop_all)
@@ -395,7 +408,10 @@ class SimulatedCluster:
             self.on_paused_entry.fire(process)
 
     def _stop_all(self) -> None:
-        """Nothing is promised after a lost change. Without members, the run ends with checks of what came before."""
+        """Kill all members, because no guarantee holds after a lost membership change.
+
+        The run then ends with the checks of what happened before.
+        """
         for machine in self.machines:
             machine.calm()
         try:
@@ -412,6 +428,7 @@ class SimulatedCluster:
         return bool(self.lost_change)
 
     def message_accepted(self, message: Message) -> None:
+        """Record that a Raft message is about to reach the replica of its receiver."""
         self.invariants.accepted(message)
 
     def message_sent(self, message: Message) -> None:

@@ -2,7 +2,8 @@
 
 Violations and progress go to stderr, and the results to stdout as one JSON object. A search that is interrupted reports
 the seeds that it has finished. The exit status is 0 if every check passed, 1 after a violation or too many runs beyond
-repair, 2 for invalid arguments, and 130 after Ctrl-C. An exception is a violation of its seed only.
+repair, 2 for invalid arguments, and 130 after Ctrl-C. An exception counts as a violation of its seed, and does not
+abort the search.
 """
 
 import argparse
@@ -60,7 +61,7 @@ def _simulate(arguments: Sequence[str]) -> int:
         return _run_many(options, given)
     if given.html:
         try:
-            # Before the run, which may take minutes.
+            # Check that the file is writable before the run, which may take minutes.
             open(given.html, "a").close()
         except OSError as error:
             parser.error(f"cannot write --html {given.html}: {(error.strerror or str(error)).lower()}")
@@ -170,7 +171,7 @@ class _Search:
             "seeds": self.done,
             "first": self._seeds.start,
             "violations": self.failed,
-            # Since the last violation.
+            # Number of seeds since the last violation.
             "passed_in_a_row": self._in_a_row,
             "elapsed_seconds": round(time.monotonic() - self._started, 1),
             "cpu_seconds": round(sum(os.times()[:4]) - self._cpu_before, 1),
@@ -200,7 +201,7 @@ def _run_many(options: DrawOptions, given: argparse.Namespace) -> int:
                     told = time.monotonic()
                     _tell(search.progress())
     finally:
-        # Also after a signal, which must not lose the results of hours.
+        # Print the summary after a signal too, so that the results of a long search are not lost.
         if search.done:
             print(json.dumps(search.summary(), indent=2))
         if rest := search.done and seeds[search.done :]:
@@ -233,7 +234,8 @@ def _results(options: DrawOptions, seeds: range, jobs: int) -> Generator[Result,
     gc.collect()
     gc.freeze()
     runs = max(1, min(MAX_RUNS, int(MAX_RUN_SECONDS // options(seeds.start).seconds)))
-    # The pool waits for workers that it terminates. With our handler, one that is still starting would ignore SIGTERM.
+    # Restore the default action of SIGTERM in workers. With the inherited handler, a worker that is still starting
+    # would ignore the signal, and the pool would wait for it forever.
     processes.register_at_fork(after_in_child=_die_on_sigterm)
     with multiprocessing.get_context("fork").Pool(jobs, _start_worker, maxtasksperchild=runs) as pool:
         yield from pool.imap(run, map(options, seeds))

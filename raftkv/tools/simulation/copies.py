@@ -29,8 +29,10 @@ def holds(machine: Machine, index: int, term: int) -> bool:
 
 
 def lost_change(leader: RaftNode, invariants: Invariants, machine_of: Callable[[NodeId], Machine | None]) -> int:
-    """Return the index of the first committed change that a new leader lacks, if none of the voters that committed it
-    holds it either; otherwise 0."""
+    """Return the index of a membership change that is lost on all voters that committed it, or 0.
+
+    Only the first committed change that the new leader lacks is considered.
+    """
     for entry in invariants.committed[leader.log.snapshot_index :]:
         if entry.kind is EntryKind.CONF_CHANGE and leader.log.term(entry.index) != entry.term:
             machines = filter(None, map(machine_of, invariants.committed_by[entry.index]))

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 SECTOR_BYTES = 512
 POWER_CUT = 0
-"""In place of an errno: the operation is hit by a power failure."""
+"""Pseudo-errno for a `DiskOutage`: the operation is interrupted by a power failure."""
 
 
 class PowerCut(Exception):
@@ -26,14 +26,14 @@ class PowerCut(Exception):
 
 
 class DiskOutage(NamedTuple):
-    """Operations on the files of one directory that keep failing with an errno, each with a probability."""
+    """A fault that fails certain operations in one directory with an errno, each with probability `chance`."""
 
     directory: str
     operations: tuple[str, ...]
     error: int
     chance: float
     passing: bool = False
-    """Whether it is so short that the files which it affects do not count as `damaged`."""
+    """Whether the outage is transient. Its failed reads are recorded in `briefly_unreadable`, not in `damaged`."""
 
 
 class Inode:
@@ -45,6 +45,7 @@ class Inode:
         self.dirty: set[int] = set()
 
     def write(self, offset: int, data: bytes) -> None:
+        """Write to the page cache, and mark the affected sectors as dirty."""
         end = offset + len(data)
         if end > len(self.cached):
             self.cached.extend(bytes(end - len(self.cached)))
@@ -133,6 +134,7 @@ class FaultyDisk:
     def __init__(self, seed: int | str = 0) -> None:
         self.rng = random.Random(f"{seed}/disk")
         self.life = 0
+        """Number of calls to `kill`. Files that were opened before the last call can no longer be used."""
         self._boot_id = _digest(str(seed).encode())
         self.mishaps = 0
         """Number of power failures, and of changes to files by `flip` and `restore`."""
@@ -231,7 +233,7 @@ class FaultyDisk:
     def cut_power(self, *, after: int) -> None:
         """Raise `PowerCut` after `after` more operations of any kind. A write is cut short at a random byte.
 
-        What has ended the process is decided afterwards, by `crash` or `kill`.
+        Afterwards, call `crash` to complete a power failure, or `kill` to treat it as the death of the process only.
         """
         self._operations_left = after
 
@@ -270,7 +272,8 @@ class FaultyDisk:
     def flip_somewhere(self, rng: random.Random, directory: str) -> Callable[[], None]:
         """Flip a bit in the first half of a file's data, and return a function that flips it back.
 
-        A flipped bit in the marker of the last group is indistinguishable from a torn write in any format.
+        The end is spared because no log format can tell a flipped bit in the marker that ends the last write from a
+        torn write.
         """
         path = os.path.join(directory, rng.choice(self.list(directory)))
         used = len(bytes(self._cached[path].cached).rstrip(b"\0"))
@@ -290,7 +293,7 @@ class FaultyDisk:
         return {path: bytes(inode.cached) for path, inode in inodes.items() if inode.durable and not inode.dirty}
 
     def copy(self, directory: str, *, durable: bool = False) -> "FaultyDisk":
-        """Return a disk without faults that has the files of a directory: as they are read, or only what is synced."""
+        """Return a new disk with a copy of a directory's files: as cached, or with `durable` only what is on disk."""
         disk = FaultyDisk()
         disk._boot_id = _digest(self._boot_id) if durable else self._boot_id
         for path, inode in (self._durable if durable else self._cached).items():
@@ -365,7 +368,7 @@ class FaultyDisk:
         )
 
     def _raise(self, error: int, path: str, half: Callable[[], None]) -> None:
-        # Not the raised error, whose traceback would keep files open.
+        # Record a separate instance, because the traceback of the raised error would keep files open.
         self.failures.append(OSError(error, os.strerror(error), path))
         half()
         raise OSError(error, os.strerror(error), path)

@@ -74,7 +74,7 @@ class FailoverTrial(StallTrial):
         def sent(message: Message) -> None:
             if isinstance(message, InstallSnapshot) and message.term > term:
                 log, received = logs[message.sender], logs[message.to]
-                # A snapshot that the follower does not need is no excuse.
+                # Give a follower more time only if it really needs the snapshot.
                 if received.term(log.snapshot_index) != log.term(log.snapshot_index):
                     behind.add(cluster.members[message.to])
 
@@ -101,8 +101,9 @@ class FailoverTrial(StallTrial):
     def _await_snapshots(self, calls: "dict[tuple[int, str], asyncio.Task[bytes | None]]", behind: set[int]) -> None:
         """Wait for the calls, after a leader was elected in time but has compacted entries that some followers lack.
 
-        The majority may need those followers, and a transfer takes as long as the store is large. Their puts are sent
-        again if they fail: a snapshot hides whether it contains a proposal, so its outcome is unknown.
+        The majority may need those followers, and the duration of a transfer grows with the store. Failed puts at those
+        followers are sent again: a member that installs a snapshot cannot tell whether it contains a pending proposal,
+        and reports an unknown outcome.
         """
 
         def wait() -> None:

@@ -81,7 +81,14 @@ class Nemesis(RepairFaults):
         clients: Clients,
         trace: OnFault | None = None,
     ) -> None:
-        """Some faults start operations of `clients`. `trace` is called for every fault."""
+        """Prepare the faults, which `start` schedules.
+
+        Args:
+            cluster: the cluster to disturb.
+            faults: the plan, as from `plan_faults`.
+            clients: the clients through which some faults start operations.
+            trace: called for every fault when it begins.
+        """
         super().__init__(cluster, clients)
         self._faults = faults
         self._trace = trace
@@ -124,7 +131,7 @@ class Nemesis(RepairFaults):
 
     @fault
     def failing_archive(self, rng: random.Random, seconds: float) -> int:
-        """Let the archive fail, be slow, or list what it held earlier."""
+        """Let the archive fail, be slow, or return stale listings."""
         assert self._cluster.archivers is not None
         bucket = self._cluster.archivers.bucket
         bucket.disturb(rng)
@@ -374,7 +381,8 @@ class Nemesis(RepairFaults):
     def _flip_back(self, number: int) -> None:
         machine = self._cluster.machines[number]
         if machine.flipped is not None and machine.rejoining:
-            # It may be waiting for a majority that needs it.
+            # Restart the member with its restored log: its rejoin may be waiting for a majority that cannot form
+            # without this member.
             self._cluster.kill(number, power=False)
         machine.restore_bit()
         self._cluster.start(number)

@@ -45,17 +45,17 @@ class Hardware:
         self._sync_seconds = SYNC_SECONDS
         self._stall_until = 0
         self.repairs: list[Callable[[], None]] = []
-        """Undo the current damage to the store."""
+        """Functions that undo the temporary damage to the store."""
         self.flipped: Callable[[], None] | None = None
-        """Restores a flipped bit in the log."""
+        """A function that restores the flipped bit in the log; None if no bit is flipped."""
 
     def volume(self) -> DataVolume | None:
-        """Return the disk as `Environment.volume` and as the volume of a repair."""
+        """Return the volume whose free space replicas and repairs watch, or None if they do not in this run."""
         reserve = self.options.reserve_bytes
         return None if reserve is None else DataVolume(self.disk, self.data_dir.path, reserve)
 
     def mount(self, disk: FaultyDisk) -> None:
-        """Give a stopped machine another volume, and put its own away."""
+        """Give a stopped machine another volume, and keep its own in `unmounted`."""
         self._damaged_before |= self.disk.damaged | self.disk.briefly_unreadable
         self.disk.outage, disk.cold = None, self.disk.cold
         self.disk, self.unmounted = disk, self.disk
@@ -66,7 +66,7 @@ class Hardware:
         self.disk, self.unmounted = self.unmounted or self.disk, None
 
     def stall(self, seconds: float) -> None:
-        """Let the disk finish no job that begins within `seconds` from now before that time is over."""
+        """Stall the disk for `seconds`. Jobs that begin during the stall finish after it."""
         self._stall_until = self.scheduler.now + int(seconds * SECOND)
 
     def set_sync_seconds(self, seconds: float) -> None:
@@ -101,7 +101,10 @@ class Hardware:
         self.repair_store()
 
     def _interrupt(self, work: Work, operations: int) -> None:
-        """Run all, none or a part of a job."""
+        """Run all, none or a part of a job of a dying process.
+
+        A partial job ends at a failpoint, or within `operations` disk operations.
+        """
         chance = self.rng.random()
         if chance < 0.3:
             return
@@ -117,7 +120,7 @@ class Hardware:
         try:
             work()
         except (PowerCut, Exception):
-            # The process that would handle it is dead.
+            # Ignore the error, because the process that would handle it is dead.
             pass
         finally:
             failpoints.on_reached = None

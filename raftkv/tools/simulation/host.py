@@ -48,7 +48,7 @@ class SimulatedHost:
         self.volume: Volume | None = hardware.volume()
         self.segment_bytes = hardware.options.segment_bytes
         self.batch_keys = min(BATCH_ITEMS, hardware.options.large_keys)
-        # With a version, every release would change the sizes of entries, and so the runs of all seeds.
+        # Leave the version empty, or every release would change the sizes of entries, and so the runs of all seeds.
         self.version = ""
         self.peer_port: Listening = Port(self.server, "peer")
 
@@ -71,7 +71,7 @@ class SimulatedHost:
                 thread.jobs.clear()
 
     def hold_flushes(self, seconds: float) -> None:
-        """Let no flush end within `seconds` from now, instead of any earlier such time. Other threads continue."""
+        """Keep flushes from finishing for `seconds` from now, replacing any earlier hold. Other threads continue."""
         self._threads[list(THREADS).index("flush")].held_until = self.loop.scheduler.now + int(seconds * SECOND)
 
     async def look_up(self, name: str) -> list[str]:

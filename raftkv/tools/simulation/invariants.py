@@ -40,7 +40,7 @@ HASH_INTERVAL = 8
 
 
 class CheckedPosition(NamedTuple):
-    """What decides whether a member must be checked again."""
+    """A member's Raft state at its last check. The member is checked again only when this changes."""
 
     term: int = 0
     last_index: int = 0
@@ -81,7 +81,7 @@ class Invariants:
         self.role_changes: list[tuple[int, int, str, int]] = []
         """Time (ns), machine number, role and term, for the timeline."""
         self._progress: dict[NodeId, CheckedPosition] = {}
-        """Progress of each running member at its last check."""
+        """Position of each running member at its last check."""
         self._states: dict[int, tuple[object, ...]] = {}
         self._hashes: dict[int, bytes] = {}
         self._changes: dict[int, tuple[object, ...]] = {}
@@ -100,13 +100,14 @@ class Invariants:
         """Check a process that has just opened its log.
 
         Raises:
-            Violation: it begins a recovery, although nothing but the death of processes has happened to its disk.
+            Violation: the member suspects a lost log tail, although its disk has had no power failure or damage.
         """
         disk, node = process.machine.disk, process.replica.node
         before = self._last_start.get(node.id)
         self._last_start[node.id] = disk, disk.mishaps, node.losses
         if before is not None and before[0] is not disk and node.id not in self._took_part:
-            # Its earlier volume has had no effect, so no member can tell this start from a first one.
+            # Forget what the member sent with its earlier volume. No other member received its term, so none can tell
+            # this start from a first one.
             self._terms.pop(node.id, None)
             self._acknowledged.pop(node.id, None)
             self._votes = {key: vote for key, vote in self._votes.items() if key[0] != node.id}
@@ -114,7 +115,11 @@ class Invariants:
             raise Violation(f"I42: {node.id:x} is recovering, although only its process has crashed")
 
     def sent(self, message: Message) -> None:
-        """Check the vote that a message reveals, and remember its term."""
+        """Check the vote that a message reveals, and remember its term.
+
+        Raises:
+            Violation: the sender has voted for another member in the same term.
+        """
         if type(message) not in _REVEALING:
             return
         vote = None
@@ -155,10 +160,11 @@ class Invariants:
         replica = process.replica
         node = replica.node
         log = node.log
-        # A member stops at its removal, perhaps in the middle of a later entry.
+        # Record removals before any early return: a member stops at its removal, perhaps in the middle of a later
+        # entry.
         self.removed.update(replica.state.membership.removed)
         before = self._progress.get(node.id, _UNKNOWN)
-        # In the middle of an entry, the state belongs to no index.
+        # A half-applied entry leaves a state that matches no index, so postpone the checks of the applied state.
         applied = before.applied if replica.state.applying else replica.state.index
         now = CheckedPosition(node.term, log.last_index, log.last_term, log.commit, applied, node.role, node.recovering)
         failed = replica.fail_stop.failed
@@ -188,8 +194,9 @@ class Invariants:
                 self.check_hash(replica)
 
     def check_hash(self, replica: Replica) -> None:
-        """Compare all replicated state of a member that is between two entries, unless it is compacting or
-        a fault has changed it.
+        """Compare the hash of all replicated state of a member that is between two entries.
+
+        The member is skipped if it is compacting, or if a fault has changed its state.
 
         Raises:
             Violation: another member, or an earlier process, had a different state at the same applied index.
@@ -206,7 +213,7 @@ class Invariants:
         Raises:
             Violation: the entry had other effects on another member, or in an earlier process.
         """
-        # The history of members has parts of each member's own. The hash covers the rest of it.
+        # Leave out `member_history`, parts of which differ between members. `check_hash` covers its replicated part.
         tables = [change for change in changes.journal.tables if change[:2] != (META, b"member_history")]
         found = (changes.revision, changes.journal._replace(tables=tables))
         known = self._changes.setdefault(changes.applied_index, found)
@@ -287,7 +294,7 @@ class Invariants:
         first = max(log.snapshot_index, last_checked - LOOK_BACK) + 1
         entries = log.slice(first, log.commit + 1)
         known = committed[first - 1 : first - 1 + len(entries)]
-        # Fast, because nearly all entries are identical objects.
+        # This comparison is fast, because nearly all entries are identical objects.
         if entries[: len(known)] != known:
             mine, other = next((one, two) for one, two in zip(entries, known, strict=False) if one != two)
             raise Violation(

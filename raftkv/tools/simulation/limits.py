@@ -28,7 +28,7 @@ These constants must not be `Final`, or compiled modules would ignore the replac
 
 @contextmanager
 def limited(limits: dict[str, float]) -> Iterator[None]:
-    """Replace some of these constants for the whole process."""
+    """Override constants named in `LIMITS` in the whole Python process, until the context ends."""
     real = {name: getattr(LIMITS[name][0], name) for name in limits}
     try:
         for name, value in limits.items():

@@ -2,7 +2,7 @@
 
 Writes must resume without a command if a majority of every configuration that may be in force is intact, not
 recovering, connected and has space, and no valid alarm stands. The rule knows nothing of how members elect a leader or
-repair each other, so a deadlock in those mechanisms cannot excuse itself.
+repair each other, so it reports a deadlock in those mechanisms as a violation.
 
 When the faults end, all links work again and all disks have room. So neither a partition nor NOSPACE is ever an excuse
 here. `raftkv.tools.simulation.space` checks the rule while a disk stays small.
@@ -17,14 +17,15 @@ MIN_VOTERS_FOR_REPAIR = 3
 
 
 class BeyondRepair(Exception):
-    """The cluster waits for an operator, and the rule allows that. Only the checks of liveness are skipped."""
+    """The faults have left a cluster that need not recover without an operator. Only liveness checks are skipped."""
 
 
 def excuse(cluster: SimulatedCluster) -> str:
     """Return why the cluster may wait for an operator after its faults have ended; empty if it must recover.
 
-    In two cases, a cluster must recover even without the majority of the rule: if recovering members are its only
-    trouble, and if damaged stores are, while one intact store is up to date.
+    In two cases, a cluster must recover even without a healthy majority. In the first, all voters are intact, but some
+    are recovering from a lost log tail. In the second, damaged stores are the only problem, and one intact store is up
+    to date.
     """
     if cluster.lost_change:
         return f"all voters that committed the membership change in entry {cluster.lost_change} have lost it"
@@ -33,7 +34,8 @@ def excuse(cluster: SimulatedCluster) -> str:
     nodes = {process.replica.node.id: process.replica.node for process in cluster.serving()}
     recovering = {member for member, node in nodes.items() if node.recovering}
     fit = _fit(cluster)
-    # After a lost tail, nobody can tell whether an entry that adds a voter was committed.
+    # Also count configurations that unapplied entries would create: after a lost log tail, no member can tell whether
+    # an entry that adds a voter was committed.
     pending = [
         _with_added_voters(node) for node in nodes.values() if recovering and node.id in cluster.invariants.voters
     ]
@@ -85,7 +87,10 @@ def _describe_replica(replica: Replica) -> list[str]:
 
 
 def _with_added_voters(node: RaftNode) -> set[NodeId]:
-    """Return the voters of a member, and those that its unapplied entries add. Its own rule is not trusted."""
+    """Return the voters of a member, and those that its unapplied entries add.
+
+    This is computed independently of the member's own code, which is under test.
+    """
     voters, log = {*node.conf_state.voters}, node.log
     for entry in log.slice(log.applied + 1, log.last_index + 1):
         if entry.kind is EntryKind.CONF_CHANGE:
@@ -99,14 +104,17 @@ def _with_added_voters(node: RaftNode) -> set[NodeId]:
 
 def _fit(cluster: SimulatedCluster) -> set[NodeId]:
     """Return the members that are intact and connected. A member that could run counts even if it does not."""
-    # These were refused at their first start, so they have no data, and no volume with data to go back to.
+    # These machines were refused at their first start, so they have no data, and no volume with data to go back to.
     refused = {machine.number for machine in cluster.machines if machine.rejoining and not machine.starts}
     numbers = {*cluster.in_service} - {*cluster.unsound()} - refused
     return {member for member, number in cluster.members.items() if number in numbers} - cluster.replaced
 
 
 def _can_repair_in_turn(cluster: SimulatedCluster, voters: set[NodeId], fit: set[NodeId]) -> bool:
-    """Return whether all voters still serve the same state, and an intact one needs no snapshot."""
+    """Return whether the damaged voters can be repaired one after another.
+
+    That needs enough voters, all of which still serve the same state, and an intact one that needs no snapshot.
+    """
     logs = {process.replica.node.id: process.replica.node.log for process in cluster.serving()}
     if len(voters) < MIN_VOTERS_FOR_REPAIR or voters - logs.keys() or any(map(cluster.repair_checks.marks.get, voters)):
         return False

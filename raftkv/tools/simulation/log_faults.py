@@ -1,6 +1,7 @@
-"""Writes that are cut short, and damage that looks like one although it was acknowledged (docs/decisions/0027).
+"""Faults at the end of the log: torn writes, and damage to acknowledged entries that looks like a torn write.
 
-No protocol survives the loss of every copy. So a tail is damaged only if another voter holds its entries.
+No protocol survives the loss of every copy, so a tail is damaged only if another voter holds its entries. See
+docs/decisions/0027.
 """
 
 import contextlib
@@ -24,8 +25,7 @@ class LogFaults(StoreFaults):
 
     @fault
     def cut_write(self, rng: random.Random, seconds: float) -> int:
-        """Kill all processes in the middle of their writes, and some of their successors while they repair their
-        logs."""
+        """Kill all processes in the middle of their writes, and some of them again while they repair their logs."""
         cluster, busy = self._cluster, 0.3
 
         def kill() -> None:
@@ -64,9 +64,9 @@ class LogFaults(StoreFaults):
 
     @fault
     def lost_copy(self, rng: random.Random, seconds: float) -> int:
-        """Let a bare majority commit entries, and cut its power. One of it returns early, and without those entries.
+        """Let a bare majority commit entries, and cut the power of its members.
 
-        It then forms a majority with the members that never had them.
+        One of them returns early without those entries, and forms a majority with the members that never had them.
         """
         cluster, leader = self._cluster, self._leader()
         if leader < 0:
@@ -128,7 +128,7 @@ class LogFaults(StoreFaults):
                     self._damage_tail(rng, number, keep=index - (rng.random() < 0.2))
 
         for process in cluster.processes():
-            # A store that has applied the change would remember it.
+            # Hold back flushes, because a flushed store would remember the change even if the log lost it.
             process.hold_flushes(2 * apart)
         for number in behind:
             self._cut(self._links(number), apart + 2 * self._max_latency)
@@ -178,8 +178,10 @@ class LogFaults(StoreFaults):
         machine.disk.outage = outage
 
     def _damage_tail(self, rng: random.Random, number: int, keep: int = 0) -> None:
-        """Damage the last groups of a stopped member, if another voter holds their entries. With `keep`, these are all
-        groups after that of the entry with this index."""
+        """Damage the last record groups in the log of a stopped member, if another voter holds their entries.
+
+        If `keep` is given, drop all groups after the one that contains the entry with that index.
+        """
         machine = self._cluster.machines[number]
         directory = machine.data_dir.wal
         copy = machine.disk.copy(directory)
@@ -199,7 +201,7 @@ class LogFaults(StoreFaults):
         """Whether the log of another voter durably holds all entries of this one."""
         cluster = self._cluster
         term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.snapshot[0])
-        # What a volume holds that will be put away again does not count.
+        # Ignore machines with a substitute volume, whose entries vanish when the original volume is mounted again.
         others = [one for one in map(cluster.machine_of, cluster.invariants.voters) if one and one.unmounted is None]
         return any(other is not machine and other.flipped is None and holds(other, index, term) for other in others)
 
@@ -228,7 +230,7 @@ def _without_tail(rng: random.Random, disk: FaultyDisk, path: str, keep: int) ->
     else:
         known = extent.read(disk, os.path.dirname(path))
         if known is not None and not known.is_exact(disk.boot_id()) and known.last == header.sequence and which < 0.7:
-            # The system writes the extent back when it likes, so a power failure can leave an earlier version.
+            # The kernel writes the extent file back at any time, so a power failure can leave an earlier version.
             known = known._replace(synced=min(known.synced, cut))
             disk.restore(f"{os.path.dirname(path)}/{extent.NAME}", extent.encode(known))
         noticed = known is not None and known.last == header.sequence and cut < known.synced

@@ -126,6 +126,16 @@ class Machine(Hardware):
         network: SimulatedNetwork,
         supervisor: MachineOwner,
     ) -> None:
+        """Create a machine with an empty disk and no process.
+
+        Args:
+            number: the machine's index in its cluster, and its endpoint in the network.
+            config: the member's initial settings.
+            options: the seed and the limits of the run.
+            scheduler: the source of virtual time.
+            network: the links of the cluster.
+            supervisor: the cluster, to which the machine reports what its processes do.
+        """
         super().__init__(
             number, DataDir(config.data_dir), options, scheduler, lambda: supervisor.kill_and_restart(number, 0.5)
         )
@@ -135,15 +145,18 @@ class Machine(Hardware):
         self.network = network
         self.supervisor = supervisor
         self.running: Process | None = None
-        """The process, in whatever state."""
+        """The current process, even while it starts, repairs or rejoins; None if there is none."""
         self.process: Process | None = None
-        """The same process while it has a replica."""
+        """The current process if it has a replica; otherwise None."""
         self.rejoining = False
         """Whether the member has to rejoin or has begun to, and has not run a replica since."""
         self.rolled_back: NodeId = 0
-        """If the volume is an older copy, and the member has not noticed that: the ID in it. Its messages are lost."""
+        """The member ID on a rolled-back volume, until the member notices the rollback; otherwise 0.
+
+        While this is set, the member's Raft messages are dropped.
+        """
         self.condemned: set[tuple[FaultyDisk, NodeId]] = set()
-        """The older copies that the member has noticed, each with the ID in it."""
+        """Volume and member ID of each rollback that the member has noticed. No replica may run on these again."""
         self.iteration_ns = ITERATION_NS
         self.lives = 0
         """Number of processes started so far."""
@@ -165,8 +178,11 @@ class Machine(Hardware):
         """Fires when a snapshot is complete and about to be installed."""
 
     def start(self) -> None:
-        """Start a process, unless one runs. It has a replica when this returns, unless it has refused to start, or
-        needs the other members: for a first start, a repair or a rejoin."""
+        """Start a process, unless one runs.
+
+        On return, the process has a replica, unless it has refused to start or is waiting for other members: for a
+        first start, a repair or a rejoin.
+        """
         if self.running is None:
             self.lives += 1
             self.running = Process(self)
@@ -201,7 +217,7 @@ class Machine(Hardware):
             self.disk.kill()
 
     def is_sound(self) -> bool:
-        """Return whether the store is free of lasting damage, and end `needs_repair` if it is."""
+        """Return whether the store is free of lasting damage, and clear `needs_repair` if it is."""
         if self.needs_repair and self.process is not None and not self.repairs:
             self.needs_repair = not is_intact(self.disk, self.data_dir, self.process.replica.state.store.backend)
         return not self.needs_repair
@@ -248,7 +264,8 @@ class Machine(Hardware):
         """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
         store = self.data_dir.store
         if isinstance(error, (RejoinRefused, JoinRefused)):
-            # The members may have changed since it got its flags. The checks at the end notice if it stays out.
+            # A refusal is always allowed, because the membership may have changed since the process got its flags. The
+            # final checks notice a member that never joins.
             return True
         if isinstance(error, (DataLost, LostEntries)) and (self.unmounted is not None or self.rejoining):
             return True
@@ -281,7 +298,7 @@ class Machine(Hardware):
 
 
 class Process(SimulatedHost):
-    """One process of a member: the `Host` of its lifecycle, which documents that part of the interface.
+    """One process of a member: it runs a `MemberLifecycle` and implements `Host`, where those methods are documented.
 
     `identity`, `replica`, `wal` and `transport` are those of its newest replica.
     """
@@ -307,7 +324,7 @@ class Process(SimulatedHost):
         self.booting = True
         """Whether `start` has not returned yet."""
         self.has_chosen_to_leave = False
-        """Whether the replica leaves for damage with which it could have kept serving."""
+        """Whether the replica stops voluntarily for a repair: its store is damaged, but it could keep serving."""
         self._repairing: tuple[int, WalContents] | None = None
         """The number of repairs, and the contents of the log, when the last attempt at a repair began."""
 
@@ -404,7 +421,7 @@ class Process(SimulatedHost):
         machine, store = self.machine, self.machine.data_dir.store
         differing = None
         if markers.DIFFERS in machine.disk.list(store):
-            # Otherwise the end of a fault would change the files after they have been quarantined.
+            # Undo temporary damage now. At the end of its fault, that would change files that are already quarantined.
             machine.repair_store()
             differing = machine.disk.synced_files(store)
         self._check_repair()
@@ -412,7 +429,7 @@ class Process(SimulatedHost):
             result = work()
         except PowerCut:
             self._supervisor.kill_and_restart(self.number, 0.5)
-            # Nothing runs in a dead process, not even the handlers of exceptions.
+            # Wait forever instead of raising: nothing may run in a dead process, not even exception handlers.
             await self.loop.create_future()
         if differing is not None and markers.DIFFERS not in machine.disk.list(store):
             quarantined = Quarantine(machine.disk, machine.data_dir.path).directories(DIFFERED)[-1]

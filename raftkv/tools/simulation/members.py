@@ -26,7 +26,7 @@ PAUSE_SECONDS = 1.0
 CONCURRENT_CHANGES = 0.3
 """Probability that two changes are requested at the same time."""
 MOVES = 0.5
-"""Probability that a change is one of an address, in runs that have them."""
+"""Probability that a change moves a member to another peer URL, in runs with `address-changes`."""
 SETTLE_SECONDS = 8.0
 """Time after which a change with an unknown outcome can no longer take effect."""
 
@@ -34,7 +34,7 @@ Members = Sequence[rpc_pb2.Member]
 
 
 class Operator:
-    """Changes the members until `stop`, and then ends when all of them run.
+    """A simulated operator that changes the membership until `stop`, and then waits until all members have machines.
 
     It knows only what the cluster tells it: after a change with an unknown outcome it lists the members again.
     """
@@ -85,7 +85,8 @@ class Operator:
         members = await self._list(linearizable=True)
         if members is not None:
             return None if await self._start_added(members) else members
-        # Without the added member there may be no quorum. Then a member that has applied the change lists it.
+        # The linearizable list may have failed because the quorum needs an added member that has not started. Look for
+        # it in the local lists of the members, one of which may have applied the change.
         for _ in self._cluster.in_service:
             known = await self._list(linearizable=False)
             if known is not None and await self._start_added(known):
@@ -132,13 +133,15 @@ class Operator:
             self._cluster.scheduler.after(0.0, self._move_machines)
 
     def _keep_moving_machines(self) -> None:
-        """Also complete moves whose outcome was unknown, until the run ends."""
+        """Move machines periodically until the run ends, to complete address changes whose outcome was unknown."""
         self._cluster.scheduler.after(0.0, self._move_machines)
         self._cluster.scheduler.after(PAUSE_SECONDS, self._keep_moving_machines)
 
     def _move_machines(self) -> None:
-        """Give every machine its listed address. Some restart for that, and others keep running, as when a name in DNS
-        changes."""
+        """Give every machine the address that the newest member list has for it.
+
+        Some machines restart for that, and others keep running, as when a DNS record changes.
+        """
         cluster = self._cluster
         for membership in (process.replica.state.membership for process in cluster.processes()):
             if membership.changed_at > self._newest[0]:
@@ -154,7 +157,7 @@ class Operator:
     # Changing members
 
     async def _change(self, members: Members, number: int) -> None:
-        """Make a random change. `number` counts the changes requested at the same time."""
+        """Make a random change. `number` is its position among the changes requested at the same time."""
         voters = [member.ID for member in members if not member.isLearner]
         learners = [member.ID for member in members if member.isLearner]
         least = self._cluster.options.nodes
@@ -169,7 +172,8 @@ class Operator:
         elif self._growing and not learners:
             # The URL is reused until the list of members shows that an earlier attempt succeeded.
             taken = {url for member in members for url in member.peerURLs}
-            # The process of a removed member may still wait to join. At the same URL, it would get the new ID too.
+            # Avoid the URLs of all machines: the process of a removed member may still be waiting to join, and would
+            # take the new member's ID if it had the same URL.
             taken.update(machine.url for machine in self._cluster.machines)
             urls = (f"http://m{machine}:2380" for machine in count(len(self._cluster.machines)))
             free = islice((url for url in urls if url not in taken), number, None)
@@ -197,7 +201,7 @@ class MembershipModel:
         self.voters = set(initial_members)
         self.learners: set[NodeId] = set()
         self.owed_a_vote: set[NodeId] = set()
-        """Members that have taken the place of a voter, whatever has become of them."""
+        """Members that have replaced a voter and so must be promoted. They stay here after a promotion or removal."""
         self.removed: set[NodeId] = set()
         self.urls = {member: frozenset(urls) for member, urls in initial_members.items()}
 

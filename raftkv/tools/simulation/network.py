@@ -44,14 +44,14 @@ class SimulatedNetwork:
         self.cuts: Counter[Link] = Counter()
         """Number of faults that cut each link."""
         self.held: dict[Link, int] = {}
-        """Time (ns) at which messages sent over a link arrive, even if it is cut."""
+        """Links whose messages are held back, each with the time (ns) at which they arrive, even if it is cut."""
         self.held_until = 0
-        """Time (ns) at which the last of those messages arrives."""
+        """Time (ns) at which the last held message arrives."""
         self._last: dict[Link, int] = {}
         self.sent = self.lost = 0
 
     def calm(self) -> None:
-        """Lose, duplicate and delay no more messages."""
+        """Stop losing, duplicating and delaying messages."""
         self.conditions.loss = self.conditions.duplicate = self.conditions.late = 0.0
 
     def latency(self) -> int:
@@ -67,8 +67,12 @@ class SimulatedNetwork:
     ) -> None:
         """Send a message.
 
-        `deliver` is called when the message arrives, possibly twice unless `once` is set. `lost` is called if the link
-        is cut, which a sender notices as a broken connection. Random losses are not reported.
+        Args:
+            link: the source and the target.
+            deliver: called when the message arrives; twice if it is duplicated.
+            lost: called if the link is cut, which a sender notices as a broken connection. Random losses are not
+                reported.
+            once: whether the message must not be duplicated.
         """
         self.sent += 1
         conditions = self.conditions

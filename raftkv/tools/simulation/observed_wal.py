@@ -34,6 +34,7 @@ class ObservedWal:
                 self._last = index
 
     def release(self, index: int) -> list[File]:
+        """Forward to `Wal.release`."""
         return self._wal.release(index)
 
     def holds(self, index: int, term: int) -> bool:

@@ -46,7 +46,10 @@ BACKUP = "backup"
 FAILING_ARCHIVE = "failing-archive"
 """Fault type that needs a backup."""
 SEEDS_WITHOUT_BACKUP = 2000
-"""The seeds up to this one draw no backup. Its entries would change the runs that are known to find the mutants."""
+"""Highest seed that never draws a backup.
+
+A backup adds log entries, which would change the runs that are known to find the mutants (deliberate bugs).
+"""
 SECONDS = 20.0
 """Default duration of the phase with faults."""
 
@@ -64,11 +67,11 @@ class Options:
     clients: int = 4
     keys: int = 12
     registers: int = 3
-    """Keys for the linearizability checker."""
+    """Number of keys that are reserved for the linearizability checker."""
     watchers: int = 2
     lockers: int = 1
     renewers: int = 0
-    """Clients that keep a lease alive at a single member."""
+    """Number of clients that keep a lease alive at a single member."""
     roles: bool = False
     """Whether a client adds and deletes roles."""
     compactions: int = 1
@@ -185,7 +188,16 @@ def draw(
     faults: frozenset[str] | None = None,
     kinds: tuple[str, ...] = (),
 ) -> Options:
-    """Draw the options of a run from its seed, except those given. `kinds` are the fault types to choose from."""
+    """Draw the options of a run from its seed, except those given.
+
+    Args:
+        seed: the seed of the run.
+        nodes: the number of initial members.
+        seconds: the duration of the phase with faults; by default `SECONDS`.
+        rate: operations per second of all random clients together.
+        faults: the fault types of the run. Types that they depend on are added.
+        kinds: the fault types to draw from if `faults` is None.
+    """
 
     def choose(name: str, choices: Sequence[T]) -> T:
         return generator(seed, f"option/{name}").choice(choices)
@@ -230,7 +242,8 @@ def draw(
         options.offsets = [clocks.random() * 1e6 for _ in range(nodes)]
     if SMALL_DISK in faults:
         if OVERLOAD in faults:
-            # Requests are small then, and must soon add up to several reserves.
+            # Use the smallest segments, and so the smallest reserve. Overload limits the size of requests, and
+            # `SpaceTrial` must write several times the reserve.
             options.segment_bytes = min(CHOICES["segment_bytes"])
         # As in a real member, the reserve is a segment of the log.
         options.reserve_bytes = options.segment_bytes

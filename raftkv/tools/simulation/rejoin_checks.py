@@ -9,12 +9,13 @@ from raftkv.replica.replica import Replica
 from raftkv.testing.checkers.violation import Violation
 
 SILENT_ELECTIONS = 3
+"""Election timeouts for which a member must be silent before it may be replaced."""
 SLACK_TICKS = 2
 """Ticks that may pass between a decision and its check, and between a response and its record."""
 
 
 class ReplacementCheck:
-    """Observes one process."""
+    """Checks each replacement that one replica proposes as leader against the responses that it has received."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -26,7 +27,7 @@ class ReplacementCheck:
         self._heard: dict[NodeId, int] = {}
         """Tick of each member's last response, before the current iteration."""
         self._arrived: set[NodeId] = set()
-        """Members that have responded in the current iteration: before or after a decision."""
+        """Members that have responded in the current iteration, perhaps only after the leader's decision in it."""
         self._losses: dict[NodeId, int] = {}
         """Highest number of lost log tails that each member has reported in `_losses_term`."""
         self._losses_term = 0

@@ -1,8 +1,7 @@
-"""Faults for --auto-rejoin: volumes that go missing, lose their log or are rolled back, and second processes with a
-member's flags.
+"""Faults for --auto-rejoin: lost or rolled-back volumes, lost logs, and second processes with a member's flags.
 
-A lost volume is only put away. If the cluster has no majority without it after the last fault, the operator finds it
-again, so any number of members may lose theirs.
+The simulation keeps every lost volume, and mounts it again if the cluster has no majority after the last fault. Any
+number of members may therefore lose their volumes.
 """
 
 import contextlib
@@ -24,8 +23,11 @@ _ENDPOINT = -272
 
 
 def _with_damaged_header(segment: bytes) -> bytes:
-    """Return a segment that is certain to be refused, because a header is never torn. A copy that could be opened would
-    turn the return of the old volume into a rollback that nobody notices."""
+    """Return a log segment with a damaged header, which a member always refuses because a header is never torn.
+
+    The refusal must be certain: if the member could run on this copy, the return of its old volume would be a rollback
+    that nobody notices.
+    """
     return segment[:28] + bytes(byte ^ 0xFF for byte in segment[28:29]) + segment[29:]
 
 
@@ -139,8 +141,11 @@ class RejoinFaults(LogFaults):
 
     @fault
     def second_process(self, rng: random.Random, seconds: float) -> int:
-        """Ask to rejoin with the flags of a member, as a second process would. It replaces a member that is down or cut
-        off, and then dies. Sometimes the member is cut off now, and the leader before it can be replaced."""
+        """Ask to rejoin with the flags of a member, as a second process would.
+
+        That process replaces the member if it is down or cut off, and then dies. Sometimes the fault cuts the member
+        off, and then the leader too, before the replacement is allowed.
+        """
         cluster, number = self._cluster, self._any(rng)
         rejoiner = cluster.machines[number].rejoiner(cluster.caller(_ENDPOINT))
 
@@ -161,8 +166,10 @@ class RejoinFaults(LogFaults):
 
 
 def _has_committed(leader: Process | None) -> bool:
-    """Return whether a leader has committed an entry of its term. Its election alone shows no working majority, because
-    a member in repair votes, but acknowledges nothing."""
+    """Return whether a leader has committed an entry of its term.
+
+    Its election alone does not prove a working majority, because a member in repair votes, but acknowledges nothing.
+    """
     if leader is None:
         return False
     node = leader.replica.node

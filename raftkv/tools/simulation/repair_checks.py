@@ -28,7 +28,7 @@ def mark_of(tables: Tables) -> bytes:
 
 
 def is_intact(disk: FaultyDisk, data_dir: DataDir, backend: Backend) -> bool:
-    """Return whether the files of an open store are as it has written them. It notices nothing of this check."""
+    """Return whether the files of an open store are as it has written them. The check reads a copy of them."""
     copy = disk.copy(data_dir.store)
     try:
         found = Backend(data_dir.store, copy)
@@ -39,7 +39,7 @@ def is_intact(disk: FaultyDisk, data_dir: DataDir, backend: Backend) -> bool:
 
 
 class RepairChecks:
-    """Follows the members of one cluster. Every check raises `Violation`."""
+    """The checks of all repairs in one cluster (I34 to I36). A check that fails raises `Violation`."""
 
     def __init__(self) -> None:
         self.repairs = self.differences = 0
@@ -49,7 +49,7 @@ class RepairChecks:
         self.conf_state = ConfState(voters=())
         """The newest configuration that any member has applied."""
         self.corrupt = False
-        """Whether CORRUPT has been raised rightly. Only an operator can end that."""
+        """Whether CORRUPT has been raised rightly. Only an operator can disarm the alarm."""
         self._index = -1
         self._few_voters = False
         """Whether there have been fewer than three voters since the first mark."""
@@ -57,11 +57,15 @@ class RepairChecks:
         """The members that have ever had each mark."""
         self._applied: dict[NodeId, int] = {}
         self._left: set[NodeId] = set()
-        """The members that have chosen to leave, and have not returned."""
+        """The members that have stopped voluntarily for a repair, and have not returned."""
         self._differed: list[tuple[FaultyDisk, str, dict[str, bytes]]] = []
 
     def observe(self, replica: Replica, lacks_majority: Callable[[], bool]) -> None:
-        """Check that CORRUPT is raised only where no majority agrees (I35)."""
+        """Record a replica's mark and applied index after an event loop iteration.
+
+        Raises:
+            Violation: CORRUPT is raised, although a majority agrees (I35).
+        """
         member, state = replica.node.id, replica.state
         self._left.discard(member)
         self._applied[member] = max(self._applied.get(member, 0), state.index)
@@ -84,19 +88,38 @@ class RepairChecks:
         return len(self._holders[mark]) > 1 or self._few_voters
 
     def differs(self, member: NodeId) -> None:
-        """Check a member that has found that it differs from a majority (I35)."""
+        """Check a member that has found that it differs from a majority (I35).
+
+        Raises:
+            Violation: no fault explains the difference.
+        """
         self.differences += 1
         if not any(member in holders or self._is_contested(mark) for mark, holders in self._holders.items()):
             raise Violation(f"I35: {member:x} is declared different, but no fault has changed its state")
 
     def leaves(self, member: NodeId, voters: ConfState) -> None:
-        """Check that the voters can do without a member that leaves although it could keep serving (I36)."""
+        """Record that a member stops for a repair, although it could keep serving.
+
+        Raises:
+            Violation: the remaining voters are not a majority (I36).
+        """
         self._left.add(member)
         if not voters.has_quorum({*voters.voters} - self._left):
             raise Violation(f"I36: {member:x} leaves for a repair, but the remaining voters are no majority")
 
     def repaired(self, member: NodeId, disk: FaultyDisk, data_dir: DataDir, before: WalContents) -> None:
-        """Check the files after a repair (I34). `before` is what the log held at its beginning."""
+        """Check the files after a repair (I34).
+
+        Args:
+            member: the ID of the repaired member.
+            disk: the disk of its machine.
+            data_dir: the paths of its files.
+            before: the contents of its log when the repair began.
+
+        Raises:
+            Violation: the new store is too old or not the majority's, the term or vote was lost, or the member was
+                repaired although it had differed twice.
+        """
         self.repairs += 1
         tables = read_tables(disk.copy(data_dir.store), os.path.join(data_dir.store, MANIFEST))
         (index, _), mark = applied_position(tables), mark_of(tables)
@@ -120,7 +143,11 @@ class RepairChecks:
         self._differed.append((disk, directory, files))
 
     def check_quarantined(self) -> None:
-        """Check that every store that has differed is still complete (I34)."""
+        """Check that every store that has differed is still complete (I34).
+
+        Raises:
+            Violation: a quarantined file is missing or has changed.
+        """
         for disk, directory, files in self._differed:
             found = disk.copy(directory)
             for path, image in files.items():
@@ -129,7 +156,13 @@ class RepairChecks:
                     raise Violation(f"I34: {name} of a store that has differed is no longer in {directory}")
 
     def clear_differed(self, disk: FaultyDisk, data_dir: DataDir) -> bool:
-        """Act as the operator of a member that has differed twice, and allow another repair. Return whether it has."""
+        """Delete the quarantined stores of a member that has differed twice, as an operator would to allow a repair.
+
+        Return False, and delete nothing, if there are fewer than two.
+
+        Raises:
+            Violation: a quarantined file is missing or has changed.
+        """
         directories = self._directories(disk, data_dir)
         if len(directories) < 2:
             return False

@@ -1,6 +1,7 @@
 """Damage that the simulation never undoes: the members must find and repair it (docs/decisions/0026).
 
-Such a fault waits for no other kind, but is skipped while an earlier one has not been repaired.
+These faults may overlap with crashes and partitions. Damage to a store is skipped while any store is still damaged or
+any volume is lost, and with fewer than three voters.
 """
 
 import errno
@@ -18,8 +19,9 @@ from raftkv.tools.simulation.staged import fault
 from raftkv.tools.simulation.store_faults import damaged
 
 HICCUP_SECONDS = 0.4
+"""Maximum duration of a `read-hiccup`."""
 MAX_HICCUPS = 2
-"""Maximum duration of a `read-hiccup`, and their number in a run. More could fail each attempt to read a file again."""
+"""Maximum number of `read-hiccup` faults in a run. More could fail every retry of a read, and so look like damage."""
 
 
 class RepairFaults(RejoinFaults):
@@ -114,7 +116,7 @@ class RepairFaults(RejoinFaults):
         if self._hiccups < MAX_HICCUPS and rng.random() < 0.5:
             self._hiccups += 1
             for process in cluster.serving():
-                # Otherwise most current values would only be in memory.
+                # Flush first, so that reads reach the disk. Most current values would otherwise be only in memory.
                 process.loop.call_soon(
                     process.replica.components.fail_stop.run, process.replica.components.flusher.begin
                 )
@@ -123,8 +125,10 @@ class RepairFaults(RejoinFaults):
 
     @fault
     def differing_state(self, rng: random.Random, seconds: float) -> int:
-        """Change a table of one member, with valid checksums. Sometimes another member needs a store just then,
-        and must not get this one."""
+        """Change a table of one member, with valid checksums.
+
+        Sometimes another member needs a repair at the same time, and must not receive the changed store.
+        """
         cluster, number = self._cluster, self._any(rng)
         if (process := self._victim(number)) is None:
             return number

@@ -37,7 +37,7 @@ def replay_steps(cluster: SimulatedCluster, model: Model, index: int | None = No
 
 
 def _steps(proposal: log_pb2.Proposal) -> list[log_pb2.Proposal]:
-    """Split an expiry, in which each lease has its own revision."""
+    """Split a lease expiry into one proposal per lease, as each has its own revision. Leave other proposals whole."""
     expiry = proposal.lease_expiry
     singles = [log_pb2.LeaseExpiry(term=expiry.term, grants=expiry.grants, ids=[one]) for one in expiry.ids]
     return [log_pb2.Proposal(lease_expiry=single) for single in singles] or [proposal]

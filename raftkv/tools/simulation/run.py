@@ -42,11 +42,13 @@ ELECTIONS_TO_COMMIT = 12
 STRAGGLING_SECONDS = 5.0
 """Time for messages and disk writes that are still in progress from the phase with faults."""
 CONVERGE_SECONDS = 30.0
+"""Time within which the members of a healthy cluster must reach the same state."""
 WIND_DOWN_SECONDS = 40.0
+"""Timeout of each wait at the end of a run: for clients, held messages, leases and watchers."""
 REPAIR_SECONDS = 120.0
 """Time within which all lasting damage must be repaired. A damaged member pauses for up to 30 s between attempts."""
 HOPEFUL_SECONDS = 30.0
-"""Time after which a run ends if the cluster may wait for an operator."""
+"""Time to wait for repairs before giving up on a cluster that `excuse` allows to need an operator."""
 
 
 @dataclass(slots=True)
@@ -75,7 +77,14 @@ class Simulation:
         on_message: Callable[[Message], None] | None = None,
         on_fault: OnFault | None = None,
     ) -> None:
-        """`plan` replaces the faults drawn from the seed. The callbacks observe every Raft message and every fault."""
+        """Create the cluster, its clients and its faults, without starting them.
+
+        Args:
+            options: the seed and the options of the run.
+            plan: the faults; by default those drawn from the seed.
+            on_message: called for every Raft message that is sent.
+            on_fault: called for every fault when it begins.
+        """
         self.options = options
         self.plan = plan_faults(options) if plan is None else plan
         self.cluster = SimulatedCluster(options, on_message)
@@ -118,7 +127,7 @@ class Simulation:
         """Let the cluster recover from faults that have ended, and check everything that was observed.
 
         Raises:
-            Violation: a check fails. Those of safety also run if the cluster is beyond repair.
+            Violation: a check fails. The safety checks also run if the cluster is beyond repair.
         """
         try:
             self.recover()
@@ -164,7 +173,7 @@ class Simulation:
             "rejoins": len(cluster.replaced),
             "repairs": cluster.repair_checks.repairs,
             "differences": cluster.repair_checks.differences,
-            # Runs in which the cluster did not have to recover. They had all checks of safety.
+            # Runs in which the cluster did not have to recover. All safety checks still ran.
             "beyond_repair": int(bool(self._excuse)),
             **({} if self._archive is None else self._archive.statistics()),
             "entries": len(cluster.invariants.committed),
@@ -179,7 +188,7 @@ class Simulation:
 
         Raises:
             Violation: One of these takes too long (I17, I23). Further lines of the message describe the members.
-            BeyondRepair: It does, and `raftkv.tools.simulation.liveness` allows that.
+            BeyondRepair: The cluster does not recover, and by `raftkv.tools.simulation.liveness` it need not.
         """
         try:
             self._recover()
@@ -234,7 +243,7 @@ class Simulation:
         raise Violation(f"I23 liveness: members {cluster.unsound()} are damaged or differ, {repairing} in repair")
 
     def _repaired(self) -> bool:
-        """Whether no member is damaged or in repair, and all have the same mark."""
+        """Whether no member is damaged or in repair, and no fault still makes their states differ."""
         cluster = self.cluster
         removed = cluster.invariants.removed
         numbers = {number for member, number in cluster.members.items() if member not in removed}
@@ -286,7 +295,8 @@ class Simulation:
         if len({*positions.values()}) > 1 or any(last != applied for _, last, applied in positions.values()):
             yield f"their terms, last indexes and applied indexes are {positions}"
         for process in cluster.processes():
-            # A removed member that finds none of the current ones cannot learn of its removal, or disturb them.
+            # A removed member may still run if it cannot reach any current member: it can neither learn of its removal
+            # nor disturb them.
             if process not in serving and any(process.transport.find(member) is not None for member in running):
                 yield f"member {process.number} was removed and can reach the others, but still runs"
 
@@ -306,8 +316,8 @@ class Simulation:
         clients.stop()
 
         def settled() -> bool:
-            # A register's history lacks an access until its call has ended, and a state belongs to no index in the
-            # middle of an entry.
+            # Wait for all calls, because an access to a register is recorded only when its call ends. Wait for
+            # half-applied entries too, because they leave a state that matches no index.
             ended = all(operation.returned for operation in self.history.operations)
             return ended and not any(replica.state.applying for replica in self._replicas())
 
@@ -335,7 +345,7 @@ class Simulation:
         self.cluster.repair_checks.check_quarantined()
 
     def _check_before_stop(self, processes: list[Process]) -> None:
-        """Check the members that will be gone at the end of the run, if their state belongs to an index."""
+        """Check the members before a lost membership change stops them, except those that failed or are mid-entry."""
         self._excuse = excuse(self.cluster)
         settled = [one for one in processes if not (one.replica.state.applying or one.replica.fail_stop.stopped)]
         self._check_applied(settled, self.replay())
@@ -369,7 +379,7 @@ class Simulation:
             except StoreDamaged as damage:
                 if not (self._excuse and process.machine.names_damage(damage.message)):
                     raise
-                # The hashes below cover the checksums of the values.
+                # Compare only the keys of a damaged store. The hashes below cover the checksums of the values.
                 _check_keys(process, model, keys_only=True)
             leases = {lease.id: sorted(lease.keys or ()) for lease in process.replica.state.leases.leases.values()}
             if leases != expected_leases:
@@ -379,7 +389,7 @@ class Simulation:
             hashes.add(hash_history(store.view()))
         if len(hashes) > 1:
             raise Violation(f"I19: members have different histories: {sorted(hashes)}")
-        # This hash includes the history, so it would report I19 as I5 if it came first.
+        # Compare the full state last. Its hash includes the history, so it would report a violation of I19 as I5.
         for process in processes:
             self.cluster.invariants.check_hash(process.replica)
 
@@ -398,7 +408,7 @@ class Simulation:
                 raise Violation(f"I22: member {process.number} has the peer URLs {urls}; the log says {model.urls}")
 
     def _data_loss(self) -> list[ClientOperation]:
-        # The alarm has the same code.
+        # Leave out requests that a justified CORRUPT alarm refused, which also have the code DATA_LOSS.
         alarm = errors.Corrupt.TEXT if self.cluster.repair_checks.corrupt else None
         return [
             op
@@ -465,7 +475,7 @@ def run(options: Options, plan: list[Fault] | None = None) -> Result:
             warnings.simplefilter("ignore", RuntimeWarning)
             return Simulation(options, plan).run()
     except Exception as error:
-        # While the cluster was created or removed.
+        # `Simulation.run` reports its own errors, so this one comes from creating or closing the cluster.
         violation, details = _describe(error)
         return Result(options.seed, violation, 0, {}, plan or [], details)
     finally:

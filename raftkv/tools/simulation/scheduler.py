@@ -122,11 +122,16 @@ class ProcessLoop:
         on_error: Callable[[str], None],
         after_iteration: Callable[[], None] = lambda: None,
     ) -> None:
-        """Create a loop.
+        """Create an idle loop.
 
-        Its clock shows `offset` seconds at virtual time 0, and advances by `rate` seconds per second of virtual time.
-        One iteration takes `iteration_ns` of virtual time, and `after_iteration` is called after it. `on_error` is
-        called with a description when a callback fails.
+        Args:
+            scheduler: the source of virtual time.
+            number: identifies the loop in the digest.
+            rate: seconds by which the loop's clock advances per second of virtual time.
+            offset: seconds that the loop's clock shows at virtual time 0.
+            iteration_ns: the virtual time that one iteration takes.
+            on_error: called with a description when a callback fails.
+            after_iteration: called after each iteration, or group of merged iterations.
         """
         self.scheduler = scheduler
         self.number = number
@@ -248,12 +253,28 @@ class ProcessLoop:
     def call_later(
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Any:
+        """Schedule a callback after a delay, and return its `ScheduledEvent`.
+
+        Args:
+            delay: seconds on this loop's clock.
+            callback: the function to call.
+            args: its arguments.
+            context: ignored.
+        """
         event = ScheduledEvent(self, callback, args)
         if not self.dead:
             self.scheduler.plan(self.scheduler.now + int(delay * SECOND / self.rate) + 1, event)
         return event
 
     def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Any:
+        """Schedule a callback at a time, and return its `ScheduledEvent`.
+
+        Args:
+            when: the time (s) on this loop's clock.
+            callback: the function to call.
+            args: its arguments.
+            context: ignored.
+        """
         return self.call_later(when - self.time(), callback, *args)
 
     def create_future(self) -> "asyncio.Future[Any]":
@@ -277,6 +298,9 @@ class ProcessLoop:
 
 
 def _close_if_unstarted(coroutine: Any) -> None:
-    """Python warns when it frees a coroutine that was never awaited, which would fail whichever test runs then."""
+    """Close a coroutine that has never run.
+
+    Python would otherwise warn when it frees the coroutine, which would fail whichever test runs then.
+    """
     if inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
         coroutine.close()

@@ -20,7 +20,7 @@ from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.stalls import PUT, QUIET_SECONDS, TRIAL_TIMEOUT_SECONDS, Probe, StallTrial
 
 STORE_RESERVES = 8
-"""Size of the values that the trial adds to the store, in reserves."""
+"""Size of the values that the trial adds to the store, in multiples of `Options.reserve_bytes`."""
 SMALL_PUT = rpc_pb2.PutRequest(key=b"probe").SerializeToString()
 
 
@@ -51,7 +51,8 @@ class SpaceTrial(StallTrial):
             lambda: not any(one.replica.state.store.backend.pending_bytes for one in cluster.serving()),
             "the members do not flush",
         )
-        # Each case decides how much room there is, so files of earlier faults must not make more.
+        # Delete what earlier faults left in quarantine now. The member could otherwise delete it later, and have more
+        # room than the case intends.
         Quarantine(machine.disk, machine.data_dir.path).make_room(machine.disk.free_bytes(machine.data_dir.path) + 1)
         cases = [self._fall_behind, self._die_with_alarm, *[self._rejoin] * 2 * machine.config.auto_rejoin]
         rng.choice(cases)(rng, machine)
@@ -71,7 +72,7 @@ class SpaceTrial(StallTrial):
         free = rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes))
         disk.leave_free(free)
         cluster.start(machine.number)
-        # The start removes what the kill has left behind, which may make enough room.
+        # Shrink the disk again: the start removes files that the kill left behind, which may make room for a snapshot.
         disk.leave_free(min(free, disk.free_bytes(machine.data_dir.path)))
 
         def reports() -> bool:
@@ -80,14 +81,15 @@ class SpaceTrial(StallTrial):
             )
 
         self._without_alarm(reports, f"member {machine.number} does not report that its snapshot does not fit")
-        # Its own flushes may fail.
+        # ENOSPC is allowed for the member's own flushes, but not for a snapshot, whose files have another generation.
         refused = [os.path.basename(failure.filename) for failure in disk.failures if failure.errno == errno.ENOSPC]
         if generations(refused) - {own}:
             raise Violation(f"I43 small disks: a snapshot has filled the disk of member {machine.number}")
 
     def _die_with_alarm(self, rng: random.Random, machine: Machine) -> None:
         def fill() -> bool:
-            # Again and again, because the member frees space when it compacts its log or rewrites a segment.
+            # Refill the disk at every poll, because the member frees space when it compacts its log or rewrites a
+            # segment.
             machine.disk.leave_free(self._reserve_bytes // 2)
             return self._alarmed()
 

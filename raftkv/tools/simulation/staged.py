@@ -105,7 +105,7 @@ class StagedFaults:
             if chance < 0.5:
                 cut(number)
             elif chance < 0.9:
-                # When its first append has been accepted.
+                # `accepted` isolates this leader once a follower has accepted its first append.
                 waiting.add(number)
             else:
                 self._later(rng.random() * 4 * self._max_latency, cluster.kill_and_restart, number, 0.02)
@@ -230,7 +230,7 @@ class StagedFaults:
         return leader.number
 
     def _two_changes(self, rng: random.Random, leader: RaftNode) -> list[peer_pb2.MemberChange]:
-        """Remove two voters, or add two."""
+        """Return two changes that both remove a voter, or both add one."""
         others = [voter for voter in leader.conf_state.voters if voter != leader.id]
         if len(others) >= 4 and rng.random() < 0.7:
             removals = (rpc_pb2.MemberRemoveRequest(ID=member) for member in rng.sample(others, 2))

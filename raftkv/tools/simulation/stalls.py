@@ -26,8 +26,11 @@ QUIET_SECONDS = 5.0
 """Time for messages that earlier faults have delayed."""
 TRIAL_TIMEOUT_SECONDS = 60.0
 OUTAGE_ELECTIONS, OUTAGE_TICKS = 4, 20
-"""Longest time without a response, as a sum. After earlier faults, a leader waits for three election timeouts. With
-very short timeouts, it needs more ticks than that to compare the disks."""
+"""Election timeouts and ticks whose sum is the longest allowed time without a response.
+
+After earlier faults, a stalled leader waits for three election timeouts before it transfers leadership. With very short
+timeouts, it needs more ticks than that to compare its disk with those of its followers.
+"""
 SLOW_ELECTIONS = 4
 """Mean duration of a write if all disks are slow, in election timeouts. The fastest write still counts as a stall."""
 
@@ -36,6 +39,15 @@ class Probe:
     """A client that repeats one request at one member, and measures the longest time without a successful response."""
 
     def __init__(self, cluster: SimulatedCluster, number: int, path: str, request: bytes, pause_seconds: float) -> None:
+        """Start to send the request.
+
+        Args:
+            cluster: the cluster to probe.
+            number: the number of the member's machine.
+            path: the gRPC method.
+            request: the encoded request.
+            pause_seconds: the pause between the end of a call and the next call.
+        """
         self._cluster = cluster
         self.number = number
         self.path = path
@@ -73,7 +85,7 @@ class StallTrial:
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         options = cluster.options
-        # By the slowest clock.
+        # Durations (s) of a tick and an election timeout on the member with the slowest clock.
         self._tick = options.heartbeat_ms / 1000 / min(options.rates)
         self._election = options.election_ticks * self._tick
 
@@ -104,7 +116,8 @@ class StallTrial:
             lambda: all(one.replica.state.leases.exists(LEASE_ID) for one in cluster.serving()), "grant a lease"
         )
         granting.stop()
-        # Until every member has flushed: it reports its last flush to the leader.
+        # Wait until every member has flushed. Members report their last flush to the leader, and an earlier fault may
+        # have slowed that one.
         cluster.run_for(FLUSH_SECONDS / min(cluster.options.rates) + 2 * self._tick)
 
     def _await(self, done: Callable[[], bool], what: str) -> None:

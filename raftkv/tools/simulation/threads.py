@@ -18,7 +18,14 @@ class SimulatedThread:
     """Runs jobs one after another, each of which takes virtual time."""
 
     def __init__(self, hardware: Hardware, loop: ProcessLoop, name: str, on_job: Callable[[str], None]) -> None:
-        """`on_job` is called with `name` whenever a job begins."""
+        """Create an idle thread.
+
+        Args:
+            hardware: the machine, whose disk determines how long a job takes.
+            loop: the event loop of the thread's process.
+            name: the purpose of the thread, such as `wal`.
+            on_job: called with `name` whenever a job begins.
+        """
         self._hardware = hardware
         self._loop = loop
         self.name = name

@@ -14,7 +14,7 @@ MAX_MESSAGES = 60_000
 
 
 def timeline(trace: Trace, result: Result) -> str:
-    """Return the page."""
+    """Return the HTML page for a finished run, with its first `MAX_MESSAGES` messages."""
     nodes, invariants = trace.simulation.options.nodes, trace.simulation.cluster.invariants
     data = {
         "seed": result.seed,

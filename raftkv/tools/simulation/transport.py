@@ -65,11 +65,17 @@ class SimulatedTransport:
         connects: bool,
         on_accepted: Callable[[Message], None],
     ) -> None:
-        """Describe the connections of a machine.
+        """Create a transport that knows no peers yet.
 
-        With `on_wire`, messages are encoded and decoded. With `connects`, streams are opened even if there is nothing
-        to send, which matters only if members can be removed or moved.
-        `on_accepted` is called with every message just before the replica gets it.
+        Args:
+            number: the number of this member's machine.
+            identity: the IDs of the member and its cluster.
+            caller: the process's access to the network.
+            peers: the cluster, in which other members are looked up.
+            on_wire: whether messages are encoded and decoded.
+            connects: whether streams are opened even if there is nothing to send. This matters only if members can be
+                removed or moved.
+            on_accepted: called with every message just before the replica gets it.
         """
         self._number = number
         self._identity = identity
@@ -195,7 +201,10 @@ class SimulatedTransport:
         self._receive(message)
 
     async def receive(self, batches: Requests, context: Context) -> bytes:
-        """End a stream. Only a process without a replica needs them, because messages are delivered one by one."""
+        """End an incoming message stream at once.
+
+        Simulated messages are delivered one by one. Streams only announce URLs to a process without a replica.
+        """
         return b""
 
     def _lost(self, target: int, message: Message) -> None:
@@ -260,7 +269,18 @@ class SimulatedTransport:
     # Calls between members
 
     async def call_peer(self, peer: NodeId, path: str, request: bytes, timeout: float) -> bytes:
-        """Call a method of a peer, as `Environment.call_peer` does."""
+        """Call a method of a peer, as `Environment.call_peer` does, and return the encoded response.
+
+        Args:
+            peer: the ID of the member to call.
+            path: the gRPC method.
+            request: the encoded request.
+            timeout: seconds to wait for the response.
+
+        Raises:
+            NotLeader: the peer refused the call because it is not the leader.
+            ConnectionError: the call failed for any other reason.
+        """
         try:
             return await self._call(peer, path, [request], timeout)
         except StatusError as error:
@@ -278,7 +298,11 @@ class SimulatedTransport:
     async def send_snapshot(
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
     ) -> None:
-        """Send a copy of the store, as `Environment.send_snapshot` does."""
+        """Send a copy of the store, as `Environment.send_snapshot` does.
+
+        Raises:
+            ConnectionError: the peer is unreachable, refuses the snapshot, or does not respond in time.
+        """
         parts = [peer_pb2.SnapshotPart(message=codec.encode(message), size=copy.size_bytes)]
         digest = hashlib.sha256()
         offset = 0
@@ -294,7 +318,11 @@ class SimulatedTransport:
             raise ConnectionError(error.message) from error
 
     async def admit(self, context: Context) -> NodeId:
-        """Return the member that makes a call, and refuse other callers."""
+        """Return the ID of the member that makes a call, after recording it as a known peer.
+
+        Raises:
+            StatusError: the caller is not authenticated or was removed, or this replica has failed.
+        """
         sender = PeerAuthenticator(self._identity.cluster_id, self._identity.member_id).sender(context)
         if self._replica.state.membership.is_removed(sender):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)

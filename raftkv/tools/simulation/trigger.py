@@ -7,7 +7,7 @@ T = TypeVar("T")
 
 
 class Trigger(Generic[T]):
-    """Calls at most one callback whenever something happens."""
+    """A hook for one kind of event, with at most one callback at a time."""
 
     def __init__(self) -> None:
         self._callback: Callable[[T], None] | None = None
