@@ -1,8 +1,8 @@
 """What is unknown about the state during a salvage, and which operations depend on it.
 
-The store holds one possible state, with placeholders. `Doubts` names every part in which the true state may differ. An
-operation that reads none of these parts has the same outcome in both, so the real state machine can apply it. Where a
-rule here is coarse, it errs towards doubt.
+The store holds one possible state, with an empty placeholder for each damaged value. `Doubts` names every part in which
+the true state may differ. An operation that reads none of these parts has the same outcome in both, so the real state
+machine can apply it. Where a rule here is coarse, it errs towards doubt.
 """
 
 from collections.abc import Iterator
@@ -26,14 +26,14 @@ class Doubt(Flag):
     NONE = 0
     VALUE = auto()
     NUMBERS = auto()
-    """Its version, create revision and mod revision."""
+    """The key's version, create revision and mod revision."""
     EXISTENCE = auto()
-    """Whether it exists, and its lease. This occurs only as a part of `ALL`."""
+    """Whether the key exists, and its lease. This occurs only as a part of `ALL`."""
     ALL = VALUE | NUMBERS | EXISTENCE
 
 
 _READ_BY: dict[int, Doubt] = {rpc_pb2.Compare.VALUE: Doubt.VALUE, rpc_pb2.Compare.LEASE: Doubt.EXISTENCE}
-"""The part that a compare reads, by its target. The others read `NUMBERS`."""
+"""The part that a compare reads, by its target. All other targets read `NUMBERS`."""
 
 
 @dataclass(slots=True)
@@ -41,11 +41,11 @@ class WriteEffects:
     """What a put, a deletion or a transaction does."""
 
     writes: list[Write] = field(default_factory=list)
-    """Its writes, in order. If it is undecided: all that it may make."""
+    """The request's writes, in order. If its outcome is unknown, all writes that it may make."""
     undecided: str = ""
-    """Why its outcome is unknown; empty if it is known."""
+    """Why the request's outcome is unknown; empty if it is known."""
     reads_history: bool = False
-    """Whether it reads at a revision, and so fails if that is compacted or in the future."""
+    """Whether the request reads at a given revision, and so fails if that revision is compacted or in the future."""
 
 
 class Doubts:
@@ -72,7 +72,7 @@ class Doubts:
         self.leases: set[int] = set()
         """IDs of the leases that may or may not exist."""
         self.grants = False
-        """Whether the number of grants is unknown, which decides if an expiry applies to a new lease."""
+        """Whether the number of lease grants is unknown. That number decides if an expiry applies to a new lease."""
 
     def of(self, key: bytes) -> Doubt:
         """Return what is unknown about a key."""
@@ -100,7 +100,7 @@ class Doubts:
         return self._lacks_keys or any(part in self._keys[one] for one in self.keys_in(interval(key, range_end)))
 
     def plan(self, request: Write | rpc_pb2.TxnRequest) -> WriteEffects:
-        """Return what a request does, if permissions and alarms allow it. Nothing changes."""
+        """Return what a request does, if permissions and alarms allow it. The request is not applied."""
         plan = WriteEffects()
         self._add(request, plan)
         return plan

@@ -24,7 +24,7 @@ _CRC_BYTES = 4
 
 @dataclass(slots=True)
 class Run:
-    """Consecutive entries of one history."""
+    """A sequence of log entries without gaps. Damage or missing entries split a log into several runs."""
 
     entries: list[Entry] = field(default_factory=list)
     commit: int = 0
@@ -37,7 +37,7 @@ class Run:
         return self.entries[at].term if 0 <= at < len(self.entries) else None
 
     def continues(self, index: int, term: int) -> bool:
-        """Return whether these entries lead on from a store that has applied this entry."""
+        """Return whether this run can be replayed on a store whose last applied entry has this index and term."""
         if not self.entries:
             return self.commit == index
         return self.entries[0].index == index + 1 or self.term(index) == term
@@ -54,7 +54,8 @@ class Run:
             return False
         first = later.entries[0]
         term = self.term(first.index - 1)
-        # One leader wrote all entries of a term (Log Matching, dissertation section 3.5).
+        # The runs fit together if the entry before `first` is committed or has the same term, because one leader wrote
+        # all entries of a term (Log Matching, dissertation section 3.5).
         if term is None or (term != first.term and self.commit < first.index - 1):
             return False
         for entry in later.entries:
@@ -64,16 +65,16 @@ class Run:
 
 
 class Continuation(NamedTuple):
-    """The entries that lead on from a store."""
+    """The log entries to replay on a store, and whether later ones may be lost."""
 
     run: Run
-    """They may begin earlier than the store needs."""
+    """The entries. The store may already have applied the first of them."""
     loss: str
-    """Why acknowledged entries may be missing after them; empty if none is."""
+    """Why acknowledged entries may be missing after `run`; empty if none is."""
 
 
 class ReadableLog:
-    """What can be read of a log."""
+    """The entries and metadata that can still be read from a write-ahead log, which may be damaged."""
 
     def __init__(self, directory: str) -> None:
         """Read the log in a directory, without changing it. Blocks.
@@ -99,7 +100,7 @@ class ReadableLog:
         self._read()
 
     def after(self, index: int, term: int) -> Continuation:
-        """Return the entries for a store that has applied this entry."""
+        """Return the entries to replay on a store whose last applied entry has this index and term."""
         run = next((run for run in reversed(self._runs) if run.continues(index, term)), Run(commit=index))
         last = run.entries[-1].index if run.entries else index
         if not self._runs or run is not self._runs[-1] or run.commit > last:
@@ -107,7 +108,10 @@ class ReadableLog:
         return Continuation(run, self._loss)
 
     def _ask_wal(self) -> None:
-        """Let the log judge its own end, because only it can tell an unfinished write from a loss."""
+        """Open the log as a member would, and record any damage or lost tail.
+
+        Only `Wal.open` can tell an unfinished write from a loss.
+        """
         try:
             wal, contents = Wal.open(self._disk, self._directory)
         except (CorruptLog, LostVote) as error:
@@ -159,7 +163,7 @@ class ReadableLog:
         runs[-1].commit = max(runs[-1].commit, commit)
 
     def _end_is_confirmed(self) -> bool:
-        """Return whether neither the extent nor the copies of the vote leave room for a lost end."""
+        """Return whether the extent file and the vote files confirm that the log was read to its true end."""
         known = extent.read(self._disk, self._directory)
         copies = [copy.vote for copy in votes.read_copies(self._disk, self._directory) if copy.vote is not None]
         return (
@@ -188,7 +192,8 @@ class ReadableLog:
                         chain, self._end = after, (header.sequence, end)
                         yield from [None] if group is None else group
             except CorruptLog:
-                # Without the salt in the header, a real marker looks the same as a copy of one inside a value.
+                # Skip a segment whose header is damaged. Without the salt in the header, a real marker looks the same
+                # as a copy of one inside a value.
                 yield None
             except OSError as error:
                 if error.errno != errno.EIO:

@@ -1,7 +1,7 @@
 """Applies the log to the copy of a damaged store, one operation at a time.
 
-`ReplicatedState` applies every operation whose outcome is known. An undecided one is skipped, and everything that it
-may have changed is in doubt from then on, until a later write replaces it.
+`ReplicatedState` applies every operation whose outcome is known. Any other operation is *undecided*: it is skipped, and
+everything that it may have changed is in doubt from then on, until a later write replaces it.
 
 An entry that is not known to be committed is applied too: if a later entry was committed, then so was this one. But the
 keys that it changes are left out, because either state may be the true one.
@@ -30,17 +30,24 @@ _UNCOMMITTED = "this member does not know whether the entry was committed"
 
 
 class SalvageReplay:
-    """The state of one salvage while entries are applied."""
+    """Applies log entries to the copied store, and keeps the doubts and the report up to date."""
 
     def __init__(self, doubts: Doubts, report: SalvageReport, *, member: NodeId, commit: int) -> None:
-        """`member` wrote the log, and knew that the entries up to `commit` were committed."""
+        """Create a state machine on the copied store.
+
+        Args:
+            doubts: the store, and what is unknown about it.
+            report: receives the undecided operations and the missing keys.
+            member: the ID of the member that wrote the log.
+            commit: the highest index that counts as committed.
+        """
         self._doubts = doubts
         self._store = store = doubts.store
         self._report = report
         self._member = member
         self._commit = commit
         self.state = ReplicatedState(store, Membership(store))
-        """Its index counts operations, not entries."""
+        """The real state machine. Each operation is applied as an entry of its own, so its index is not the log's."""
         self._entry = Entry(0, 0, EntryKind.NORMAL, b"")
         self._committed = True
 
@@ -164,7 +171,8 @@ class SalvageReplay:
             self._skip(proposal, unknown_permission, [key for lease in possible for key in leases.keys_of(lease)])
             return
         before = self._store.revision
-        # The store may attach a key that is in doubt to the wrong lease, so its deletion proves nothing.
+        # Keys whose existence is in doubt stay in doubt. The store may attach them to the wrong lease, so their
+        # deletion here proves nothing.
         certain = [key for lease in possible for key in leases.keys_of(lease) if Doubt.EXISTENCE not in doubts.of(key)]
         deleted = set(self._run_proposal(proposal).keys)
         self._settle((key, Doubt.NONE) for key in certain if key in deleted)

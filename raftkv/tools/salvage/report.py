@@ -30,7 +30,7 @@ class SalvageReport:
     keys: int = 0
     """Number of keys in the file."""
     revision: int = 0
-    """Revision of the file. The source has not reached a higher one in the entries that could be read."""
+    """Revision of the file. It is at least as high as any revision that the readable entries produced."""
     compacted_revision: int = -1
     """Oldest revision that can be read in the file; -1: all can."""
     entry: int = 0
@@ -40,7 +40,7 @@ class SalvageReport:
     missing_keys: dict[bytes, str] = field(default_factory=dict)
     """The keys that may exist but are not in the file, each with the reason."""
     missing_versions: list[Version] = field(default_factory=list)
-    """Damaged values that had already been replaced."""
+    """Old versions whose values are damaged. A later write had already replaced each of them."""
     undecided: list[Undecided] = field(default_factory=list)
     lost: list[str] = field(default_factory=list)
     """Descriptions of lost data whose keys are unknown."""

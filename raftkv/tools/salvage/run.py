@@ -45,11 +45,14 @@ def salvage(
     accept_loss: bool = False,
     progress: Progress = lambda *_: None,
 ) -> SalvageReport:
-    """Write what is intact in the data directory `source` to a new snapshot file. Blocks.
+    """Write what is intact in a data directory to a new snapshot file, and return a report. Blocks.
 
-    The directory of `path` needs room for the file and for a temporary copy of the store. With `assume_committed`,
-    every entry of the log counts as committed. With `accept_loss`, a log that lacks entries gives the state before
-    them.
+    Args:
+        source: the data directory of a stopped member. It is only read.
+        path: the file to create. Its directory needs room for the file and for a temporary copy of the store.
+        assume_committed: whether every entry of the log counts as committed.
+        accept_loss: if the log may lack acknowledged entries, save the state before them instead of failing.
+        progress: called repeatedly with the progress of the current activity.
 
     Raises:
         OfflineError: nothing can be saved safely, or the file cannot be written. No file is left then.
@@ -107,7 +110,7 @@ def _recover(
     log = ReadableLog(data_dir.wal)
     differed = Quarantine(OsDisk(), data_dir.path).directories(DIFFERED)
     if differed and not os.path.lexists(os.path.join(data_dir.store, MANIFEST)):
-        # The member has moved its store aside, with its mark, and has not received another one.
+        # Use the quarantined store, which includes its `DIFFERS` marker file: the member has not received a new one.
         data_dir.store = differed[-1]
     manifest = _read_manifest(data_dir, log.snapshot_index)
     tables = Tables(tables_of(manifest))
@@ -135,7 +138,7 @@ def _recover(
             doubts, index = Doubts(_initial_store(backend, tables)), 0
         else:
             doubts = damaged.copy(backend, report, partial(progress, "reading the store"))
-    # Without a readable header there are no entries either.
+    # The ID is unknown only if no segment header is readable. There are then no entries to replay either.
     member = Identity.decode(log.identity).member_id if log.identity else 0
     replay = SalvageReplay(doubts, report, member=member, commit=commit)
     entries = [entry for entry in run.entries if entry.index > index]
@@ -146,7 +149,7 @@ def _recover(
     store = doubts.store
     membership = replay.state.membership
     if member and member not in membership.conf_state.members() and not membership.is_removed(member):
-        # Its log ends before the entry that added it, so the cluster certainly has later entries.
+        # The member's log ends before the entry that added it, so the cluster certainly has later entries.
         report.lost.append(f"this member was still joining its cluster, and lacks all entries after {report.entry}")
     elif membership.conf_state.voters != (member,):
         report.notes.append(
@@ -215,7 +218,7 @@ def _remove_unknown(doubts: Doubts, report: SalvageReport) -> None:
         finish(store.delete_attached([key for key in report.missing_keys if store.newest(key)]))
         replaced_at = store.revision
     if replaced_at:
-        # A compaction keeps the versions that its own revision has replaced.
+        # Compact one revision later, because a compaction keeps the versions that its own revision has replaced.
         store.skip_revisions(max(0, replaced_at + 1 - store.revision))
         _compact(store, replaced_at + 1)
         report.notes.append(f"the history before revision {store.compacted_revision} is compacted in the file")

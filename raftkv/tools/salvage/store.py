@@ -1,7 +1,7 @@
 """Copies the intact records of a damaged store to a new one.
 
 The index of a segment has everything about a record except its value. So a damaged value leaves a placeholder with the
-right key, revisions and lease, on which the state machine can run. A segment without its index leaves nothing.
+right key, revisions and lease, on which the state machine can run. If the index is damaged, the whole segment is lost.
 """
 
 import errno
@@ -33,7 +33,7 @@ class SalvageableStore:
     """A store with an intact manifest, and whichever of its segments can be opened. It must be closed."""
 
     def __init__(self, directory: str, manifest: storage_pb2.Manifest, batches: Sequence[bytes]) -> None:
-        """`batches` are the data of log entries, in which damaged values are looked up. Blocks.
+        """Open the segments. `batches` are the data of log entries, in which damaged values are looked up. Blocks.
 
         Raises:
             OSError: a file cannot be opened, for a reason other than its absence or an I/O error.
@@ -67,7 +67,7 @@ class SalvageableStore:
                 raise
             return StoreDamaged(self._files.segment_path(entry.serial), "cannot be read").problem
         assert segment.file is not None
-        # Damage is reported here, and not logged with the remedies for a running member.
+        # Keep the file from logging damage with remedies for a running member. The salvage reports damage itself.
         segment.file.is_loading = True
         return segment
 
@@ -87,7 +87,8 @@ class SalvageableStore:
             if isinstance(segment, str):
                 report.lost.append(f"{segment}. Keys that only this file held are missing, and their names are unknown")
                 end = next((one.first for one in self._segments[at:] if isinstance(one, Segment)), manifest.end)
-                # The manifest marks the versions that a record has replaced, but only once compaction has visited it.
+                # The lost records may have replaced any version copied so far. The manifest marks the versions that a
+                # record has replaced, but only once compaction has visited that record.
                 if manifest.swept < end:
                     suspect_before = target.history.end
             else:
@@ -143,7 +144,10 @@ class SalvageableStore:
         return values
 
     def _doubts(self, store: Store, suspect_before: int, report: SalvageReport) -> Doubts:
-        """A lost segment may have replaced or deleted the records of the copy before number `suspect_before`."""
+        """Return what is unknown about the copied store, and report the affected keys as missing.
+
+        A lost segment may have replaced or deleted the records of the copy before number `suspect_before`.
+        """
         doubts = Doubts(store, lacks_keys=bool(self.lost_segments))
         doubts.placeholders.update(self._placeholders)
         for segment in store.history.segments if self._placeholders or suspect_before else ():
