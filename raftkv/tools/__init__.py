@@ -1,1 +1,10 @@
-"""Programs for people who study or operate a cluster."""
+"""Programs for people who study or operate a cluster.
+
+Subpackages:
+
+    doctor      diagnoses a running cluster (`raftctl doctor`, `raftctl du`)
+    console     a browser UI for any etcd v3 cluster
+    salvage     saves what is intact in a damaged data directory (`raftctl snapshot salvage`)
+    lab         a real cluster with faults, in the browser (`raftkv lab`)
+    simulation  a deterministic simulation of a whole cluster (`raftkv sim`)
+"""
