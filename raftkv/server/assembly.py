@@ -63,10 +63,17 @@ def assemble(
     options: ReplicaOptions,
     raft_config: RaftConfig | None = None,
 ) -> Replica:
-    """Connect consensus, the log and the store to a replica that is ready to start.
+    """Build a replica from an open log and store. The caller starts it.
 
-    `contents` is what the log held when it was opened, None for a new one. The default of `raft_config` is used in
-    production; the simulation varies its limits.
+    Args:
+        identity: the IDs of the cluster and of this member.
+        wal: the log, open for writing.
+        contents: what the log held when it was opened; None for a new log.
+        store: the open store. Entries are applied from where it has stopped.
+        membership: the members recorded in `store`.
+        environment: the replica's network, threads, clock and random numbers.
+        options: the replica's timeouts and limits; see `replica_options`.
+        raft_config: lets the simulation vary Raft's limits. Real members use the default.
     """
     if raft_config is None:
         raft_config = RaftConfig(id=identity.member_id, random=environment.rng, election_ticks=options.election_ticks)
@@ -86,7 +93,7 @@ def assemble(
     )
     for index, conf_state in membership.points:
         if index > snapshot_index:
-            # The store has applied it already, and it will not be applied again.
+            # The store has already applied this membership change, so replaying the log will not pass it to Raft.
             node.apply_conf_state(conf_state, index)
     headers = HeaderEncoder(identity.cluster_id, identity.member_id)
     return Replica(
@@ -118,8 +125,9 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
 def _awaited_newcomers(replica: Replica) -> list[rpc_pb2.Member]:
     """Return the voters that have never started, if this member's election lacks only their votes.
 
-    An unapplied entry may add one of them. It is not offered earlier, because a leader could still replace that entry,
-    and the new member would be left with an ID that the cluster does not know (docs/decisions/0027).
+    The result includes a voter whose addition is in the log but not yet applied. Such a voter learns its ID only when
+    the election cannot succeed without it, because a leader could still replace that entry, and the new member would be
+    left with an ID that the cluster does not know (docs/decisions/0027).
     """
     awaited, log = replica.node.awaited_votes(), replica.node.log
     if not awaited:
@@ -132,11 +140,12 @@ def _awaited_newcomers(replica: Replica) -> list[rpc_pb2.Member]:
 
 
 def _above_base(number: int) -> int:
+    """Return a cluster version as messages carry it: 0 stands for the base version."""
     return 0 if number == cluster_version.BASE_VERSION else number
 
 
 async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) -> bytes:
-    """Replace the caller, which has lost its data, or tell it why not: the handler of `REJOIN`.
+    """Handle `REJOIN`: give a new ID to a caller that has lost its data, or respond with the reason for refusing.
 
     Raises:
         ClusterIDMismatch: the caller belongs to another cluster.
@@ -158,9 +167,9 @@ async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) ->
 def watch_for_damage(
     config: Config, replica: Replica, *, stay_seconds: float = 0.0
 ) -> list[Coroutine[None, None, None]]:
-    """Return the tasks that find damage and differences, and then stop the replica for a repair.
+    """Return the coroutines that scrub the store, compare it with other members, and stop the replica for a repair.
 
-    For `stay_seconds`, it does not stop for damage with which it can keep serving.
+    During the first `stay_seconds`, the replica keeps running if it can serve despite the damage.
     """
     components = replica.components
     return [
@@ -202,7 +211,8 @@ async def confirm_cluster_versions(replica: Replica) -> None:
     member, state = replica.node.id, replica.state
     versions = state.membership.versions
     while versions.in_force < cluster_version.SUPPORTED_VERSION:
-        # What an earlier process of this member has published may have been applied late.
+        # Check the offered version against this release: it may come from an earlier process of this member, whose
+        # publication was applied late.
         if versions.awaits(member, state.term) and versions.offered <= cluster_version.SUPPORTED_VERSION:
             confirmation = log_pb2.ClusterVersionConfirmation(member_id=member, cluster_version=versions.offered)
             try:

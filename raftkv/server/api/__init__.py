@@ -1,4 +1,12 @@
-"""The etcd services. Each module decodes the requests of one service, checks them, calls the replica and encodes.
+"""The etcd services. A handler decodes and checks a request, calls the replica, and encodes the response.
 
-`services` has the methods of the client port with their interceptors, `peer_calls` the unary calls between members.
+- `services`: builds the methods of the client port, with their interceptors.
+- `kv`, `range_stream`, `watch`, `lease`, `cluster`, `maintenance`, `auth`: the services of `etcdserverpb`.
+- `lock`, `election`: the concurrency services, both built on `lock_queue`.
+- `messages`: request limits and response encoding.
+- `audit`, `call_checks`, `rate_limits`: the interceptors, in the order in which a call passes them.
+- `access`: what each RPC requires of its caller.
+- `audit_fields`, `audit_log`: what the audit log records, and its file.
+- `drain`: the calls that a member still serves while it drains its clients.
+- `peer_calls`: the unary calls between members.
 """

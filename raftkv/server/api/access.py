@@ -94,6 +94,16 @@ async def call_authorized(
     """Authorize the caller, then run a unary handler.
 
     If users or roles change in the meantime, the request fails without an effect and is retried.
+
+    Args:
+        replica: holds the users and roles.
+        rule: what the RPC requires of its caller.
+        handler: called with `request` and `context`, once per attempt.
+        request: the encoded request.
+        context: the call, with the caller's credentials.
+
+    Raises:
+        StatusError: an error of `authorize`, `reauthenticate` or the handler.
     """
     await authorize(replica, rule, context)
     while True:
@@ -152,7 +162,14 @@ async def reauthenticate(replica: ReplicaApi, context: Context) -> None:
 
 
 async def propose_as_caller(replica: ReplicaApi, operation: str, request: bytes, context: Context) -> list[bytes]:
-    """Propose an operation for the caller. If users or roles have changed, authenticate again and retry."""
+    """Propose an operation for the caller. If users or roles have changed, authenticate again and retry.
+
+    Args:
+        replica: proposes and applies the operation.
+        operation: the name of the operation in the log, such as `txn`.
+        request: the encoded request of that operation.
+        context: the call. Its caller's permissions are checked when the entry is applied.
+    """
     while True:
         try:
             return await replica.consensus.propose(operation, request, context.caller)

@@ -32,8 +32,13 @@ AUDIT_LOG_FAILING = StatusError(Code.UNAVAILABLE, "raftkv: the audit log cannot 
 def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], int]) -> Method:
     """Return the method with an interceptor that writes its calls to the audit log, if the method is audited.
 
-    `revision` returns the current revision of the store, which is recorded for streams. Calls raise AUDIT_LOG_FAILING
-    while the log accepts no lines.
+    Calls raise AUDIT_LOG_FAILING while the log accepts no lines.
+
+    Args:
+        path: the gRPC path, `/SERVICE/METHOD`.
+        method: the method to wrap.
+        log: receives the lines.
+        revision: returns the current revision of the store, which is recorded for streams.
     """
     if not path.startswith(AUDITED):
         return method
@@ -109,7 +114,7 @@ def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], 
 
 
 def _status_code(error: BaseException, context: Context) -> Code:
-    """Return the status with which a call ended that raised this error."""
+    """Return the status code of a call whose handler raised this error."""
     if isinstance(error, StatusError):
         return error.code
     if not isinstance(error, (asyncio.CancelledError, GeneratorExit)):
@@ -129,7 +134,7 @@ def response_fields(path: str, response: Response) -> Fields:
     revision = rpc_pb2.ResponseHeader.FromString(head[2:end]).revision
     if revision:
         fields["revision"] = revision
-    # Both messages have it in their second field: a bool in Txn, an integer in LeaseGrant.
+    # `succeeded` and `ID` directly follow the header, so the first bytes of the response contain them.
     if path == "/etcdserverpb.KV/Txn":
         fields["succeeded"] = head.startswith(SUCCEEDED, end)
     elif path == "/etcdserverpb.Lease/LeaseGrant":

@@ -28,7 +28,7 @@ _NESTED = frozenset(
     )
 )
 MAX_TEXT_BYTES = 1024
-"""Longer keys are truncated, and recorded with their length."""
+"""Maximum bytes recorded of a key or a name. A longer one is truncated, and its length is recorded too."""
 MAX_MESSAGES = 4096
 """Maximum number of operations and compares recorded for a transaction. The number left out is recorded instead."""
 
@@ -102,8 +102,7 @@ def _enum_defaults(kind: Any) -> list[tuple[str, str]]:
 
 
 def _add_bytes(fields: Fields, name: str, value: bytes) -> None:
-    """Add a value as text or, if it is not UTF-8, as base64 under a different name, so that the two cannot be
-    confused."""
+    """Add a value as text. If it is not UTF-8, add it as base64 under `NAME_base64`, to avoid ambiguity."""
     kept = value[:MAX_TEXT_BYTES]
     try:
         fields[name] = kept.decode()

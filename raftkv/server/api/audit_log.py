@@ -20,6 +20,7 @@ logger = logging.getLogger(__name__)
 MAX_WAITING_BYTES = 16 << 20
 """Maximum size of the buffer. It only fills up when the disk hangs."""
 RETRY_SECONDS = 1.0
+"""Pause before a failed write is retried."""
 _CLOSE_SECONDS = 5.0
 _MODE = 0o600
 
@@ -28,8 +29,9 @@ Run = Callable[[Callable[[], None], Callable[[BaseException | None], None]], Non
 
 
 class RotatingFile:
-    """An append-only file. When it would exceed its maximum size, FILE is renamed to FILE.1, FILE.1 to FILE.2, and so
-    on.
+    """An append-only file that is rotated by size.
+
+    When it would exceed its maximum size, FILE is renamed to FILE.1, FILE.1 to FILE.2, and so on.
 
     A failed write is undone. If another program has moved the file away, a new one is created.
     """
@@ -68,6 +70,7 @@ class RotatingFile:
         self._size += len(data)
 
     def close(self) -> None:
+        """Close the file."""
         os.close(self._file)
 
     def _moved(self) -> bool:
@@ -100,7 +103,14 @@ class AuditLog:
     def __init__(
         self, file: RotatingFile, run: Run, *, max_waiting_bytes: int = MAX_WAITING_BYTES, clock: Callable[[], float]
     ) -> None:
-        """`run` runs functions in one thread; `clock` returns the Unix time in seconds."""
+        """Create a log with an empty buffer.
+
+        Args:
+            file: receives the lines. The caller closes it after `close`.
+            run: runs the writes, all in one thread.
+            max_waiting_bytes: the size of the unwritten lines above which calls are refused.
+            clock: returns the Unix time in seconds.
+        """
         self._file = file
         self._run = run
         self._clock = clock

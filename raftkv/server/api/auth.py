@@ -20,7 +20,7 @@ def _change(operation: str) -> Callable[["AuthService", bytes, Context], Awaitab
 
 
 class AuthService:
-    """All methods of the service."""
+    """The handlers of etcdserverpb.Auth."""
 
     def __init__(self, replica: ReplicaApi, limits: RequestLimits) -> None:
         self._replica = replica
@@ -28,6 +28,11 @@ class AuthService:
         self._max_request_bytes = limits.max_request_bytes
 
     def propose(self, operation: str, request: bytes, context: Context) -> Awaitable[list[bytes]]:
+        """Propose a change to the auth store for the caller. The result is the encoded response.
+
+        Raises:
+            RequestTooLarge: the request exceeds --max-request-bytes.
+        """
         if len(request) > self._max_request_bytes:
             raise errors.RequestTooLarge
         return self._replica.consensus.propose(operation, request, context.caller)
@@ -67,7 +72,7 @@ class AuthService:
         return await self.propose("user_change_password", wanted.SerializeToString(), context)
 
     async def _check_root_early(self, context: Context) -> None:
-        """Refuse other users before hashing a password, which takes much CPU time."""
+        """Refuse callers without the root role before hashing a password, which takes much CPU time."""
         if self._auth.enabled:
             await self._replica.consensus.linearizable()
             self._auth.check_root(caller(context))

@@ -1,5 +1,8 @@
-"""The interceptor that checks every call before its handler runs: whether the member has its data, access rules,
-limitations of learners, and whether there is a leader for callers that require one."""
+"""The interceptor that checks every call before its handler runs.
+
+It refuses a call if the member serves no data, if the member is a learner and learners do not support the call, if the
+caller requires a leader and there is none, or if the access rule forbids the call.
+"""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
@@ -22,7 +25,7 @@ def unavailable(absence: str) -> StatusError:
 
 
 def requires_leader(context: Context) -> bool:
-    """Return whether the caller prefers an error over a member without a leader (`hasleader: true`)."""
+    """Return whether the call asks to fail if this member has no leader (`hasleader: true`)."""
     return context.metadata.get("hasleader") == "true"
 
 
@@ -50,7 +53,11 @@ def check_learner_support(path: str, request: bytes = b"") -> None:
 def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Callable[[], str] = str) -> Method:
     """Return the method with an interceptor that runs the checks common to all calls.
 
-    `absence` returns why the member serves no data, or an empty string. Without its data, it answers only Status.
+    Args:
+        replica: provides the member's status, users and roles.
+        path: the gRPC path, which selects the access rule.
+        method: the method to wrap.
+        absence: returns why the member serves no data, or an empty string. Without data, only Status is answered.
 
     Raises:
         RuntimeError: the access rule cannot be enforced for this kind of method.
@@ -62,7 +69,7 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Ca
     restricted = rule not in (Rule.ANYONE, Rule.EACH_REQUEST)
 
     def unary(request: bytes, context: Context) -> Awaitable[Response]:
-        # Not a coroutine, because that would add a frame to every call.
+        # This is a plain function, because a coroutine would add a frame to every call.
         if needs_data and (reason := absence()):
             raise unavailable(reason)
         if status.learner:

@@ -36,7 +36,7 @@ def _member_list_is_local(message: bytes) -> bool:
 
 
 def _or_malformed(is_local: Callable[[bytes], bool]) -> Callable[[bytes], bool]:
-    """Also serve a request that cannot be decoded. Its handler refuses it, as that of any other member would."""
+    """Wrap a predicate so that a malformed request counts as local: any other member would refuse it too."""
 
     def check(message: bytes) -> bool:
         try:
@@ -68,24 +68,31 @@ def is_leader_stream(path: str, headers: Headers) -> bool:
 def served_when_cut_off(path: str, headers: Headers) -> Rule:
     """Select the calls served by a member without a leader.
 
-    A stream that requires a leader is served, so that it ends with `no leader`. That is how a client whose streams were
-    ended learns that no other member is better off.
+    A stream that requires a leader is served, so that it ends with `no leader`. The drain has already ended the
+    client's earlier streams. If the client comes back here, it has found no better member, and needs that error.
     """
     return is_leader_stream(path, headers) or is_local(path)
 
 
 def served_without_replica(path: str, headers: Headers) -> bool:
-    """Select the calls served by a member without a replica. Status is about this member, so it gets the
-    error."""
+    """Select the calls that a member without a replica does not drain: only Status.
+
+    Status asks about this particular member, so its caller should get this member's error.
+    """
     return path == STATUS
 
 
 def served_when_joining(path: str, headers: Headers) -> bool:
-    """Select the calls served by a joining member. raftkv's client calls the health service before Status."""
+    """Select the calls served by a joining member: Status, health checks and reflection.
+
+    Health checks are included because raftkv's client makes one before it calls Status.
+    """
     return path == STATUS or not path.startswith(_NEED_QUORUM)
 
 
 def served_when_stalled(path: str, headers: Headers) -> Rule:
-    """Select the calls served by a member that has a leader, but a stalled or full disk. Renewals need no
-    disk."""
+    """Select the calls served by a member that has a leader, but a stalled or full disk.
+
+    These are the calls that need no quorum, and lease renewals, which need no disk.
+    """
     return path == KEEP_ALIVE or is_local(path)

@@ -1,5 +1,7 @@
-"""v3electionpb.Election: leader election for applications. The candidates lead one at a time, in the order of their
-campaigns."""
+"""v3electionpb.Election: leader election for applications.
+
+The candidates lead one at a time, in the order of their campaigns.
+"""
 
 from collections.abc import AsyncIterator
 
@@ -94,7 +96,7 @@ class ElectionService:
             if (leader.key, leader.mod_revision) != sent:
                 lock_queue.recheck_read(replica, prefix, context)
                 yield lock_queue.encode_response(replica, pb.LeaderResponse(kv=leader), revision)
-            # It leads until its key is deleted, because all other keys have higher create revisions.
+            # This candidate leads until its key is deleted, because all other keys have higher create revisions.
             sent = leader.key, leader.mod_revision
             with lock_queue.KeyEvents(replica, leader.key, after=revision) as events:
                 while (event := await events.next()) is not None and event.type != kv_pb2.Event.DELETE:

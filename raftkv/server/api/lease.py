@@ -24,8 +24,10 @@ _LEASES_LEASES: Final = field_tag(rpc_pb2.LeaseLeasesResponse, "leases")
 _STATUS_ID: Final = field_tag(rpc_pb2.LeaseStatus, "ID")
 
 MAX_RENEWALS_PER_BATCH = 1024
-"""Maximum number of renewals on one stream that wait for the leader at the same time. Further requests are read
-afterwards."""
+"""Maximum number of renewals on one stream that wait for the leader at the same time.
+
+Further requests are read afterwards.
+"""
 
 
 class LeaseService:

@@ -48,13 +48,22 @@ SESSION_TTL_SECONDS = 60
 class KeyEvents:
     """Watches a key or a range of keys while it is used as a context manager.
 
-    This is no asynchronous generator, because Python cannot close one whose reader is closed while it waits.
+    This is a class because Python cannot close an asynchronous generator that is still waiting when its consumer is
+    closed.
     """
 
     def __init__(
         self, replica: ReplicaApi, key: bytes, range_end: bytes = b"", *, after: int, puts: bool = True
     ) -> None:
-        """Start after a revision; with `puts=False`, only deletions are returned."""
+        """Create the watcher.
+
+        Args:
+            replica: the replica whose store is watched.
+            key: the key, or the start of the range.
+            range_end: the exclusive end of the range; empty for a single key.
+            after: the revision after which events are returned.
+            puts: whether puts are returned as well as deletions.
+        """
         self._changed = asyncio.Event()
         self._stream = replica.hub.open(self._changed.set)
         self._frames = Deframer(b"", sys.maxsize)
@@ -73,8 +82,11 @@ class KeyEvents:
     async def next(self) -> kv_pb2.Event | None:
         """Wait for the next event, and return each one exactly once.
 
-        None means that events were compacted before they were read. Then read the keys, and watch again. StatusError
-        means that the watcher was refused, in which case retrying does not help.
+        Return None if events were compacted before they were read. The caller should then read the keys, and watch
+        again.
+
+        Raises:
+            StatusError: the watcher was refused. Retrying does not help.
         """
         while not self._events:
             await self._changed.wait()
@@ -90,9 +102,17 @@ class KeyEvents:
 
 
 class QueuePlace:
-    """A key in the queue under a prefix."""
+    """One caller's place in the queue of a lock or an election, represented by a key."""
 
     def __init__(self, replica: ReplicaApi, name: bytes, lease_id: int, context: Context) -> None:
+        """Describe the place. `enter` creates its key.
+
+        Args:
+            replica: reads and writes the keys of the queue.
+            name: the name of the lock or election. Its keys begin with `NAME/`.
+            lease_id: the lease to attach the key to; 0: grant a new one.
+            context: the call, whose caller needs permission for the keys.
+        """
         self._replica = replica
         self._context = context
         self._prefix = name + b"/"
@@ -167,13 +187,15 @@ class QueuePlace:
             waited = True
             revision = self._replica.state.store.revision
             kv = read_key(self._replica, older)
-            # It may have been deleted while we searched, and even been created again after our key.
+            # The predecessor may have been deleted during the search, and even recreated with a later revision than
+            # ours.
             if kv is not None and kv.create_revision < self.create_revision:
                 with KeyEvents(self._replica, older, after=revision, puts=False) as deletions:
                     await deletions.next()
         if waited:
             await self._replica.consensus.linearizable()
-        # Not the revision of `enter`, even without waiting: an older key may have been deleted after it.
+        # Report the current revision, even if we did not wait: the previous holder may have released the lock after we
+        # joined the queue.
         self.revision = self._replica.state.store.revision
         kv = read_key(self._replica, self.key)
         return kv is not None and kv.create_revision == self.create_revision
@@ -191,7 +213,7 @@ class QueuePlace:
         request = owner_txn(self.key, self.create_revision)
         request.success.add().request_delete_range.key = self.key
         try:
-            # Not as the caller, whose permissions may have been revoked since it created the key.
+            # Propose as the member itself: the caller may have lost its permissions since it created the key.
             future = self._replica.consensus.propose("txn", request.SerializeToString(), MEMBER)
         except StatusError as error:
             logger.info("a key in the queue under %r remains until its lease ends: %s", self._prefix, error.message)
@@ -225,7 +247,11 @@ async def check_read(replica: ReplicaApi, prefix: bytes, context: Context) -> No
 
 
 def recheck_read(replica: ReplicaApi, prefix: bytes, context: Context) -> None:
-    """Check, before another response of a stream, that the caller still has the permission. Errors have no codes."""
+    """Check, before another response of a stream, that the caller may still read the keys under a prefix.
+
+    Raises:
+        StatusError: UNKNOWN, if the caller has lost that permission.
+    """
     if replica.state.auth.enabled:
         with without_codes():
             replica.state.auth.recheck_read(access.caller(context).user, _below(prefix))
@@ -258,8 +284,11 @@ async def oldest_key(replica: ReplicaApi, prefix: bytes) -> tuple[kv_pb2.KeyValu
 async def _first_key(
     replica: ReplicaApi, prefix: bytes, request: rpc_pb2.RangeRequest
 ) -> tuple[kv_pb2.KeyValue | None, int]:
-    """Return the first key under a prefix by create revision, with the order and filters of `request`, and the revision
-    of the local store. The name of a lock may also be the prefix of a million other keys."""
+    """Return the first key under a prefix by create revision, and the revision of the local store.
+
+    `request` gives the order and the filters. The read is a cooperative task, because the name of a lock may also be
+    the prefix of a million other keys.
+    """
     request.MergeFrom(rpc_pb2.RangeRequest(key=prefix, range_end=prefix_end(prefix), sort_target="CREATE", limit=1))
     return await replica.scheduler.run(partial(_read_first, replica.state.store, request))
 
@@ -294,8 +323,10 @@ def error_without_code(text: str) -> StatusError:
 
 @contextlib.contextmanager
 def without_codes() -> Iterator[None]:
-    """Replace the codes of errors with UNKNOWN, except UNAVAILABLE, as in etcd, where these services call the others
-    through a client."""
+    """Change the code of etcd errors raised in the block to UNKNOWN, unless it is UNAVAILABLE.
+
+    This matches etcd, whose Lock and Election services lose the codes by calling the other services through a client.
+    """
     try:
         yield
     except errors.EtcdError as error:

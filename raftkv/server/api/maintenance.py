@@ -21,8 +21,10 @@ logger = logging.getLogger(__name__)
 _VERSION = re.compile(r"[0-9]+\.[0-9]+(\.[0-9]+(-[0-9A-Za-z.-]*)?(\+[0-9A-Za-z.-]*)?)?")
 """The versions that etcd accepts: semantic versions, or only major and minor."""
 READ_BYTES = 4 << 20
-"""Size of the chunks of a backup that a thread encodes. Each takes two event loop iterations,
-which are long on a busy member."""
+"""Bytes of a snapshot that a thread encodes at a time.
+
+Chunks are large because each takes two event loop iterations, which are long on a busy member.
+"""
 BLOB_BYTES = 32 << 10
 """Size of the data in one SnapshotResponse."""
 
@@ -64,7 +66,11 @@ class MaintenanceService:
         return encode(replica, response)
 
     async def defragment(self, request: bytes, context: Context) -> bytes:
-        """Release the space of all compacted history to the file system. As in etcd, the response has no header."""
+        """Release the space of all compacted history to the file system. As in etcd, the response has no header.
+
+        Raises:
+            StatusError: UNKNOWN, if the disk fails or is full.
+        """
         try:
             await self._replica.maintenance.defragment()
         except OSError as error:
@@ -95,8 +101,9 @@ class MaintenanceService:
         return encode(replica, response)
 
     async def _catch_up(self) -> bool:
-        """Wait until every write that was acknowledged so far has been applied here. Return False if no quorum confirms
-        that in time.
+        """Wait until every write that was acknowledged so far has been applied here.
+
+        Return False if no quorum confirms that in time.
 
         Raises:
             StatusError: UNAVAILABLE, if there is a quorum, but this member does not receive its entries.
@@ -106,7 +113,8 @@ class MaintenanceService:
             await self._replica.consensus.linearizable()
         except (errors.NoLeader, errors.Timeout) as error:
             if self._replica.consensus.behind_leader:
-                # A disk can stay full for days, and a backup job would replace every good file meanwhile.
+                # Refuse to send stale data. A full disk can keep this member behind for days, during which a backup job
+                # would replace every good file with a stale one.
                 text = "raftkv: this member lacks acknowledged writes: save the snapshot from another member"
                 raise StatusError(Code.UNAVAILABLE, text) from error
             logger.warning("sending a backup that may lack acknowledged writes: %s", error.message)
@@ -116,8 +124,8 @@ class MaintenanceService:
     async def snapshot(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
         """Send the current store as an etcd database, followed by its SHA-256.
 
-        Without a quorum it is sent as well, because a backup is the way to recover from that state. Only then do the
-        responses have a header, which lets raftctl warn.
+        The store is sent even without a quorum, because a backup is the way to recover from that state. Only then do
+        the responses have a header, which tells raftctl to warn that writes may be missing.
         """
         replica = self._replica
         maintenance = replica.maintenance
@@ -144,7 +152,7 @@ class MaintenanceService:
                     yield header + _snapshot_response(left, blob)
         finally:
             if not following.cancel() and not following.cancelled():
-                # Otherwise asyncio would log an error of the last read as lost.
+                # Retrieve any exception of the last read, so that asyncio does not log it as never retrieved.
                 following.exception()
         yield header + _snapshot_response(0, digest.digest())
         maintenance.backed_up(time.perf_counter() - started)

@@ -1,4 +1,4 @@
-"""Decoding of requests, encoding of responses, and the limits on requests."""
+"""The limits on requests, and the encoding of responses."""
 
 from dataclasses import dataclass
 

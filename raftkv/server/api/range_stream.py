@@ -18,7 +18,11 @@ async def range_stream(
 ) -> AsyncIterator[bytes]:
     """Yield the encoded RangeStreamResponses for a range, all at the same revision.
 
-    Each response has up to `max_bytes` of keys and values.
+    Args:
+        replica: the replica whose store is read.
+        wanted: the validated request.
+        context: the call, whose caller needs read permission for the range.
+        max_bytes: the limit on the keys and values in one response.
     """
     if not wanted.serializable:
         await replica.consensus.linearizable()

@@ -20,8 +20,10 @@ URGENT = (
     "/etcdserverpb.Lease/LeaseRevoke",
     "/grpc.health.v1.Health/Check",
 )
-"""Small calls that are accepted even when the in-flight limits are reached: without them, clients lose their leases and
-load balancers their targets."""
+"""Small calls that are accepted even when the in-flight limits are reached.
+
+Without them, clients lose their leases and load balancers their targets.
+"""
 
 
 def check_rate_limits(rates: Iterable[Rate]) -> None:
@@ -38,6 +40,12 @@ def with_rate_limit(replica: ReplicaApi, path: str, method: Method, rates: RateL
 
     Limits apply to users, so the access checks must run first. In a bidirectional stream, each request counts as a
     call, but opening the stream does not.
+
+    Args:
+        replica: authenticates the callers of bidirectional streams.
+        path: the gRPC path. Limits name its last part.
+        method: the method to wrap.
+        rates: the limiter that all methods share.
     """
     name = path.rpartition("/")[2]
     if not rates.applies_to(name):
@@ -74,8 +82,10 @@ def count(rates: RateLimiter, method: str, context: Context) -> None:
 
 
 async def _authenticate(replica: ReplicaApi, context: Context) -> None:
-    """Authenticate the caller of a stream if possible. The handler refuses unauthenticated callers, request by
-    request."""
+    """Authenticate the caller of a stream if possible.
+
+    The handler refuses unauthenticated callers, request by request.
+    """
     if replica.state.auth.enabled:
         try:
             await authenticate(replica, context)

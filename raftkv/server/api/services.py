@@ -37,7 +37,12 @@ def client_methods(
 ) -> dict[str, Method]:
     """Return the methods by path, with all interceptors that the settings ask for.
 
-    `absence` returns why the member serves no data, or an empty string. By default, it always serves its data.
+    Args:
+        config: the member's settings.
+        replica: the replica that the handlers call.
+        absence: returns why the member serves no data, or an empty string. By default, it always serves its data.
+        audit: the audit log; None: calls are not recorded.
+        clock: returns monotonic seconds, for rate limits.
 
     Raises:
         RuntimeError: a method cannot be served safely, for example because it has no access rule.

@@ -30,7 +30,7 @@ _GOLDEN_RATIO = 0.618034
 
 
 class WatchService:
-    """Watch."""
+    """The handler of Watch, which also schedules the sending of all watch streams."""
 
     def __init__(self, replica: ReplicaApi, *, progress_seconds: float) -> None:
         """`progress_seconds` is the interval of progress notifications."""
@@ -65,7 +65,7 @@ class WatchService:
             if self._budget.left <= 0:
                 break
             stream = self._ready[0]
-            # Meanwhile the stream stays in the queue, so that `_schedule` does not start another round.
+            # The stream stays in the queue during `send`, so that `_schedule` does not start another round.
             if stream.send():
                 self._scheduled.remove(self._ready.popleft())
             else:
@@ -119,8 +119,8 @@ class _Stream:
     async def responses(self) -> FramedMessages | None:
         """Wait for the next responses and return them, or None when there can be no more.
 
-        etcd keeps a call open after its client has half-closed it and its last watcher has ended. Some clients (jetcd)
-        leave such calls open until they disconnect, so here they would use up `--max-streams`.
+        The call ends once the client has half-closed it and its last watcher has ended. etcd keeps such a call open,
+        but some clients (jetcd) never close it, and would use up `--max-streams`.
 
         Raises:
             StatusError: the client has sent a malformed request.
@@ -139,7 +139,7 @@ class _Stream:
             await self._wake.wait()
             self._wake.clear()
             if self._reader is not None and self._reader.done():
-                # Raise its exception. After a half-close there is none, and the watchers continue.
+                # Raise the reader's exception, if any. After a half-close, the watchers continue.
                 self._reader.result()
 
     @property
@@ -148,8 +148,10 @@ class _Stream:
         return self._half_closed and not self._watches.watchers
 
     def send(self) -> bool:
-        """Send queued responses, and leave those that must wait for the client to the task of the call. Return False if
-        others are left for the next event loop iteration."""
+        """Send queued responses. Return False if this event loop iteration's budget ran out first.
+
+        Responses that must wait for a slow client are left to the task of the call.
+        """
         self._push()
         push, unsent = self._context.push, self._watches.queue.size
         if unsent and push is not None and not push.congested:
@@ -163,7 +165,8 @@ class _Stream:
         watches, push = self._watches, self._context.push
         assert push is not None
         while watches.queue.size and not push.congested and self._budget.left > 0:
-            # What exceeds the window counts as in flight, and too much of that would make the member refuse writes.
+            # Take about as much as the flow-control window allows. Any excess counts towards the in-flight limit, at
+            # which the member refuses writes.
             data = watches.take(min(max(push.available_window(), FRAME_BYTES), SEND_BYTES))
             self._budget.spend(len(data))
             push(self._framed(data))

@@ -1,4 +1,12 @@
-"""Settings of a member: flags, environment variables and the configuration file, checked before anything starts."""
+"""Settings of a member: flags, environment variables and the configuration file, checked before anything starts.
+
+- `settings`: `Config`, which defines each setting once, and the checks between settings.
+- `flag_types`: parsers for the values.
+- `flags`: reads the three sources into a `Config`.
+- `etcd_flags`: the flags of etcd that are renamed, ignored or refused.
+- `tls`: checks the TLS settings, and turns them into rules for connections.
+- `help`: the output of --help and --version.
+"""
 
 from raftkv.server.config.settings import Config, ConfigError, StartError
 

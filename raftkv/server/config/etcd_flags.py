@@ -1,7 +1,7 @@
 """Flags of etcd 3.4 to 3.7 that raftkv does not have under the same name.
 
 Command lines, variables and files written for etcd must work unchanged. A flag without a counterpart is accepted and
-mentioned once in the log. It is refused where ignoring it would break a promise.
+mentioned once in the log. It is refused if the operator would rely on its effect, as with --host-whitelist.
 """
 
 
@@ -14,7 +14,7 @@ _NO_LONGER_EXPERIMENTAL = _names("""
     watch-progress-notify-interval
 """)
 RENAMED = {f"experimental-{flag}": flag for flag in _NO_LONGER_EXPERIMENTAL}
-"""Former names of flags."""
+"""The current name of a flag, by its former name."""
 RENAMED["experimental-snapshot-catch-up-entries"] = "snapshot-catchup-entries"
 
 DEFAULT_IF_EMPTY = _names("""
@@ -66,9 +66,10 @@ REFUSED = {
     "host-whitelist": (("", "*"), "raftkv cannot restrict host names: use TLS, or a proxy in front of it"),
     "proxy": (("off",), "raftkv has no proxy mode: connect clients to the members"),
 }
-"""Flags that are only accepted with these values, and why others are refused."""
+"""For each unsupported flag: the values that turn it off and are accepted, and the error for any other value."""
 
 REFUSED_SWITCHES = ("unsafe-no-fsync",)
+"""The boolean flags in `REFUSED`."""
 
 FIRST_START_ONLY = _names("discovery discovery-endpoints discovery-srv discovery-token initial-cluster")
 """Flags that etcd does not even parse if the member has data."""

@@ -14,7 +14,10 @@ _BOOLEANS |= dict.fromkeys(("false", "f", "no", "n", "off", "0", ""), False)
 
 
 class FlagType(NamedTuple):
-    """`metavar` stands for the value in the help text. `parse` raises ValueError, with a message for the user."""
+    """The format of a setting's value.
+
+    `metavar` stands for the value in the help text. `parse` raises ValueError, with a message for the user.
+    """
 
     metavar: str
     parse: Callable[[str], Any]

@@ -24,7 +24,7 @@ OPTIONS = (*SETTINGS, "config-file", "version")
 SYSTEM_FILE = "/etc/raftkv.yaml"
 """Configuration file that is read if it exists and no other one is named. The Docker image has one."""
 _HTTP_URLS = "listen-client-http-urls"
-"""etcd can serve HTTP apart from gRPC. Here every client URL serves both, so these are further client URLs."""
+"""etcd's flag for serving HTTP apart from gRPC. Here it adds client URLs, because each of those serves both."""
 _KINDS: dict[Any, kinds.FlagType] = {
     str: kinds.TEXT,
     bool: kinds.BOOLEAN,
@@ -146,8 +146,10 @@ def environment_warnings(environ: Mapping[str, str]) -> list[str]:
 
 
 def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
-    """Return the flags on the command line. As in Go programs, one dash is enough, and a boolean flag without a value
-    is true."""
+    """Return the flags on the command line.
+
+    As in Go programs, one dash is enough, and a boolean flag without a value is true.
+    """
     given = {}
     words = list(argv)
     while words:

@@ -41,7 +41,7 @@ Examples:
 def versions() -> str:
     """Return the versions of raftkv, of the etcd API and of Python."""
     lines = [f"raftkv {VERSION}", f"etcd Version: {ETCD_API_VERSION}"]
-    # Installers search for etcd's line, or take the first one.
+    # When run as `etcd`, print etcd's line first: some installers read the version from the first line.
     if os.path.basename(sys.argv[0]) == "etcd":
         lines.reverse()
     return "\n".join([*lines, f"Python {platform.python_version()}"])

@@ -1,5 +1,7 @@
-"""The settings of a member, each defined once: the flag, environment variable, key in the configuration file, default
-and help text follow from the field of `Config`. `raftkv.server.config.flags` reads them.
+"""The settings of a member, each defined once.
+
+The flag, environment variable, key in the configuration file, default and help text follow from the field of `Config`.
+`raftkv.server.config.flags` reads them.
 """
 
 import re
@@ -30,16 +32,26 @@ class ConfigError(StartError):
 
 
 def _setting(default: T, help: str, kind: kinds.FlagType | None = None, *, shown: str = "", group: str = "") -> T:
-    """Define a field. `kind` is needed if the type of the field does not determine the format. `shown` replaces the
-    default in the help text and in the documentation, and `group` begins a group there."""
+    """Define a field of `Config`.
+
+    Args:
+        default: the value if the setting is not given.
+        help: the description in the help text.
+        kind: the format of the value, if the type of the field does not determine it.
+        shown: replaces the default in the help text and in the documentation.
+        group: the title of a group of settings that begins with this one.
+    """
     made: T = field(default=default, metadata={"help": help, "kind": kind, "shown": shown, "group": group})
     return made
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """The settings of one member, checked and complete. URLs have the form `http://host:port`; port 0 lets the system
-    choose one, in listen URLs only. docs/reference/configuration.md describes some settings in more detail."""
+    """The settings of one member, checked and complete.
+
+    URLs have the form `http://host:port`; port 0 lets the system choose one, in listen URLs only.
+    docs/reference/configuration.md describes some settings in more detail.
+    """
 
     name: str = _setting(
         "default",
@@ -307,7 +319,9 @@ def check(config: Config) -> None:
 
 def check_first_start(config: Config) -> None:
     """Raise ConfigError if the initial cluster is malformed, does not contain this member, or lists other URLs for it.
-    Later starts read the members from the data directory."""
+
+    Later starts read the members from the data directory.
+    """
     if config.first_start_problems:
         raise ConfigError(config.first_start_problems[0])
     members = dict(config.initial_cluster)

@@ -38,7 +38,7 @@ OBSOLETE_CIPHERS = (
 )
 """Cipher suites that etcd accepts, and that OpenSSL no longer supports."""
 CIPHERS_13 = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
-"""Always enabled with TLS 1.3, as in etcd."""
+"""The cipher suites of TLS 1.3. As in etcd, they cannot be disabled."""
 
 Port = Literal["client", "peer"]
 PREFIXES: dict[Port, str] = {"client": "", "peer": "peer-"}
@@ -46,8 +46,10 @@ PREFIXES: dict[Port, str] = {"client": "", "peer": "peer-"}
 
 
 def check_tls(config: Config) -> None:
-    """Raise ConfigError if a listener has no certificate, or settings contradict each other. Files are read when the
-    member starts."""
+    """Raise ConfigError if a listener has no certificate, or settings contradict each other.
+
+    Files are read when the member starts.
+    """
     _check_versions(config)
     for prefix, cert, key in (
         ("", config.cert_file, config.key_file),

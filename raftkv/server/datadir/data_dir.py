@@ -20,15 +20,19 @@ from raftkv.system.disk import MORE_FILES, Disk, OsDisk
 
 MEMBER = "member"
 TOOK_PART = "took-part"
-"""The marker file of a member without data (`raftkv.server.recovery.markers`). A directory with only this file counts
-as empty."""
+"""Name of the marker file of a member that has run before, but has no data (`raftkv.server.recovery.markers`).
+
+A directory with only this file counts as empty.
+"""
 _FIXTURES = "fixtures"
 _IGNORED = frozenset({"lost+found"})
 """Entries of a newly created file system."""
 
 _FIRST_BYTES = 256 << 10
-"""Free space required at the first start. This is enough to reach the point from which a full disk is reported like any
-other error."""
+"""Free space required at the first start.
+
+This is enough to reach the point from which a full disk is reported like any other error.
+"""
 
 
 def member_directory(data_dir: str) -> str:
@@ -37,8 +41,9 @@ def member_directory(data_dir: str) -> str:
 
 
 class DataDir:
-    """A member's directory. `root` is --data-dir, `path` its `member_directory`, and `wal` and `store` are the paths of
-    the two parts in there.
+    """The paths and the lock of a member's data directory.
+
+    `root` is --data-dir, and `path` its `member_directory`, which contains the directories `wal` and `store`.
 
     Invariants:
     1. Between `lock` and `close`, no other process that takes the lock uses the directory.
@@ -106,9 +111,9 @@ class DataDir:
         if is_new and not has_new_log:
             self._empty()
         self._writable = False
-        # A file server keeps an open file under another name, so the directory is empty only after this.
+        # Close the lock file before removing directories: NFS keeps a deleted file under another name while it is open.
         self._lock.release(keep_file=has_new_log)
-        # This keeps directories that are no longer empty, and their parents.
+        # rmdir fails on a directory that is no longer empty, which keeps it and its parents.
         with contextlib.suppress(OSError):
             while self._created:
                 os.rmdir(self._created.pop())
@@ -137,14 +142,14 @@ class DataDir:
         except BlockingIOError:
             holder = self._lock.holder
             who = f"process {holder}" if holder else "another process, perhaps on another machine"
-            # Somebody who finds no such process may take the file for a leftover.
+            # An operator who cannot find the holder might delete the lock file as stale.
             warning = "" if holder else f". Never delete {MEMBER}/{directory_lock.FILE}"
             raise StartError(
                 f"{self.root} is in use by {who}: stop it, or choose another --data-dir{warning}"
             ) from None
         except OSError as error:
             if not os.path.lexists(os.path.join(self.path, directory_lock.FILE)):
-                # It is the directory that does not allow a new file.
+                # The lock file could not be created, so name the directory in the error.
                 error.filename = self.path
             raise
         self._writable = not shared
@@ -184,7 +189,8 @@ class DataDir:
         try:
             with tempfile.TemporaryFile(dir=self.path) as file:
                 if self.was_empty:
-                    # Later starts do not need this space, and a member may have to start in order to free some.
+                    # Only a first start requires free space: an existing member may have to start in order to free
+                    # some.
                     files.allocate(file.fileno(), _FIRST_BYTES)
         except OSError as error:
             # Name the directory, not the temporary file.

@@ -21,7 +21,7 @@ class DirectoryLock:
 
     Invariants:
     1. Only the holder of the exclusive lock removes the file.
-    2. A lock counts only if its file still has its name afterwards. Otherwise one process could hold the removed file,
+    2. A lock counts only if the path still names the locked file. Otherwise one process could lock a removed file,
        and another one its successor.
     """
 
@@ -32,7 +32,7 @@ class DirectoryLock:
         self._created = False
         """Whether this process has created the file, and holds its lock."""
         self.holder: int | None = None
-        """ID of the process because of which `acquire` has failed, if this machine knows it."""
+        """ID of the process that held the lock when `acquire` failed, if this machine knows it."""
 
     def acquire(self, *, shared: bool = False) -> None:
         """Take the lock without waiting. Call `release` afterwards, also after an error.
@@ -58,7 +58,8 @@ class DirectoryLock:
             os.close(self._descriptors.pop())
         self._created = created
         if created:
-            # After a command that ran as root, the member could not open the file otherwise. NFS may refuse this.
+            # Give the file to the directory's owner, so that the member can open it after a command that ran as root.
+            # NFS may refuse this.
             with contextlib.suppress(PermissionError):
                 files.copy_owner(self._directory, self._path)
 

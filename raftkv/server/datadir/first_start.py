@@ -51,8 +51,16 @@ def bootstrap(
     introduced: Sequence[rpc_pb2.Member] = (),
     segment_bytes: int = SEGMENT_BYTES,
 ) -> Wal:
-    """Write a new member's identity and the initial members of the cluster, durably. A member that joins later also
-    gets the current members (`introduced`).
+    """Durably write a new member's identity and the cluster's initial members. Return the new log. Blocks.
+
+    Args:
+        disk: the disk on which the log is created.
+        data_dir: the locked data directory.
+        store: an open store that has applied no entries.
+        identity: the IDs to record in the log.
+        members: the members with which the cluster was created.
+        introduced: the current members, if this one joins a running cluster.
+        segment_bytes: the size of a log segment.
 
     Raises:
         DataLost: there is a used store or a vote, but no log.
@@ -98,7 +106,13 @@ def _refusal(error: RefusedLog) -> StartError:
 
 
 def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, batch_keys: int = BATCH_ITEMS) -> Store:
-    """Open the store without changing it. `contents` are those of the log; None if there is none yet. Blocks.
+    """Open the store without changing it. Blocks.
+
+    Args:
+        disk: the disk that holds the store.
+        data_dir: the locked data directory.
+        contents: what the log held when it was opened; None if there is no log yet.
+        batch_keys: the number of keys that the store handles in one step of a cooperative task.
 
     Raises:
         DamagedStore: the store is damaged, or is missing although there is a log.
@@ -144,7 +158,7 @@ def etcd_import_command(config: Config) -> str:
 
 
 def check_store_exists(disk: Disk, data_dir: DataDir) -> None:
-    """Raise DamagedStore if a log has no store. Opening it would begin an empty one."""
+    """Raise DamagedStore if the store's manifest is missing. Without this check, the store would open as empty."""
     if MANIFEST not in disk.list(data_dir.store):
         raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), "is missing"))
 
@@ -153,8 +167,8 @@ def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) 
     """Raise StartError if a store and a log do not belong together.
 
     If the store ends before the start of the log, the store is an older copy: a `DamagedStore`. If the store is ahead
-    of the log, the log has lost acknowledged entries or is an older copy: `DataLost`. A recovering member expects
-    that: see `continue_from_store`.
+    of the log, the log has lost acknowledged entries or is an older copy: `DataLost`. The exception is a recovering
+    member, which already knows that its log may have lost its end: see `continue_from_store`.
     """
     index, term = applied_position(store.backend)
     if index < contents.compacted():
@@ -180,7 +194,7 @@ def _log_leads_to(contents: WalContents, index: int, term: int) -> bool:
 
 
 def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
-    """Let a log that has lost its end continue from the store, unless it still leads there. Blocks.
+    """Restart a recovering member's log at the store's applied index, if the log no longer reaches it. Blocks.
 
     The lost records may include entries that the store has applied, or a snapshot record after which the store was
     replaced or segments were removed. The store holds only committed entries, so it serves as a snapshot.
@@ -191,7 +205,8 @@ def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
     index, term = applied_position(store.backend)
     if not contents.recovering or _log_leads_to(contents, index, term):
         return
-    # One leader wrote all entries of a term, so a successor of the same term matches as well, as does a committed one.
+    # Keep the entries after `index` only if they continue the store's history. They do if the next one is committed, or
+    # if the entry at or right after `index` has the store's term: one leader wrote all entries of a term.
     matches = contents.hard_state[2] > index or any(
         entry[0] == term and entry[1] in (index, index + 1) for entry in contents.entries
     )
@@ -209,6 +224,16 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, membershi
 
     Every entry of its log counts as committed, because acknowledged writes are among them. One more entry removes all
     other members for good. Return False, and change nothing, if it is the only member already.
+
+    Args:
+        config: provides the member's new peer URLs.
+        wal: the log, open for writing.
+        contents: what the log holds. It is updated with the new entry and commit index.
+        membership: the members recorded in the store.
+        member: this member's ID.
+
+    Raises:
+        WalError: the log cannot be written.
     """
     changes = [log_pb2.ConfChange.FromString(entry[3]) for entry in contents.entries if entry[2] and entry[3]]
     # The last change in the log counts: the store may lag.

@@ -30,7 +30,14 @@ async def with_listed_urls(config: Config, resolve: LookUp = look_up) -> Config:
 
 
 async def with_known_urls(config: Config, known: Iterable[str], seconds: float, resolve: LookUp = look_up) -> Config:
-    """Spell all peer URLs like those that the cluster knows. Wait up to `seconds` for names to resolve."""
+    """Return the settings with each peer URL replaced by the equivalent URL that the cluster knows.
+
+    Args:
+        config: the settings of a joining member.
+        known: the peer URLs in the cluster's member list.
+        seconds: how long to retry host names that do not resolve.
+        resolve: returns the addresses of a host name.
+    """
     listed = [url for _, urls in config.initial_cluster for url in urls]
     return _respelled(config, await _counterparts(listed, known, seconds, resolve))
 

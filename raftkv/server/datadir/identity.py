@@ -20,7 +20,7 @@ from raftkv.server.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN, Conf
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """IDs fixed at the first start. `cluster_token` is never sent; it distinguishes clusters with the same URLs."""
+    """The IDs fixed at the first start. `cluster_token` distinguishes clusters with the same URLs."""
 
     cluster_id: int
     member_id: int
@@ -69,8 +69,9 @@ def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
 
 
 def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> list[str]:
-    """Return a warning for each setting of a later start that differs from the data directory. Default values are not
-    compared.
+    """Return a warning for each setting of a later start that differs from the data directory.
+
+    Default values are not compared.
 
     Raises:
         StartError: the settings are those of another one of `members`.

@@ -112,7 +112,7 @@ class KnownPeers:
             return
         if contents is not None and (contents.hard_state[0] or self._problem != "missing"):
             logger.warning("%s is %s: rewriting it with all known members", self._path, self._problem)
-            # A joining member knows the current members only from its introduction, and `members` lacks those.
+            # Use `peers`: unlike `members`, it includes the member list that this member received when it joined.
             self._noted.update(membership.peers)
             self._noted.update(_added(contents))
         write_known_peers(self._disk, self._directory, self._noted)
@@ -127,7 +127,7 @@ class KnownPeers:
         return not self._problem
 
     def remember_now(self, member: NodeId) -> bool:
-        """Like `remember`, for a member without a store, which cannot `repair`. Blocks.
+        """Record a member durably in the calling thread, for use while there is no store to `repair` from. Blocks.
 
         A damaged file stays as it is, because the next `repair` then records all members. Return False if the file
         cannot be read. The caller must then ignore the member, because the file would look complete without it once the
@@ -149,7 +149,11 @@ class KnownPeers:
         return True
 
     async def remember(self, member: NodeId) -> None:
-        """Record a member, durably. After an OSError, the member must stop."""
+        """Record a peer, durably.
+
+        Raises:
+            OSError: the file cannot be written. This member must then stop.
+        """
         if member in self._durable:
             return
         self._noted.add(member)

@@ -136,7 +136,7 @@ def _stopped_member(path: str) -> Iterator[tuple[DataDir, Backend]]:
         data_dir.lock()
         with contextlib.closing(data_dir):
             check_store_exists(OsDisk(), data_dir)
-            # After a run as root, the member could not open new files otherwise.
+            # New files get the manifest's owner, so that the member can open them even if this command runs as root.
             disk = OsDisk("store", owned_like=os.path.join(data_dir.store, MANIFEST))
             with contextlib.closing(Backend(data_dir.store, disk)) as backend:
                 yield data_dir, backend

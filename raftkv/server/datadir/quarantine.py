@@ -25,7 +25,7 @@ DIFFERED = "differed"
 LOST = "lost"
 LIMIT = 3
 REASON = "reason.txt"
-"""Says why the files were given up. It is written last, and so shows that all of them have been moved."""
+"""Name of the file that says why files were quarantined. It is written last, and so marks a complete move."""
 _NAME = re.compile(r"(\d+)-([a-z]+)")
 
 
@@ -47,7 +47,7 @@ class Quarantine:
 
     def unfinished(self, kind: str) -> str | None:
         """Return the newest directory, if it is of this kind and a crash has interrupted `add` there."""
-        # An older one may lack its reason because its removal was interrupted.
+        # Only the newest directory counts: an older one may lack `REASON` because its removal was interrupted.
         newest = [path for _, found, path in self._found()[-1:] if found == kind]
         return next((path for path in newest if REASON not in self._disk.list(path)), None)
 

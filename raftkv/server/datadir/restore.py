@@ -46,7 +46,7 @@ REVISION_MAX = (1 << 63) - 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What to restore, and for whom. `flags` are those of `raftkv` that describe a first start."""
+    """The source and the options of a restore. `flags` are the `raftkv` flags of the new member's first start."""
 
     path: str
     flags: Sequence[str] = ()
@@ -57,7 +57,7 @@ class Plan:
 
 @dataclass(slots=True)
 class Restored:
-    """The result. `notes` are messages for the operator."""
+    """The result of a restore. `notes` are messages for the operator."""
 
     data_dir: str
     cluster_id: int
@@ -182,8 +182,10 @@ def _copy(path: str, directory: str, writing: Progress) -> Backend:
 def _take_over(
     store: Store, saved: Sequence[NodeId], members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored
 ) -> ConfState:
-    """Write the members of the new cluster to the store, durably, and return its configuration. `saved` are
-    members of the old cluster that the store does not name."""
+    """Write the members of the new cluster to the store, durably, and return its configuration.
+
+    `saved` are members of the old cluster that the store does not name.
+    """
     leases = LeaseStore(store)
     membership = Membership(store)
     if {*saved, *(member.ID for member in membership.members)} & {member.ID for member in members}:

@@ -2,7 +2,8 @@
 
 - `router`: routes a request to the JSON gateway or to a page.
 - `json_gateway`: translates JSON requests into gRPC calls within the process, so that the same handlers, limits and
-  errors apply to both. `json_paths`, `json_messages` and `json_text` define the mapping, `websocket` adds WebSockets.
+  errors apply to both. `websocket` adds WebSockets.
+- `json_paths`, `json_messages`, `json_text`: the mapping to JSON. `json_events` is a fast path for watch events.
 - `pages`, `health`, `metrics`: the pages for operators.
 """
 

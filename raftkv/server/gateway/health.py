@@ -108,9 +108,11 @@ class HealthChecks:
             self._replica.state.store.range(_ONE_KEY)
 
     async def linearizable_read(self) -> None:
-        """Read from the local store after confirming that it is up to date. Without a leader, this fails after the read
-        timeout. It fails immediately while the disk is stalled or has no room to catch up, because no further write
-        could be applied."""
+        """Read from the local store after confirming that it is up to date.
+
+        Without a leader, this fails after the read timeout. It fails immediately while the disk is stalled or has no
+        room to catch up, because no further write could be applied.
+        """
         if problem := self._replica.status.disk_problem:
             raise StatusError(Code.UNAVAILABLE, f"raftkv: {problem}")
         await self._replica.consensus.linearizable()

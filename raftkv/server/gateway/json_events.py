@@ -1,5 +1,7 @@
-"""Watch responses as JSON. The general conversion takes longer for an event than the store takes for its write, so a
-watcher could never keep up with it."""
+"""A fast JSON encoder for watch responses.
+
+The general encoder takes longer for an event than the store takes for the write, so watchers would fall behind.
+"""
 
 from binascii import b2a_base64
 

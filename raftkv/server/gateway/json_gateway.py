@@ -73,7 +73,14 @@ class Gateway:
         load: ServerLoad | None = None,
         drain_error: DrainCheck = lambda *_: None,
     ) -> None:
-        """`max_receive_bytes` is the maximum size of a message in `grpc`. Request bodies count towards `load`."""
+        """Create a gateway in front of a gRPC application.
+
+        Args:
+            grpc: the application that serves the translated calls.
+            max_receive_bytes: the maximum size of a message in `grpc`. Its JSON may be four times as large.
+            load: the port's in-flight limits, towards which request bodies count.
+            drain_error: returns the error for a call that the member drains, or None to serve it.
+        """
         self._load = load or ServerLoad()
         self._grpc = grpc
         self._drain_error = drain_error
@@ -263,7 +270,7 @@ class _Responses:
             await self._send({"type": "http.response.start", "status": 200, "headers": headers})
             for start in range(0, len(body), CHUNK_BYTES):
                 if start:
-                    # Sending to a fast client does not suspend this task.
+                    # Yield to the event loop, because sending to a fast client never suspends this task.
                     await asyncio.sleep(0)
                 end = start + CHUNK_BYTES
                 await self._send({"type": "http.response.body", "body": body[start:end], "more_body": end < len(body)})

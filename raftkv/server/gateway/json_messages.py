@@ -87,8 +87,10 @@ def _chunks(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
 
 
 def _runs(encoded: memoryview) -> Iterator[tuple[int, memoryview]]:
-    """Split a message into runs of one field, of up to `CHUNK_BYTES` or one larger element. Yield them with the number
-    of the field."""
+    """Split a message into runs of one field, of up to `CHUNK_BYTES` or one larger element.
+
+    Yield them with the number of the field.
+    """
     current = start = offset = 0
     while offset < len(encoded):
         number, _, end = _field(encoded, offset)
@@ -100,8 +102,10 @@ def _runs(encoded: memoryview) -> Iterator[tuple[int, memoryview]]:
 
 
 def _field(encoded: memoryview, offset: int) -> tuple[int, int, int]:
-    """Return the number of the field at an offset, and start and end of its value. etcd's API has no fixed-size
-    fields."""
+    """Return the number of the field at an offset, and start and end of its value.
+
+    Only varints and length-delimited values are handled, because etcd's API has no fixed-size fields.
+    """
     tag, start = decode_varint(encoded, offset)
     value, end = decode_varint(encoded, start)
     number, wire_type = split_tag(tag)
@@ -173,7 +177,7 @@ def _scalar(field: FieldDescriptor, value: Any) -> Any:
             return base64.b64decode(text if "=" in text else text + "=" * (-len(text) % 4), validate=True)
         if (kind == "string" and is_text and value.encode() is not None) or (kind == "bool" and type(value) is bool):
             return value
-    # etcd repeats every value. Here, texts are left out, because they may be passwords or secret values.
+    # Unlike etcd, omit strings and bytes from the error, because they may be passwords or secret values.
     shown = "…" if kind in ("bytes", "string") and isinstance(value, str) else _token(value)
     raise InvalidJson(f"proto: invalid value for {kind} field {field.json_name}: {shown}")
 

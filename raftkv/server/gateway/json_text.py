@@ -9,7 +9,7 @@ _DELIMITERS = re.compile(rb'["\\{}\[\]]')
 _PARTIAL_ESCAPE = re.compile(r"u[0-9A-Fa-f]{0,4}")
 _PARTIAL_NUMBER = re.compile(r"[-+.0-9eE]+\Z")
 _MAX_CHECKED_BYTES = 4 << 10
-"""Larger incomplete values are not checked for errors."""
+"""Maximum size of an incomplete value that is checked for syntax errors."""
 _ESCAPES = {ord(char): f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"}
 _LITERALS = ("true", "false", "null")
 
@@ -40,7 +40,7 @@ def dumps(value: object) -> bytes:
 
 
 def parse_first_value(body: bytes) -> Any:
-    """Parse the first JSON value of a body. Ignore the rest. Only whitespace is an empty object.
+    """Parse the first JSON value of a body. Ignore the rest. A blank body counts as an empty object.
 
     Objects are tuples of their names and values, because a name may occur twice.
 
@@ -124,8 +124,10 @@ class JsonSplitter:
             yield rest
 
     def _never_valid(self) -> bool:
-        """Return whether more bytes cannot make the buffer a valid value. This includes literals followed by
-        whitespace."""
+        """Return whether more bytes cannot make the buffer a valid value.
+
+        This includes literals followed by whitespace.
+        """
         if len(self._buffer) > _MAX_CHECKED_BYTES:
             return False
         ended = not self._open and not self._in_string and self._buffer[-1:].isspace()

@@ -1,8 +1,8 @@
 """The metrics of a member, with etcd's names where etcd has the same metric.
 
-Only scrapes are counted here. The replica, its stores and the servers keep plain numbers, which are cheap to update,
-and `Metrics` reads them for each scrape. A few names break the conventions of Prometheus (a counter without `_total`, a
-gauge with it). They are etcd's, and dashboards depend on them.
+This module keeps no counters of its own, except the number of scrapes. The replica, its stores and the servers keep
+plain numbers, which are cheap to update, and `Metrics` reads them for each scrape. A few names break the conventions of
+Prometheus (a counter without `_total`, a gauge with it). They are etcd's, and dashboards depend on them.
 """
 
 import contextlib

@@ -43,8 +43,10 @@ def client_pages(checks: HealthChecks, metrics: Callable[[], bytes], *, debug: b
 
 
 def peer_pages(cluster_id: int, members: Callable[[], Sequence[rpc_pb2.Member]]) -> dict[str, Page]:
-    """Return the pages of the peer port, by path. `members` returns those that this member knows, ordered by ID, and
-    none while it is starting."""
+    """Return the pages of the peer port, by path.
+
+    `members` returns the members that this member knows, ordered by ID, and none while it is starting.
+    """
     headers = ((b"content-type", b"application/json"), (b"x-etcd-cluster-id", b"%x" % cluster_id))
 
     async def members_page(query: Query) -> PageResponse:

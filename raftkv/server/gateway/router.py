@@ -57,10 +57,14 @@ class Router:
         origins: Collection[str] | None = None,
         auth_enabled: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`origins` are allowed to use this port from a browser (`*`: all). None: do not send CORS headers.
+        """Create the router of one port.
 
-        While authentication is enabled, the gateway refuses clients whose certificate has a common name, as etcd does:
-        the gateway cannot use it to authenticate them.
+        Args:
+            pages: the pages by path.
+            gateway: the JSON gateway; None: `/v3/` is not served.
+            origins: the web origins that may use this port from a browser (`*`: all). None: send no CORS headers.
+            auth_enabled: returns whether authentication is enabled. While it is, the gateway refuses clients whose
+                certificate has a common name, as etcd does, because it cannot authenticate them by that name.
         """
         self._auth_enabled = auth_enabled
         self._pages = pages

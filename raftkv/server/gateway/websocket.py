@@ -1,5 +1,6 @@
-"""WebSockets on the paths of the JSON gateway. They let browsers send requests while receiving responses, which
-HTTP/1.1 does not.
+"""WebSockets on the paths of the JSON gateway.
+
+They let browsers send requests while receiving responses, which HTTP/1.1 does not.
 
 As in etcd, the client's messages together are the body of a POST request, and every line of the response is a message
 to the client. The socket is closed after the last line. A token is passed as a subprotocol: `Bearer, TOKEN`.
@@ -19,8 +20,14 @@ async def serve(
 ) -> None:
     """Serve a WebSocket by translating it into a POST request to the same path.
 
-    With `streams`, the request body ends when the client disconnects. Otherwise it ends after the first JSON value,
-    which may consist of several messages with up to `max_body_bytes`.
+    Args:
+        post: the application that serves the POST request.
+        scope: the ASGI scope of the WebSocket.
+        receive: returns the client's next ASGI event.
+        send: sends an ASGI event to the client.
+        streams: whether the request body lasts until the client disconnects. If not, it ends after the first JSON
+            value, which may span several messages.
+        max_body_bytes: the maximum size of that value.
     """
     values = JsonSplitter(max_body_bytes)
     unsent = b""

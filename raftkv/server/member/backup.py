@@ -17,7 +17,7 @@ class Backup:
     """Runs an archiver beside each replica, if --backup-url is set."""
 
     def __init__(self, config: Config, scope: ResourceScope) -> None:
-        """The archive is not contacted: a member starts without it.
+        """Check the backup settings without contacting the archive, so that a member can start while it is down.
 
         Raises:
             StartError: a setting is invalid, or needs an extra that is not installed.
@@ -34,8 +34,10 @@ class Backup:
             raise StartError(f"{flag}: {error}") from error
 
     def attach(self, replica: Replica, thread: Callable[[str], Blocking]) -> None:
-        """Archive the changes of a replica that has not started, until the end of the resource scope. `thread` starts
-        one."""
+        """Archive the changes of a replica that has not started, until the end of the resource scope.
+
+        `thread` starts a worker thread with the given name.
+        """
         if self._bucket is None:
             return
         ports = ArchivePorts(
@@ -52,7 +54,7 @@ class Backup:
 
         async def close() -> None:
             self._archiver = None
-            # The state of a replica that has failed may be wrong.
+            # Skip the final upload if the replica has failed, because its state may be wrong.
             await archiver.close(upload=not replica.fail_stop.failed.done())
 
         self._scope.closing.push_async_callback(close)

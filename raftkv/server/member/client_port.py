@@ -60,7 +60,18 @@ class ClientPort:
         audit: AuditLog | None,
         clock: Callable[[], float],
     ) -> None:
-        """`current`, `repairs` and `backup` are only read."""
+        """Create the port, which serves nothing yet.
+
+        Args:
+            config: the member's settings.
+            listeners: the bound sockets of --listen-client-urls.
+            scope: ends each `serve`.
+            current: the member's state, which decides whether clients are served or drained.
+            repairs: read for its metrics.
+            backup: read for its metrics.
+            audit: the audit log; None: calls are not recorded.
+            clock: returns monotonic seconds, for rate limits.
+        """
         self._config = config
         self._listeners = listeners
         self._scope = scope
@@ -72,9 +83,9 @@ class ClientPort:
         self._drain = ClientDrain(listeners.set_drain_policy)
         self._serving: tuple[Replica, App] | None = None
         self._refusing: asyncio.Task[None] | None = None
-        """Starts the server that answers without a replica."""
+        """The task that starts the server that answers without a replica."""
         self._waiting: asyncio.TimerHandle | None = None
-        """Ends the time for which connections wait at a start."""
+        """The timer after which a starting member refuses calls, instead of letting connections wait."""
         self._replica_metrics: Callable[[], bytes] = starting_metrics
         self._checks = HealthChecks(self._replica_with_data, self._absence)
         current.subscribe(self._follow_state)
@@ -90,7 +101,7 @@ class ClientPort:
         return None if self._serving is None or self._current.absence else self._serving[0].api
 
     def _absence(self) -> str:
-        """Return why the member is not ready. If its disk keeps it from catching up, waiting will not help."""
+        """Return why the member is not ready. Include any disk problem, because waiting will not solve that."""
         absence = self._current.absence or "this member is not listening"
         problem = "" if self._serving is None else self._serving[0].api.status.disk_problem
         return f"{absence}: {problem}" if problem else absence
@@ -100,7 +111,7 @@ class ClientPort:
         if state is State.STOPPED:
             return
         if self._current.absence:
-            # Every new member passes through these two.
+            # Do not log the drain in the states that every new member passes through.
             quietly = state in (State.STARTING, State.JOINING)
             has_replica = state in (State.JOINING, State.SERVING, State.DRAINING)
             serves = served_when_joining if has_replica else served_without_replica
@@ -141,8 +152,14 @@ class ClientPort:
     async def serve(
         self, replica: Replica, transport: PeerTransport, log_times: DiskTimes, flush_seconds: Histogram
     ) -> None:
-        """Serve a replica until the end of the resource scope. Its metrics include the times of the log and of
-        flushes."""
+        """Serve a replica's clients until the end of the resource scope.
+
+        Args:
+            replica: the running replica.
+            transport: its connections to other members, for metrics.
+            log_times: the durations of the log's writes and syncs, for metrics.
+            flush_seconds: the durations of the store's flushes, for metrics.
+        """
         config, current, checks, load = self._config, self._current, self._checks, self._new_load()
         methods = client_methods(
             config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
@@ -188,7 +205,7 @@ class ClientPort:
         await send_status(send, unavailable(self._current.absence), started=False)
 
     async def stop_refusing(self) -> None:
-        """End `refuse`, or the wait for it. New connections then wait for `serve`."""
+        """End `refuse`, and cancel the timer that would begin it. New connections then wait for `serve`."""
         if self._waiting is not None:
             self._waiting.cancel()
         refusing, self._refusing = self._refusing, None

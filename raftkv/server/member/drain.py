@@ -114,5 +114,6 @@ class ClientDrain:
 
 
 def _without_leader(leadership: Leadership, path: str, headers: Headers) -> StatusError | None:
-    # A busy client opens its streams after other calls, so a GOAWAY would exclude them on every connection.
+    # Fail streams that require a leader explicitly. A busy client opens them after other calls, so on every connection
+    # a GOAWAY would exclude them, and the client would never see `no leader`.
     return leadership.stream_error() if is_leader_stream(path, headers) else None

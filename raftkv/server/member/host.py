@@ -64,20 +64,22 @@ class Network(Protocol):
         """Pass the Raft messages in another member's stream to the replica."""
 
     async def admit(self, context: Context) -> NodeId:
-        """Return the member that makes a call. Raise StatusError if it is no current member of this cluster."""
+        """Return the member that makes a call. Raise StatusError unless it is a current member of this cluster."""
 
     async def close(self) -> None:
         """Close all connections, including the streams of other members."""
 
 
 class Host(Protocol):
-    """The machine of one member. Threads, connections and replicas last until the end of the current
-    `ResourceScope`."""
+    """The machine of one member.
+
+    Threads, connections and replicas last until the end of the current `ResourceScope`.
+    """
 
     disk: Disk
     """Holds the log and the small files."""
     store_disk: Disk
-    """Holds the store. It is the same device, but is timed and disturbed separately."""
+    """Holds the store. It is the same device as `disk`, but has its own timings and injected faults."""
     volume: Volume | None
     """The free space of that device; None: it is not watched."""
     segment_bytes: int
@@ -89,8 +91,10 @@ class Host(Protocol):
     peer_port: Listening
 
     async def blocking(self, work: Callable[[], T]) -> T:
-        """Do blocking work outside the event loop. A cancellation waits for it, so it may add to
-        `ResourceScope.closing`."""
+        """Run blocking work outside the event loop, and return its result.
+
+        A cancelled caller still waits for the work, so the work can safely add callbacks to `ResourceScope.closing`.
+        """
 
     def repair_thread(self) -> Blocking:
         """Start the thread in which a repair writes the new store."""
@@ -109,7 +113,15 @@ class Host(Protocol):
         store: Store,
         membership: Membership,
     ) -> tuple[Replica, Network]:
-        """Build a replica with `raftkv.server.assembly.assemble`, and its network. Neither has been started."""
+        """Build a replica with `raftkv.server.assembly.assemble`, and its network. Neither has been started.
+
+        Args:
+            identity: the IDs of the cluster and of this member.
+            wal: the log, open for writing.
+            contents: what the log held when it was opened; None for a new log.
+            store: the open store.
+            membership: the members recorded in `store`.
+        """
 
     async def serve_clients(self, replica: Replica) -> None:
         """Let the replica answer on the client port, as far as the member's state allows."""

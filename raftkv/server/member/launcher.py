@@ -105,6 +105,15 @@ class Launcher:
     """Opens the data of a member, and starts a replica. Both last until the end of the resource scope."""
 
     def __init__(self, config: Config, data_dir: DataDir, host: Host, scope: ResourceScope, peers: PeerPort) -> None:
+        """Create a launcher, which opens nothing yet.
+
+        Args:
+            config: the member's settings.
+            data_dir: the locked data directory.
+            host: provides disks, threads and the network.
+            scope: closes everything that the launcher opens or starts.
+            peers: the peer port, which is served once the member's identity is known.
+        """
         self._config = config
         self._data_dir = data_dir
         self._host = host
@@ -159,8 +168,10 @@ class Launcher:
         return replica
 
     def open_log(self) -> tuple[Wal, WalContents]:
-        """Open the log for this resource scope, and take the identity from it, with the errors of
-        `first_start.open_log`. Blocks."""
+        """Open the log until the end of the resource scope, and read `identity` from it. Blocks.
+
+        The errors are those of `raftkv.server.datadir.first_start.open_log`.
+        """
         wal, contents = open_log(self._host.disk, self._data_dir, self._host.segment_bytes)
         self._scope.closing.callback(wal.close)
         if contents.repaired:
@@ -175,7 +186,7 @@ class Launcher:
     def _open_store(self, contents: WalContents | None) -> Store:
         failpoint("store-open")
         store = open_store(self._host.store_disk, self._data_dir, contents, batch_keys=self._host.batch_keys)
-        # An installed snapshot replaces the backend.
+        # Look up the backend only when closing, because installing a snapshot replaces it.
         self._scope.closing.callback(lambda: store.backend.close())
         return store
 
@@ -257,7 +268,10 @@ class Launcher:
 
 
 def _tidied(data: OpenData) -> OpenData:
-    """Complete or undo what a crash has interrupted. These are the first changes, after the last refusal. Blocks."""
+    """Complete or undo what a crash has interrupted. Blocks.
+
+    Call this after all checks that can refuse the start, because a refused start must leave the data unchanged.
+    """
     data.wal.repair()
     data.store.backend.tidy()
     data.known_peers.repair(data.membership, data.contents)

@@ -76,10 +76,15 @@ class MemberLifecycle:
         current: CurrentState,
         repairs: RepairStatus,
     ) -> None:
-        """Describe a member that is starting.
+        """Describe a member that is starting. `live` runs it.
 
-        `data_dir` is locked. The caller ends `scope` after `live` has returned or was cancelled. `current` and
-        `repairs` are updated from here.
+        Args:
+            config: the member's settings.
+            data_dir: the locked data directory.
+            host: provides disks, threads and the network.
+            scope: collects the open resources. The caller ends it after `live` has returned or was cancelled.
+            current: updated with each change of state.
+            repairs: updated with each repair, for metrics.
         """
         self._config = config
         self._data_dir = data_dir
@@ -131,7 +136,7 @@ class MemberLifecycle:
             if state is State.STOPPED or self._stopping:
                 self._current.enter(State.STOPPED, cause)
                 return cause
-            # These would keep the previous replica and its store in memory.
+            # Drop the traceback and chained errors, whose frames would keep the previous replica and store in memory.
             cause.__traceback__ = cause.__context__ = cause.__cause__ = None
             self._current.enter(state, cause, _describe(cause))
             self.replica = None
@@ -169,7 +174,7 @@ class MemberLifecycle:
         disk, data_dir = self._host.disk, self._data_dir
         await self._count_quarantined()
         await self._host.blocking(Quarantine(disk, data_dir.path).check_differences)
-        # After the first replica, the cluster may have grown again.
+        # Apply --force-new-cluster only once per process: members may have been added since.
         force = self._config.force_new_cluster and not self.started.is_set()
         if not force:
             await self._host.blocking(partial(markers.check_no_conflict, disk, data_dir))
@@ -185,7 +190,7 @@ class MemberLifecycle:
         return await self._launcher.launch(data)
 
     async def _check_first_start(self) -> None:
-        """Raise DataLost if the files or the other members show that a missing log is a loss."""
+        """Raise DataLost if the files or the other members show that this member once had a log."""
         await self._host.blocking(self._launcher.check_store_unused)
         await self._peer_port.serve_without_identity()
         rejoiner = self._rejoiner()
@@ -218,14 +223,14 @@ class MemberLifecycle:
 
         error = await asyncio.shield(replica.fail_stop.failed)
         if markers.needs_marker(error):
-            # A replica that has failed still answers serializable reads.
+            # Refuse calls explicitly, because a failed replica would still answer serializable reads.
             self._current.withhold_data("this member has found that its data is wrong")
             await self._write_marker(error)
         self._relapses = self._relapses + 1 if clock() - began < HEALTHY_SECONDS + stay_seconds else 0
         return self._after_failure(replica)
 
     async def _let_clients_wait(self, replica: Replica) -> None:
-        """Wait until the member has caught up, but no longer than `START_WAIT_SECONDS` after its start."""
+        """Delay serving until the member has caught up, but at most until `START_WAIT_SECONDS` after its start."""
         seconds = self._wait_until - asyncio.get_running_loop().time()
         if seconds > 0:
             caught_up = self._scope.task(self._caught_up.wait())
@@ -247,7 +252,10 @@ class MemberLifecycle:
             replica.components.availability.damaged()
 
     def _start_tasks(self, replica: Replica, stay_seconds: float) -> None:
-        """Start the background tasks of a replica. For `stay_seconds`, it leaves for a repair only if it must."""
+        """Start the background tasks of a replica.
+
+        During the first `stay_seconds`, the replica stops for a repair only if it cannot serve with the damage.
+        """
         config, api, task = self._config, replica.api, self._scope.task
         task(self._publish(replica))
         task(self._finish_joining(replica))
@@ -272,7 +280,7 @@ class MemberLifecycle:
             self._follow(replica)
 
     async def _end_if_removed(self, replica: Replica) -> None:
-        """Let a member that was removed end, unless another process has replaced it. It then rejoins."""
+        """Wait for this member's removal, and set `removed`. If it was replaced and may rejoin, begin that instead."""
         await asyncio.shield(replica.fail_stop.removed)
         if self._may_rejoin and await self._rejoiner(replica).was_replaced(self.identity, replica.state.membership):
             replica.fail_stop.fail(Replaced("another process has replaced it"))
@@ -284,8 +292,10 @@ class MemberLifecycle:
         replica.fail_stop.fail(Replaced("another process has replaced it"))
 
     async def _write_marker(self, error: BaseException) -> None:
-        """Write a marker file, however long that takes. If the member exited without it, a restart would use the
-        data."""
+        """Write the marker file for an error, retrying until that succeeds.
+
+        If the member exited without the file, a restart would use the wrong data again.
+        """
         for attempt in itertools.count():
             try:
                 return await self._host.blocking(partial(markers.write_marker, self._host.disk, self._data_dir, error))
@@ -310,7 +320,8 @@ class MemberLifecycle:
         elif isinstance(cause, StoreDamaged):
             await self._repair(cause)
         else:
-            # The member then finds its store missing, and repairs that.
+            # The store differs from the majority's. Once it is quarantined, `_open` finds it missing, which begins an
+            # ordinary repair.
             quarantine = partial(quarantine_differing_store, self._host.disk, self._data_dir, str(cause))
             logger.warning("the store that differed is quarantined in %s", await self._host.blocking(quarantine))
         await self._end_run()

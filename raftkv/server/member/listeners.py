@@ -40,7 +40,13 @@ class Listeners:
     """The sockets of one kind of port, one for each URL of a --listen-... flag."""
 
     def __init__(self, config: Config, flag: str, port: Port, closing: contextlib.AsyncExitStack) -> None:
-        """Bind every URL of `flag`, such as `listen-client-urls`. `closing` closes the sockets.
+        """Bind every URL of a flag.
+
+        Args:
+            config: the member's settings.
+            flag: the name of the flag, such as `listen-client-urls`.
+            port: selects the TLS settings for clients or for peers.
+            closing: receives the callback that closes the sockets.
 
         Raises:
             StartError: a URL cannot be served.
@@ -51,7 +57,7 @@ class Listeners:
         self._sockets: list[socket.socket] = []
         self._servers: list[HttpServer] = []
         self._tls: ListenerTls | None = None
-        """Outlives the servers, so that a repair does not fail on files that are just being replaced."""
+        """The loaded certificates, kept between servers so that a repair cannot fail on half-rotated files."""
         self._drain_policy: DrainPolicy | None = None
         closing.callback(self.unbind)
         for url in self._urls:
@@ -97,7 +103,7 @@ class Listeners:
         return self._tls
 
     def set_drain_policy(self, policy: DrainPolicy | None) -> None:
-        """Send the clients of every socket to other members, also after the next `serve`; None: serve them again."""
+        """Drain the clients of every socket with this policy, also after the next `serve`; None: serve them again."""
         self._drain_policy = policy
         for server in self._servers:
             server.set_drain_policy(policy)

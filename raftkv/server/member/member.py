@@ -41,8 +41,11 @@ class MemberServer:
         clock: Callable[[], float] = time.monotonic,
         collect_garbage: Callable[[], None] = lambda: None,
     ) -> None:
-        """Describe a member. `clock` returns monotonic seconds, for leases and rate limits. `collect_garbage` is called
-        when a replica or a repair has ended."""
+        """Describe a member. `start` runs it.
+
+        `clock` returns monotonic seconds, for leases and rate limits. `collect_garbage` is called when a replica or a
+        repair has ended.
+        """
         self.config = config
         self._collect_garbage = collect_garbage
         self._clock = clock
@@ -133,7 +136,7 @@ class MemberServer:
         self._exit.push_async_callback(client_port.stop_refusing)
         self._exit.push_async_callback(monitors.stop)
         for listeners in (clients, peers, monitors):
-            # First, so that connections are refused while the member stops.
+            # Registered last and thus run first, so that connections are refused while the member stops.
             self._exit.callback(listeners.unbind)
         await client_port.start(monitors)
         host = SystemHost(
@@ -157,15 +160,14 @@ class MemberServer:
             if not replica.fail_stop.stopped:
                 # The lifecycle keeps running, because the disk may fail during the last flush.
                 await self._exit.aclose()
-        # After a failure, it ends by itself once it has marked the data, if that is necessary.
+        # Do not cancel the lifecycle of a failed replica: it may have to write a marker file, and then ends by itself.
         if replica is None or not replica.fail_stop.failed.done():
             living.cancel()
         await asyncio.wait([living])
         await self._exit.aclose()
 
     async def wait_ready(self) -> None:
-        """Wait until this member has published its name, and has thus applied all that was committed before its
-        start."""
+        """Wait until this member has published its name, and so has applied all entries committed before its start."""
         await self._lifecycle.ready.wait()
 
     async def wait_removed(self) -> None:

@@ -32,6 +32,15 @@ class PeerNetwork:
         rng: random.Random,
         snapshot_bytes_per_second: int,
     ) -> None:
+        """Create the network, without connecting yet.
+
+        Args:
+            identity: the IDs that are sent with calls, and checked on incoming ones.
+            membership: tells which members have been removed.
+            dial: opens connections to peer URLs.
+            rng: the transport's source of random numbers.
+            snapshot_bytes_per_second: the maximum rate at which a snapshot is sent.
+        """
         self._identity = identity
         self._dial = dial
         self._snapshot_bytes_per_second = snapshot_bytes_per_second
@@ -77,7 +86,11 @@ class PeerNetwork:
     async def send_snapshot(
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
     ) -> None:
-        """Send a copy of the store, as `Environment.send_snapshot` does."""
+        """Send a copy of the store, as `Environment.send_snapshot` does.
+
+        Raises:
+            ConnectionError: the recipient's URL is not known. Errors of the transfer are passed on too.
+        """
         url = self.transport.url(message.to)
         if url is None:
             raise ConnectionError(f"member {message.to:x} is not known")

@@ -26,7 +26,9 @@ from raftkv.transport.peer.authentication import announcement
 
 PEER_MESSAGE_BYTES = 512 << 20
 """Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
-Other requests on the peer port are read before the sender is known, and are small."""
+
+Other requests on the peer port are read before the sender is known, and are small.
+"""
 PEER_INFLIGHT_BYTES = 64 << 20
 """Maximum bytes buffered for incomplete requests on the peer port."""
 PEER_STREAMS = 4096
@@ -48,10 +50,10 @@ class PeerPort:
         """Peer URLs that other members have announced while this one had no replica."""
 
     def attach(self, replica: Replica, network: Network, record: Remember) -> None:
-        """Let a replica answer from now on, and stop serving before anything that the resource scope has opened so far
-        closes.
+        """Pass the calls of other members to a replica from now on.
 
-        `record` makes this member the witness of another one.
+        When the resource scope ends, the port stops before the resources opened so far are closed. `record` durably
+        adds a new member to the known peers, which makes this member its witness.
         """
         self._replica, self._network, self._record = replica, network, record
         self._scope.closing.callback(self._detach)
@@ -63,8 +65,10 @@ class PeerPort:
     async def serve(
         self, identity: Identity, known_peers: KnownPeers, instead: Mapping[str, Method] | None = None
     ) -> None:
-        """Serve the calls of other members. Until `attach`, only introductions and the methods in `instead` are
-        answered."""
+        """Serve the calls of other members. The methods in `instead` replace the usual ones, by path.
+
+        Until `attach`, only those methods and `rejoin_check.INTRODUCE` are answered.
+        """
         cluster_id, member_id = identity.cluster_id, identity.member_id
         authenticator = PeerAuthenticator(cluster_id, member_id)
         methods = {

@@ -34,7 +34,7 @@ class ResourceScope:
 
 
 def _raise_failure(task: "asyncio.Task[T]") -> None:
-    # A replica stops before its resource scope ends.
+    # Stopped is expected: a replica stops before its resource scope cancels the tasks that use it.
     with contextlib.suppress(asyncio.CancelledError, errors.Stopped):
         task.result()
 

@@ -10,8 +10,11 @@ from enum import Enum
 from raftkv.server.gateway.metrics import gauge
 
 START_WAIT_SECONDS = 3.0
-"""Time for which connections wait for a new process that is starting or joining. That is usually enough, so a script
-may start a member and call it at once. After this time, the member tells its clients to try another one."""
+"""Time for which connections wait for a new process that is starting or joining.
+
+That is usually enough, so a script may start a member and call it at once. After this time, the member tells its
+clients to try another one.
+"""
 
 
 class State(Enum):

@@ -46,7 +46,7 @@ READ_THREADS = 4
 
 
 def make_tokens(config: Config) -> SimpleTokens | JwtTokens:
-    """Return the tokens of one replica.
+    """Create the provider of auth tokens for one replica, as --auth-token specifies.
 
     Raises:
         ValueError: --auth-token is not valid.
@@ -69,7 +69,17 @@ class SystemHost:
         clock: Callable[[], float],
         collect_garbage: Callable[[], None],
     ) -> None:
-        """`clock` and `collect_garbage` are those of `MemberServer`."""
+        """Create the host of one member.
+
+        Args:
+            config: the member's settings.
+            scope: closes the threads and connections that the host opens.
+            peer_port: the bound sockets of --listen-peer-urls.
+            client_port: serves or refuses the clients.
+            backup: attached to each new replica.
+            clock: returns monotonic seconds, for the replica.
+            collect_garbage: called when a replica or a repair has ended.
+        """
         self._config = config
         self._scope = scope
         self._client_port = client_port
@@ -115,6 +125,15 @@ class SystemHost:
         store: Store,
         membership: Membership,
     ) -> tuple[Replica, Network]:
+        """Build a replica with real threads and sockets, and attach the continuous backup to it.
+
+        Args:
+            identity: the IDs of the cluster and of this member.
+            wal: the log, open for writing.
+            contents: what the log held when it was opened; None for a new log.
+            store: the open store.
+            membership: the members recorded in `store`.
+        """
         config, rate = self._config, self._config.snapshot_send_bytes_per_second
         network = self._network = PeerNetwork(
             identity, membership, dial=self._dial, rng=self._rng, snapshot_bytes_per_second=rate
@@ -122,7 +141,7 @@ class SystemHost:
         self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))
         replica = assemble(identity, wal, contents, store, membership, self._environment(network), options)
-        # Closed after the replica, so that its last upload has every applied entry.
+        # Attached here, the archiver is closed after the replica, so its last upload has every applied entry.
         self._backup.attach(replica, self._thread)
         return replica, network
 

@@ -15,10 +15,11 @@ from raftkv.transport.peer.authentication import PeerAuthenticator, announcement
 from raftkv.transport.peer.connection import Metadata
 
 ASK_SECONDS = 2.0
+"""Timeout of one call to another member."""
 
 
 class CallUrl(Protocol):
-    """`ConnectionPool.call`."""
+    """A function that calls another member by its URL, such as `ConnectionPool.call`."""
 
     async def __call__(self, url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
         """Call a unary method at a peer URL. Raise StatusError if it fails, and OSError without a response."""
@@ -28,6 +29,14 @@ class Contacts:
     """The peer URLs at which other members may be: from flags and files, from callers, and from member lists."""
 
     def __init__(self, cluster_id: int, member_id: NodeId, urls: Iterable[str], call: CallUrl) -> None:
+        """Begin with the URLs that are known locally.
+
+        Args:
+            cluster_id: this member's cluster. Responses from other clusters are ignored.
+            member_id: this member's ID.
+            urls: the peer URLs to ask first.
+            call: calls another member by its URL.
+        """
         self._cluster_id = cluster_id
         self._member_id = member_id
         self._authenticator = PeerAuthenticator(cluster_id, member_id)

@@ -77,7 +77,7 @@ def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
 
 
 def check_never_started(config: Config, member: rpc_pb2.Member) -> None:
-    """Raise TookPart if this member, which has no data, is listed with the name that it publishes at a start."""
+    """Raise TookPart if this member, which has no data, is listed with a name: only a start publishes one."""
     if member.name:
         problem = f"member {member.ID:x} has already been bootstrapped, but there is no data in {config.data_dir}"
         raise TookPart(problem, f"{problem}: {FORGOTTEN}")
@@ -137,7 +137,7 @@ async def ask_members(config: Config, call: CallUrl, resolve: LookUp) -> tuple[C
                 logger.warning("cannot join the cluster through %s yet: %s", url, problem)
             await asyncio.sleep(PAUSE_SECONDS)
 
-    # All at once, so that a member that does not respond cannot use up the time.
+    # Ask all members concurrently, so that one that does not respond cannot use up the time.
     asking = [asyncio.ensure_future(ask(url)) for url in urls]
     try:
         seconds = ASK_SECONDS + 2 * options.election_seconds

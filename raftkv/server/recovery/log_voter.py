@@ -1,8 +1,8 @@
 """Voting without a store, during a repair (docs/decisions/0026).
 
-A repair needs a leader. If another voter is recovering, the election in turn needs the vote of the member in repair.
-A vote depends only on the log, so this member still votes, by the same code as any other. It cannot lead, so if its log
-is the longest, it gives the candidate the entries that are missing there.
+A repair needs a leader. If another voter is recovering (its log may have lost its end), the election in turn needs the
+vote of the member in repair. A vote depends only on the log, so this member still votes, by the same code as any other.
+It cannot lead, so if its log is the longest, it gives the candidate the entries that are missing there.
 """
 
 import asyncio
@@ -54,8 +54,15 @@ class LogVoter:
         remember: Callable[[NodeId], bool],
         thread: Blocking,
     ) -> None:
-        """`wal` is open for writing, and held `contents` then. Only `thread` writes to it. `remember` records a member
-        as a known peer, in that thread. If it returns False, the request of that member is ignored."""
+        """Create a voter from an open log.
+
+        Args:
+            wal: the log, open for writing. Terms and votes are recorded in it.
+            contents: what the log held when it was opened.
+            call: calls another member by its URL.
+            remember: records a candidate as a known peer, in `thread`. If it returns False, the request is ignored.
+            thread: the only thread that writes to `wal`.
+        """
         self._wal = wal
         self._contents = contents
         self._call = call
@@ -63,7 +70,7 @@ class LogVoter:
         self._thread = thread
         self._identity = Identity.decode(contents.identity)
         self._node: RaftNode | None = None
-        """Created for the first request, because most repairs get none. It never ticks, so it never campaigns."""
+        """The Raft node, created lazily because most repairs see no election. It never ticks, so it never campaigns."""
         self._hard_state = contents.hard_state
         self._retired = False
 
@@ -104,7 +111,8 @@ class LogVoter:
         try:
             return self._step(request)
         except Exception:
-            # The node may now be ahead of the disk, and requests of other candidates may be waiting for this thread.
+            # Stop voting: the node's state may now be ahead of the disk, and requests of other candidates may already
+            # be queued for this thread.
             self._retired = True
             raise
 
@@ -117,7 +125,8 @@ class LogVoter:
             logger.info("giving entries %d to %d to member %x, so that it can be elected", first, last, request.sender)
             return [extension]
         if request.last_log_index < node.log.snapshot_index:
-            # The candidate lacks a committed entry. Its last term must not outweigh ours, which may be too low.
+            # The candidate lacks a committed entry, so make Raft refuse it. A comparison of last terms might not,
+            # because ours may be only a lower bound (see `_restart`).
             request = replace(request, last_log_term=0)
         node.step(request)
         ready = node.ready()

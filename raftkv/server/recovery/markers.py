@@ -78,20 +78,23 @@ def check_markers(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
 
 
 def check_may_found(disk: Disk, data_dir: DataDir) -> None:
-    """Raise DataLost if a directory without a log is marked, so that its member must not start as an initial member.
+    """Raise DataLost if there is a `took-part` marker but no log: the member must not bootstrap a new cluster.
 
     A member that joins an existing cluster needs no such check. That cluster may have given it a new ID.
     """
     if TOOK_PART in disk.list(data_dir.path) and not data_dir.has_log(disk):
         problem = f"there is no data in {data_dir.root}, but an earlier start has learned that this member took part"
         remedy = f"If that cluster is gone for good, delete {data_dir.path}"
-        # A member that rejoins logs only the problem, and would wait forever for that cluster.
+        # Put the remedy in the problem too. With --auto-rejoin only the problem is logged, while the member waits for a
+        # cluster that may be gone.
         raise DataLost(f"{problem}. {remedy}", f"{problem}: {FORGOTTEN}. {remedy}")
 
 
 def remove_markers(disk: Disk, data_dir: DataDir) -> None:
-    """Durably remove the marker files of log and store. This is safe only for a sole member, whose data is the
-    truth."""
+    """Durably remove the marker files of log and store.
+
+    This is safe only for the sole member of a cluster, whose data no other member can contradict.
+    """
     for directory, name in ((data_dir.wal, ROLLED_BACK), (data_dir.wal, CONFLICTS), (data_dir.store, DIFFERS)):
         if name in disk.list(directory):
             disk.remove(os.path.join(directory, name))

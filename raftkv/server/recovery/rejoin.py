@@ -39,7 +39,7 @@ from raftkv.transport.peer.authentication import LogThrottle
 logger = logging.getLogger(__name__)
 
 Spell = Callable[[Sequence[str], Sequence[str]], Awaitable[Sequence[str]]]
-"""Returns the first URLs spelled like the second, where host names and addresses stand for each other."""
+"""Takes URLs and known URLs, and replaces each of the former with a known URL of the same address, if any."""
 
 LOG_SECONDS = 10.0
 """Interval at which an unchanged reason for waiting is logged."""
@@ -55,7 +55,7 @@ _NO_MAJORITY = (
 
 
 class RejoinRefused(StartError):
-    """The cluster has no place for this process."""
+    """The member cannot rejoin: it was removed, another process runs in its place, or it knows no other member."""
 
 
 async def _as_given(urls: Sequence[str], known: Sequence[str]) -> Sequence[str]:
@@ -67,12 +67,19 @@ def _has_successor(member: int, lineages: Iterable[Lineage]) -> bool:
 
 
 class Rejoiner:
-    """Asks the other members on behalf of one that has no usable data."""
+    """Finds the cluster of a member without usable data, and asks the leader to give that member a new ID."""
 
     def __init__(
         self, config: Config, call: CallUrl, hints: Callable[[], Iterable[str]] = tuple, spell: Spell = _as_given
     ) -> None:
-        """Members are looked for at the URLs of --initial-cluster, at `hints`, and where any response lists them."""
+        """Prepare to look for members at the URLs in --initial-cluster, in `hints`, and in any response.
+
+        Args:
+            config: the member's settings.
+            call: calls another member by its URL.
+            hints: returns further peer URLs to try.
+            spell: translates this member's URLs into the equivalent ones in a member list.
+        """
         self._config = config
         self._call = call
         self._hints = hints
@@ -83,10 +90,10 @@ class Rejoiner:
         self._log = LogThrottle(LOG_SECONDS)
 
     async def check_first_start(self) -> None:
-        """Check that an empty directory is no loss, as far as the members that respond now know.
+        """Check with the members that respond now that an empty directory means a first start, and not lost data.
 
-        This does not rely on IDs derived from the flags. The other members may have replaced theirs, and then do not
-        answer `rejoin_check`.
+        Unlike `rejoin_check`, this finds members by URL alone. Members that have rejoined no longer have the IDs
+        derived from the flags, and refuse calls addressed to those IDs.
 
         Raises:
             DataLost: a running cluster shows that this is not the first start.
@@ -106,8 +113,8 @@ class Rejoiner:
     async def wait_for_cluster(self) -> None:
         """Before a first start, give a running cluster the chance to be found.
 
-        A member that is to join one waits for it. A member that would found one alone waits for callers: its flags may
-        be from before the cluster grew.
+        A joining member waits until another member responds. A member whose flags name no other waits `CALLERS_SECONDS`
+        for incoming calls, because its cluster may have grown since the flags were written.
         """
         if not self._peers():
             await asyncio.sleep(CALLERS_SECONDS)
@@ -134,7 +141,7 @@ class Rejoiner:
             answers = (await self._ask(self._options.request_seconds, former, also=self._own)).values()
             if any(_has_successor(member, known.lineages) for known in answers):
                 return True
-            # The list of any other member may be too old to contain this one.
+            # Only the leader's list proves a removal: a follower's may be from before this member was added.
             if any(known.leading and all(member != one.ID for one in known.members) for known in answers):
                 return False
             await asyncio.sleep(self._options.election_seconds / 2)
@@ -142,8 +149,9 @@ class Rejoiner:
     async def wait_until_replaced(self, former: Identity, has_leader: Callable[[], bool]) -> None:
         """Return when a running member turns out to have been replaced.
 
-        The others usually refuse its messages for that reason. If they all have new IDs too, they only refuse them as
-        meant for somebody else.
+        A replaced member usually finds out when the others refuse its messages as those of a removed member. If they
+        all have new IDs too, they only report a wrong recipient. So this polls their member lists while there is no
+        leader.
         """
         while True:
             await asyncio.sleep(self._options.request_seconds)
@@ -152,8 +160,9 @@ class Rejoiner:
                 return
 
     async def replace(self, lost: DataLost) -> tuple[Identity, KnownMembers]:
-        """Ask until the leader has replaced this member, however long it takes. Return the new identity, which no other
-        process has, and the members.
+        """Ask until the leader has replaced this member, however long it takes.
+
+        Return the new identity, which no other process has, and the members.
 
         Raises:
             RejoinRefused: this member was removed, another process runs in its place, or it knows no other member.
@@ -176,7 +185,7 @@ class Rejoiner:
                 raise self._refusal(
                     lost, response.reason, "correct its flags, or run `raftctl member add` and use an empty --data-dir"
                 )
-            # A member that has just died also counts as alive, but not for long.
+            # The leader briefly reports a dead process as alive, so give up only if it keeps doing so.
             if response.outcome != RejoinResponse.ALIVE:
                 silent_at = clock()
             elif clock() - silent_at > request_timeout:
@@ -187,7 +196,7 @@ class Rejoiner:
                     "no other member is known",
                     "name one in --initial-cluster, or restore a backup (`raftctl snapshot restore`)",
                 )
-            # An ordinary election is no reason for such advice.
+            # Give the advice on a lost majority only after more time than an ordinary election takes.
             stuck = response.outcome == RejoinResponse.NO_MAJORITY and clock() - began > 4 * election
             self._waiting(f"{response.reason}. {_NO_MAJORITY}" if stuck else response.reason)
             await asyncio.sleep(election / 2)
@@ -205,14 +214,14 @@ class Rejoiner:
     async def _request(self, former: Identity | None) -> RejoinResponse:
         """Find the leader, and ask it once."""
         config, timeout = self._config, self._options.request_seconds
-        # If this is a second process, the leader may be at its own URL.
+        # Ask our own URLs too: if this process duplicates a running member, that member may be the leader.
         answers = await self._ask(timeout, former, also=self._own)
         url = next((url for url, known in answers.items() if known.leading), None)
         if url is None:
             reason = f"there is no leader at {', '.join(self._peers()) or 'any known address'}"
             return RejoinResponse(outcome=RejoinResponse.NO_MAJORITY, reason=reason)
         check_cluster_version(answers[url])
-        # Only a first start needs the flag.
+        # --initial-advertise-peer-urls may be omitted after the first start. Do not send its default as our URL.
         omitted = former is not None and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS
         request = RejoinRequest(
             cluster_id=answers[url].cluster_id,
@@ -240,8 +249,10 @@ class Rejoiner:
     async def _ask(
         self, timeout: float, former: Identity | None = None, also: Iterable[str] = ()
     ) -> dict[str, KnownMembers]:
-        """Return the member lists by URL, once a leader has responded or all calls have ended. With a `former`
-        identity, other clusters are ignored."""
+        """Return the member lists by URL, once a leader has responded or all calls have ended.
+
+        With a `former` identity, other clusters are ignored.
+        """
         answers: dict[str, KnownMembers] = {}
         urls = [*self._peers(), *sorted(also)]
         ended: asyncio.Queue[bool] = asyncio.Queue()
@@ -295,7 +306,16 @@ def start_anew(
     known: KnownMembers,
     segment_bytes: int = SEGMENT_BYTES,
 ) -> None:
-    """Keep the old files for inspection, and create the data of a member that `Rejoiner.replace` has returned. Blocks.
+    """Quarantine the old files, and create a log and a store for the member's new identity. Blocks.
+
+    Args:
+        disk: the disk that holds the data directory.
+        data_dir: the locked data directory.
+        lost: the cause of the rejoin, which is recorded with the quarantined files.
+        identity: the new identity, from `Rejoiner.replace`.
+        known: the leader's member list, from the same call. Old files are deleted for space only if it reports a
+            healthy majority.
+        segment_bytes: the size of a log segment.
 
     Raises:
         StartError, OSError: the disk is full or not writable.
@@ -307,7 +327,7 @@ def start_anew(
     if known.healthy_majority:
         _make_room_for_quarantine(disk, data_dir, wanted_bytes)
     if markers.DIFFERS in disk.list(data_dir.store) or quarantine.unfinished(DIFFERED):
-        # Among the other old files, it could be deleted for space.
+        # Quarantine a differing store separately, because the other old files may be deleted for space.
         quarantine_differing_store(disk, data_dir, "it differed from a majority")
     paths = [os.path.join(part, name) for part in (data_dir.wal, data_dir.store) for name in disk.list(part)]
     if known_peers.FILE in disk.list(data_dir.path):
@@ -351,6 +371,6 @@ def _make_room_for_quarantine(disk: Disk, data_dir: DataDir, wanted_bytes: int) 
             for name in names:
                 disk.remove(os.path.join(directory, name))
                 if name.endswith(".wal"):
-                    # Otherwise a power failure could leave an older part of the log without its end.
+                    # Sync each removal, so that a power failure cannot leave older segments without the newer ones.
                     disk.sync_directory(directory)
             disk.sync_directory(directory)

@@ -40,11 +40,12 @@ LOG_SECONDS = (3.0, 10.0)
 
 
 def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
-    """Whether a member of `voters` may take part without data, if none of the answers refuses it.
+    """Return whether a member without data may take part, given that no answer has refused it.
 
-    A member that has taken part has `majority - 1` witnesses (`raftkv.server.recovery.witnesses`). So this one has not
-    if more than `voters - majority` others deny knowing it. It may also start if a majority, including itself, is
-    empty, because then nothing has ever been committed.
+    `voters` is the number of voters, including this member. A member that has taken part is recorded by `majority - 1`
+    others, its witnesses (`raftkv.server.recovery.witnesses`). Any set of more than `voters - majority` others would
+    include a witness, so that many denials prove a first start. The member may also start if a majority, including
+    itself, is empty, because then nothing has ever been committed.
     """
     majority = voters // 2 + 1
     if sum(not (answer.took_part or answer.unsure) for answer in answers) > voters - majority:
@@ -55,7 +56,8 @@ def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
 def may_join(voters: int, answers: Collection[Acquaintance]) -> bool:
     """Like `may_start`, for a cluster that is known to exist.
 
-    An empty member may have lost its data there, so its denial does not count, and an empty majority is no new cluster.
+    An empty member of such a cluster may have lost its data. So its denial does not count, and an empty majority does
+    not prove that nothing was committed.
     """
     return sum(not (answer.empty or answer.unsure) for answer in answers) > voters - (voters // 2 + 1)
 
@@ -78,8 +80,14 @@ async def check_rejoin(
 ) -> None:
     """Ask the other voters until this member, which has no data, may take part, however long it takes.
 
-    `also_check` is called in each round, and may raise. `current_voters` is called after each round that was not
-    enough, because the missing voters may have been removed or moved meanwhile.
+    Args:
+        config: the member's settings, which select `may_start`, `may_join` or `may_found`.
+        identity: the IDs with which this member would start.
+        voters: the voters to ask. This member is skipped.
+        call: calls another member by its URL.
+        also_check: called in each round; it may raise to refuse the start.
+        current_voters: returns the voters for the next round, because those that did not answer may have been removed
+            or moved.
 
     Raises:
         TookPart: this member has taken part before.
@@ -87,7 +95,7 @@ async def check_rejoin(
     cluster_id, member_id = identity.cluster_id, identity.member_id
     timeout = replica_options(config).request_seconds
     joins = config.initial_cluster_state == "existing"
-    # Where members replace themselves, no operator looks at an empty directory before the member starts.
+    # --auto-rejoin needs the stricter rule, because no operator looks at an empty directory before the start.
     cautious = config.auto_rejoin and not joins
     enough = may_join if joins else may_found if cautious else may_start
 

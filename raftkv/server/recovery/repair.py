@@ -2,13 +2,13 @@
 
 This member has no replica meanwhile, so the same steps serve a store that cannot be opened at all:
 
-1. Another member sends its store as of a new check in the log, and names the hash that a majority has there.
+1. Another member sends its store as of a new consistency check in the log, with the hash that a majority has there.
 2. The store is received like any snapshot, beside the old one if it fits there, and its hash is computed here.
 3. The log records it like any snapshot. Term and vote stay, unless the store is from a later term.
 4. The damaged files are quarantined (`raftkv.server.datadir.quarantine`), and the new manifest is renamed into place.
 
-Until step 3, it still votes (`raftkv.server.recovery.log_voter`). Nothing is removed before that step.
-After a crash, the store is still damaged or already replaced.
+Until step 3, this member still votes (`raftkv.server.recovery.log_voter`). Nothing is removed before that step. After a
+crash, the store is still damaged or already replaced.
 """
 
 import asyncio
@@ -69,13 +69,20 @@ _WITHOUT_MAJORITY = (
 
 def quarantine_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
     """Move the whole store into quarantine, so that it is never served again. Return its new path. Blocks."""
-    # Without its manifest, what a crash leaves of the store cannot be opened.
+    # Move the manifest first, so that the files left by a crash cannot be opened as a store.
     names = sorted(disk.list(data_dir.store), key=lambda name: name != MANIFEST)
     return Quarantine(disk, data_dir.path).add(DIFFERED, (os.path.join(data_dir.store, name) for name in names), reason)
 
 
 def other_urls(disk: Disk, config: Config, data_dir: DataDir, contents: WalContents) -> list[str] | None:
-    """Return the peer URLs of other members as far as flags and files tell; None for a cluster of one. Blocks."""
+    """Return the peer URLs of other members as far as flags and files tell; None for a cluster of one. Blocks.
+
+    Args:
+        disk: the disk that holds the store.
+        config: provides the URLs of --initial-cluster.
+        data_dir: the data directory. The store's manifest lists the members, if it is readable.
+        contents: the contents of the log, which may show that other members exist even if no URL is known.
+    """
     member_id = Identity.decode(contents.identity).member_id
     urls = [url for name, listed in config.initial_cluster if name != config.name for url in listed]
     changed_at = max((index for _, index, kind, _ in contents.entries if kind == EntryKind.CONF_CHANGE), default=0)
@@ -106,8 +113,20 @@ class StoreRepair:
         thread: Blocking,
         volume: Volume | None,
     ) -> None:
-        """`wal` is open for writing, and held `contents` then. `urls` are from `other_urls`. `volume` is as in
-        `Environment`."""
+        """Prepare the attempt. `run` makes it.
+
+        Args:
+            damage: what is wrong with the store. The file that it names is quarantined.
+            disk: the disk that holds the store.
+            data_dir: the locked data directory.
+            wal: the log, open for writing.
+            contents: what the log held when it was opened.
+            known_peers: the record of the members that have taken part.
+            urls: the peer URLs to ask first, from `other_urls`.
+            call: calls another member by its URL.
+            thread: the thread for all disk access.
+            volume: reports and frees disk space; None: space is not checked.
+        """
         self._damage = damage
         self._disk = disk
         self._data_dir = data_dir
@@ -131,8 +150,11 @@ class StoreRepair:
         )
         self._replaced = False
         self._failure: Exception | None = None
-        """An error that ends the member: a conflict, a store that is too new, a vote that cannot be written, or
-        one after the log may have recorded the new store."""
+        """The error that ends the repair, which `run` raises.
+
+        It is a conflict of histories, a store that is too new, a vote that cannot be written, or any error after the
+        log may have recorded the new store.
+        """
         self.methods = {
             INTRODUCE: Method.unary(self._answer_introduction),
             MESSAGES: Method.client_stream(self._refuse_messages, limited=False),
@@ -171,7 +193,7 @@ class StoreRepair:
             for one in sources:
                 if one not in self._voting:
                     self._voting[one] = asyncio.ensure_future(self._vote(*one))
-            # Only the leader can keep the entries that follow its store until this member has returned.
+            # Ask the leader first: only it can retain the log entries that this member will need after the repair.
             for as_leader, (url, source) in [(first, one) for first in (True, False) for one in sources]:
                 problem = await self._fetch(url, source, as_leader=as_leader) or problem
                 if self._failure is not None:
@@ -232,8 +254,10 @@ class StoreRepair:
     # The peer port
 
     async def _answer_introduction(self, request: bytes, context: Context) -> bytes:
-        """Tell a member without data whether it has taken part before, or become the witness of a new member. This
-        repair may need it for a majority."""
+        """Tell a member without data whether it has taken part before, or become the witness of a new member.
+
+        A member in repair answers too, because the majority that its repair needs may depend on the caller.
+        """
         sender, empty = self._contacts.called(context), self._voter.empty
         if decode(peer_pb2.Introduction, request).has_data:
             try:
@@ -242,7 +266,8 @@ class StoreRepair:
                 raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot record member {sender:x}: {error}") from error
             if not recorded:
                 raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
-        # In this order, because the thread may complete the list between the two reads.
+        # Read `complete` first. The thread may load the file between the two reads, and the opposite order could then
+        # deny a known peer with certainty.
         unsure, took_part = not self._known_peers.complete, sender in self._known_peers
         return peer_pb2.Acquaintance(empty=empty, took_part=took_part, unsure=unsure).SerializeToString()
 
@@ -265,7 +290,7 @@ class StoreRepair:
             raise StatusError(Code.UNAVAILABLE, "raftkv: no majority has confirmed this store")
         directory = self._data_dir.store
         receiver = SnapshotReceiver(self._disk, directory, unused_generation(self._disk, directory), message)
-        # The thread does this before it measures the free space. A crash may have left files of that generation.
+        # Remove files of this generation that a crash has left. The thread does so before it measures the free space.
         self._thread(partial(self._prepare, receiver), lambda error: None)
         self._confirmed = request.confirmed.hash
         request.began.set()
@@ -313,7 +338,8 @@ class StoreRepair:
         failpoint("repair-confirmed")
         term, voted_for, _ = self._voter.retire()
         hard_state = (term, voted_for, metadata.index) if term >= metadata.term else (metadata.term, 0, metadata.index)
-        # The check is newer than this log, so each entry is either in the new store or can never be committed.
+        # Discard all entries. The consistency check at which the store was copied is newer than this log, so each entry
+        # is either in the new store or can never be committed.
         snapshot = metadata.index, metadata.term, encode_conf_state(metadata.conf_state)
         self._wal.write([self._wal.encode(hard_state, (), snapshot=snapshot, restored=True)])
         failpoint("repair-recorded")
@@ -329,7 +355,7 @@ class StoreRepair:
 
 
 class _Request:
-    """A store that has been asked for."""
+    """The progress of one request for another member's store."""
 
     def __init__(self, source: NodeId) -> None:
         self.source = source

@@ -20,13 +20,16 @@ class RepairStatus:
         self._counting: asyncio.Future[None] | None = None
 
     def attempt(self, space_check: SpaceCheck) -> None:
-        """Record that an attempt to repair begins. It lacks what the last one lacked, until it is offered a store."""
+        """Record that an attempt to repair begins.
+
+        The disk space that the previous attempt lacked is still reported, until this attempt is offered a store.
+        """
         if self._space_check is not None:
             space_check.assume_as(self._space_check)
         self._space_check = space_check
 
     def returned(self) -> None:
-        """Record that the member has a replica again, which reports the space that it lacks."""
+        """Record that the member has a replica again, which takes over the reporting of missing disk space."""
         self._space_check = None
 
     def repaired(self) -> None:
@@ -46,7 +49,8 @@ class RepairStatus:
 
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4."""
-        # An operator may remove the directories. The next scrape shows that, because a disk must not block this one.
+        # Count again, because an operator may have removed directories. A thread does it, so that a slow disk cannot
+        # block this scrape; the next scrape shows the result.
         if self._quarantine and any(self._quarantined.values()) and (self._counting is None or self._counting.done()):
             self._counting = asyncio.get_running_loop().run_in_executor(None, self._count_again, self._quarantine)
         counts = (({"kind": kind}, number) for kind, number in self._quarantined.items())

@@ -1,4 +1,4 @@
-"""Before a new member takes part, enough voters must know that it has started.
+"""Witnesses: the voters that durably record a new member's start before it takes part.
 
 `raftkv.server.recovery.rejoin_check` lets a member without data start if enough voters deny knowing it. But votes and
 acknowledgements go only to the candidate or the leader, so the rest of a majority need never hear from this member. It
@@ -26,7 +26,10 @@ logger = logging.getLogger(__name__)
 
 
 def needs_witnesses(member: NodeId, membership: Membership) -> bool:
-    """Return whether an empty member needs witnesses. With up to two other members, a first start asks all of them."""
+    """Return whether a member with neither a term nor a log needs witnesses.
+
+    With up to two other members it does not: `rejoin_check` then needs a denial from each of them.
+    """
     return len(_other_peers(member, membership)) > 2
 
 
@@ -38,8 +41,10 @@ def _other_peers(member: NodeId, membership: Membership) -> dict[NodeId, Sequenc
 
 
 def are_enough(others: Collection[NodeId], witnesses: Collection[NodeId]) -> bool:
-    """Return whether a member and its witnesses are a majority of that member and the `others`. Then every set of
-    denials that `may_start` accepts would have to include a witness."""
+    """Return whether a member and its witnesses are a majority of that member and the `others`.
+
+    Then every set of denials that `may_start` accepts would have to include a witness.
+    """
     return sum(voter in witnesses for voter in others) >= (len(others) + 1) // 2
 
 
@@ -53,7 +58,15 @@ class Witnesses:
         call: CallUrl,
         announced: Callable[[], Mapping[NodeId, Sequence[str]]],
     ) -> None:
-        """`announced` returns the newer URLs that callers have announced. All other members may have moved."""
+        """Prepare the search. `find` runs it.
+
+        Args:
+            identity: the IDs of the cluster and of the new member.
+            membership: the members known at the start. Responses may bring newer lists.
+            call: calls another member by its URL.
+            announced: returns the newer URLs that callers have announced, by member. Without them, the search could not
+                succeed if all other members have moved.
+        """
         self._announced = announced
         self._identity = identity
         self._call = call
@@ -75,7 +88,7 @@ class Witnesses:
                 peers = {*self._urls, *self._announced()} - {self._identity.member_id}
                 for peer in sorted(peers - self._asking.keys()):
                     self._asking[peer] = loop.create_task(self._ask(peer))
-                # A new announcement sets no event.
+                # Wake up periodically, because a newly announced URL does not set the event.
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(PAUSE_SECONDS[1]):
                         await self._answered.wait()
@@ -116,7 +129,7 @@ class Witnesses:
     async def _introduce(self, peer: NodeId) -> Acquaintance | None:
         metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
         request = Introduction(has_data=True).SerializeToString()
-        # In this order, because a copy of a member that has moved may still answer at its old address.
+        # Try announced URLs first, because a copy of a member that has moved may still answer at its old address.
         for url in dict.fromkeys([*self._announced().get(peer, ()), *self._urls.get(peer, ())]):
             try:
                 return Acquaintance.FromString(await self._call(url, INTRODUCE, request, metadata, timeout=ASK_SECONDS))
