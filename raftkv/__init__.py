@@ -1,4 +1,21 @@
-"""raftkv: a key-value store in Python that speaks the etcd v3 API and is replicated with Raft."""
+"""raftkv: a key-value store in Python that speaks the etcd v3 API and is replicated with Raft.
+
+`main` is the `raftkv` command, `errors` has etcd's errors, and `pytest_plugin` the fixtures for applications. The
+packages follow in layer order: each imports only packages that are listed before it.
+
+- `system`: the interface to the operating system, and facilities that a whole process shares.
+- `pb`: the generated protobuf messages.
+- `protocol`: encodings and constants that the server and its clients share.
+- `raft`: consensus without I/O.
+- `transport`: HTTP, gRPC, and the messages between members.
+- `store`: the write-ahead log, the keyspace with its history, leases, users and watchers.
+- `replica`: one member's replicated state machine, which connects Raft, the log and the stores.
+- `backup`: snapshot files in etcd's format, and continuous backup.
+- `client`: the Python client, for threads and for asyncio.
+- `server`: the member around a replica: settings, data directory, etcd API and lifecycle.
+- `testing`: real clusters with injected faults, for tests.
+- `tools`: programs to study or operate a cluster, such as the simulation, the lab and the doctor.
+"""
 
 import os
 import sys

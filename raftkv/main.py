@@ -1,6 +1,7 @@
 """The `raftkv` command: read the settings, run a member, and wait for signals.
 
-Exit status: 0 after a clean stop, 1 if the member could not start or failed. See `raftkv.system.stdio` for lost output.
+Exit status: 0 after a clean stop, 1 if the member could not start or failed. `raftkv.system.stdio` describes what
+happens if the output cannot be written.
 """
 
 import asyncio
@@ -82,8 +83,10 @@ def _main(arguments: Sequence[str]) -> int:
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Return uvloop's event loop if it is installed, which saves a fifth of the CPU time of a request. None:
-    asyncio's."""
+    """Return uvloop's event loop factory if uvloop is installed, or None to select asyncio's.
+
+    uvloop saves a fifth of the CPU time of a request.
+    """
     try:
         from uvloop import new_event_loop
     except ImportError:
@@ -160,11 +163,13 @@ def _lab(arguments: Sequence[str]) -> int:
 
 
 class Command(NamedTuple):
-    """What `raftkv NAME` does instead of running a member."""
+    """A subcommand, `raftkv NAME`, which runs instead of a member."""
 
     run: Callable[[Sequence[str]], int]
-    """Takes the arguments after the name, and returns the exit status. It imports its code, which a member does not
-    need."""
+    """Takes the arguments after the name, and returns the exit status.
+
+    It imports the subcommand's modules only when called, so that a member does not load them.
+    """
     arguments: str
     summary: str
 
@@ -215,14 +220,18 @@ async def _run(config: Config) -> int:
 
 
 async def _announce_ready(member: "MemberServer") -> None:
-    """As in etcd, a member is ready once it has a quorum: a rolling restart may then go on to the next one."""
+    """Notify systemd when the member is ready, so that a rolling restart can go on to the next member.
+
+    As in etcd, a member is ready once it has a quorum.
+    """
     await member.wait_ready()
     await asyncio.to_thread(systemd.notify_ready)
 
 
 def _tune_interpreter() -> None:
-    """Tune settings of the whole process. They belong to the command, not to a member that is embedded in another
-    program.
+    """Tune garbage collection, thread switching and memory allocation.
+
+    These settings affect the whole process, so a member that is embedded in another program does not change them.
 
     A full garbage collection stops the event loop for as long as it visits all objects: with a million of them, for
     longer than an election timeout. So objects that survive one full collection are exempt from later ones, like those
@@ -240,7 +249,7 @@ def _tune_interpreter() -> None:
 
 
 def _collect_garbage() -> None:
-    """Free what a replica or a repair has left. `_tune_interpreter` has exempted it from other collections."""
+    """Free the objects of a replica or a repair that has ended, including those frozen by `_tune_interpreter`."""
     gc.unfreeze()
     gc.collect()
 
@@ -266,7 +275,8 @@ async def _until_stopped(member: "MemberServer", asked: "asyncio.Future[None]") 
     logger.info("stopped")
     if removed.done():
         who = f"member {member.identity.member_id:x}"
-        # A forced member also removes a majority that is still running, and may lack writes that only this one has.
+        # --force-new-cluster removes the other members even if they are a running majority. In that case this directory
+        # may hold writes that the new cluster lacks.
         unless = "unless another member was started with --force-new-cluster by mistake"
         _say(f"{who} has been permanently removed from the cluster; its data can be deleted, {unless}")
     removed.cancel()
