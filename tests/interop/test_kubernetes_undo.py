@@ -1,4 +1,4 @@
-"""Runs the recipe "Undo `kubectl delete namespace`" of docs/guides/backup.md under an API server and a controller
+"""Runs the recipe "Undo `kubectl delete namespace`" of docs/guides/undo.md under an API server and a controller
 manager."""
 
 import json
@@ -23,7 +23,7 @@ from tests.support.servers import serve
 pytestmark = pytest.mark.soak
 
 SECTION = (
-    (ROOT / "docs" / "guides" / "backup.md")
+    (ROOT / "docs" / "guides" / "undo.md")
     .read_text()
     .split("\n## Undo `kubectl delete namespace`\n")[1]
     .split("\n## ")[0]

@@ -129,7 +129,7 @@ def _stopped_member(path: str) -> Iterator[tuple[DataDir, Backend]]:
     try:
         if os.path.isdir(os.path.join(data_dir.path, "snap")):
             raise OfflineError(
-                f"{path} holds etcd's data: use etcd's own etcdutl, or import it (docs/guides/backup.md)"
+                f"{path} holds etcd's data: use etcd's own etcdutl, or import it (docs/guides/migrate.md)"
             )
         if not path or not data_dir.has_log():
             raise OfflineError(f"{path!r} is not a data directory of raftkv: give the --data-dir of a stopped member")

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/guides/backup.md in a shell, and compares their output.
+"""Runs the commands of docs/guides/backup.md and docs/guides/restore.md in a shell, and compares their output.
 
 Times, IDs and revisions differ in each run. A value in the page's output stands for the one that was really printed,
 which then replaces it in later commands, as if the reader had copied it.
@@ -24,7 +24,7 @@ from tests.support.processes import CALL_SECONDS, free_ports
 from tests.support.raftctl import BOUND_SECONDS, environment
 from tests.support.s3_server import CREDENTIALS, s3_server
 
-PAGE = (ROOT / "docs" / "guides" / "backup.md").read_text()
+PAGES = "".join((ROOT / "docs" / "guides" / name).read_text() for name in ("backup.md", "restore.md"))
 BLOCK = re.compile(r"^```(sh|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COPIED = r"\d{4}-\d\d-\d\dT[\d:.]+Z|\b[0-9a-f]{16}\b|\b\d{10,}\b"
 COUNTED = r"[\d.]+ (?:k?B|objects?|hash(?:es)?|base backups?)\b"
@@ -43,7 +43,7 @@ WALK = (
 
 def examples(heading: str) -> Iterator[tuple[str, str | None]]:
     """Yield the commands of a section, with their output if the page shows it."""
-    section = re.split(r"^#+ ", PAGE.split(f"# {heading}\n")[1], flags=re.MULTILINE)[0]
+    section = re.split(r"^#+ ", PAGES.split(f"# {heading}\n")[1], flags=re.MULTILINE)[0]
     for kind, block in BLOCK.findall(section):
         if kind == "sh":
             yield from ((line, None) for line in block.replace("\\\n", "").splitlines())
@@ -164,12 +164,13 @@ def test_encryption(reader: Reader) -> None:
 
 
 def test_no_section_is_left_out() -> None:
-    headings = re.findall(r"^#+ (.*)", PAGE.partition("\n## Back up\n")[0], re.MULTILINE)
+    about_the_archive = re.sub(r"^## \w+ a snapshot$.*?(?=^# |\Z)", "", PAGES, flags=re.MULTILINE | re.DOTALL)
+    headings = re.findall(r"^#+ (.*)", about_the_archive, re.MULTILINE)
     assert {heading for heading in headings if any(examples(heading))} == {*WALK, "Encryption", "To S3"}
 
 
 @pytest.mark.soak
-def test_s3(reader: Reader, tmp_path: Path) -> None:
+def test_the_s3_commands_of_the_guide_work(reader: Reader, tmp_path: Path) -> None:
     with s3_server(tmp_path / "s3") as server:
         reader.replacements |= {
             "https://s3.example.com": server.endpoint,

@@ -390,7 +390,7 @@ def test_keys_come_back_from_an_encrypted_archive(tmp_path: Path) -> None:
 
 def test_the_examples_of_the_guide(tmp_path: Path) -> None:
     section = (
-        (ROOT / "docs" / "guides" / "backup.md")
+        (ROOT / "docs" / "guides" / "undo.md")
         .read_text()
         .split("\n## Undo changes of some keys\n")[1]
         .split("\n## ")[0]

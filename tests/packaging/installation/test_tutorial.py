@@ -7,6 +7,7 @@ import random
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -37,12 +38,22 @@ def commands(page: str) -> list[tuple[str, str | None]]:
     return found
 
 
+def free_port_prefix() -> str:
+    """Return three digits to replace the 237 in the pages' ports, 23700 to 23711, so that all of them are free."""
+    # These ports are below the ephemeral ones. The order is not seeded, because concurrent runs need different ports.
+    for prefix in random.SystemRandom().sample(range(130, 220), 90):
+        with contextlib.suppress(OSError):
+            for offset in range(12):
+                socket.create_server(("127.0.0.1", prefix * 100 + offset)).close()
+            return str(prefix)
+    raise AssertionError("no twelve consecutive ports are free")
+
+
 class Shell:
-    """One session of bash. The pages' ports are kept, and are free because the loopback address is a random one."""
+    """One session of bash, in which free ports replace those of the pages."""
 
     def __init__(self, directory: Path) -> None:
-        # Not seeded, because two runs on one machine need different addresses.
-        self.host = "127." + ".".join(str(random.SystemRandom().randint(1, 254)) for _ in range(3))
+        self.port_prefix = free_port_prefix()
         constraints = directory.parent / "constraints"
         constraints.write_text("\n".join(pins("dev")))
         variables = environment(
@@ -65,8 +76,9 @@ class Shell:
 
     def run(self, command: str) -> str:
         """Run a command, and return its output. It fails if its last part does."""
+        command = re.sub(r"\b237(?=\d\d\b)", self.port_prefix, command)
         print("$", command)
-        self._process.stdin.write(f'{command.replace("127.0.0.1", self.host)}\necho "{ENDED} $?"\n')
+        self._process.stdin.write(f'{command}\necho "{ENDED} $?"\n')
         self._process.stdin.flush()
         output = ""
         while ENDED not in (line := self._process.stdout.readline()):
@@ -74,7 +86,7 @@ class Shell:
             output += line
         print(output, end="")
         assert line == f"{ENDED} 0\n", output + line
-        return output.replace(self.host, "127.0.0.1").rstrip("\n")
+        return output.rstrip("\n")
 
     def close(self) -> None:
         with self._process:
@@ -92,7 +104,7 @@ def shell(pure_wheel: Path, tmp_path: Path) -> Iterator[Shell]:
 
 def is_archived(shell: Shell) -> bool:
     spans = json.loads(shell.run('raftctl backup list "file://$PWD/archive" -w json'))["spans"]
-    with Client(f"{shell.host}:23791", timeout=60) as client:
+    with Client(f"127.0.0.1:{shell.port_prefix}00", timeout=60) as client:
         return bool(spans) and spans[-1]["last"]["revision"] == client.range("any").revision
 
 
@@ -107,4 +119,4 @@ def test_the_newcomers_path(shell: Shell) -> None:
         if printed is not None:
             assert VARYING.sub("…", output) == VARYING.sub("…", printed), command
     assert shell.run("jobs -r") == ""
-    assert shell.run("! grep Traceback m?.log") == ""
+    assert shell.run("! grep Traceback *.log") == ""
