@@ -1,1 +1,8 @@
-"""The network: HTTP, gRPC on top of it, and the messages between members on top of that."""
+"""The network protocols of a member, in three layers.
+
+In reading order:
+
+    http  an HTTP/2 and HTTP/1.1 server for ASGI applications, with TLS
+    grpc  gRPC as an ASGI application
+    peer  Raft messages, snapshots and unary calls between members, over gRPC
+"""

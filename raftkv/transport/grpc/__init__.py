@@ -1,7 +1,19 @@
 """gRPC as an ASGI application: framing, status, deadlines, metadata and streams. It does not depend on etcd's API.
 
-`App` takes shortcuts on raftkv's own server (`raftkv.transport.http`). The JSON gateway and the simulation call it
-through ASGI alone.
+For speed, `App` bypasses parts of ASGI on raftkv's own server (`raftkv.transport.http`). The JSON gateway and the
+simulation call it through ASGI alone.
+
+In reading order:
+
+    method, framing             handlers and their context, and gRPC's wire format
+    app, multiplexer            the dispatch of calls, and a port shared with other HTTP requests
+    unary_call, responses       unary calls, and the sending of responses and statuses
+    requests, stream_responses  the two directions of a streaming call
+    cancellation                deadlines and disconnected clients
+    inflight, rate_limits       limits on memory and on calls per second
+    drain                       which calls are served while clients are drained
+    counters, timing            metrics
+    health, reflection          gRPC's standard services
 """
 
 from raftkv.transport.grpc.app import App

@@ -2,8 +2,8 @@
 
 Every unary call is a `UnaryCall`. It needs no task if raftkv's server has received its whole request (`try_inline`);
 otherwise, the task of the request reads the message first. A streaming call has one more task, which reads the requests
-and cancels the handler when the client disconnects. It is not needed if all requests have arrived and the server does
-that.
+and cancels the handler when the client disconnects. That task is omitted if all requests have already arrived at
+raftkv's server, which cancels the handler itself.
 
 A unary handler is only cancelled after the client disconnects if the server cancels the request's task, as raftkv's
 does. Most handlers finish before that, and a proposal cannot be withdrawn.
@@ -68,10 +68,16 @@ class App:
         load: ServerLoad | None = None,
         urgent: Collection[str] = (),
     ) -> None:
-        """The maximum sizes apply to single messages, uncompressed and without their prefix.
+        """Create an application that serves these methods.
 
-        Calls are refused while `load` exceeds its limits. The paths in `urgent` are exempt from the limit on bytes in
-        flight, and their limit on open streams is an eighth higher.
+        Args:
+            methods: the methods by path, such as `/etcdserverpb.KV/Put`.
+            max_receive_bytes: the maximum size of a request message, uncompressed and without its prefix.
+            max_send_bytes: the maximum size of a response message, without its prefix.
+            client_versions: counts calls by the version that their client reports.
+            load: the shared counters and limits. Calls are refused while a limit is exceeded.
+            urgent: the paths whose calls are admitted above the limit on bytes in flight. Their limit on open streams
+                is an eighth higher.
         """
         self._methods = dict(methods)
         self._services = {path.split("/")[1] for path in methods}
@@ -96,10 +102,10 @@ class App:
             cancel(_stopping())
 
     def end_streams(self, paths: Collection[str], error: Callable[[], StatusError]) -> None:
-        """End the current calls of these streaming methods, except for those that another application passed on."""
+        """End the current calls of these streaming methods, except for those that came through the JSON gateway."""
         methods = [self._methods[path] for path in paths]
         self._end_streams(methods, error)
-        # The tasks of calls that arrived in this event-loop iteration have not started yet.
+        # Repeat in the next event-loop iteration, for calls that have arrived but whose tasks have not started.
         asyncio.get_running_loop().call_soon(self._end_streams, methods, error)
 
     def _end_streams(self, methods: list[Method], error: Callable[[], StatusError]) -> None:
@@ -113,7 +119,7 @@ class App:
             await send({"type": "websocket.close"})
             return
         if scope["type"] != "http":
-            # Without a response, servers continue without the lifespan protocol.
+            # Ignore lifespan events. ASGI servers then continue without the lifespan protocol.
             return
         # The last one of repeated headers applies.
         headers: dict[bytes, bytes] = dict(scope["headers"])
@@ -132,7 +138,8 @@ class App:
         return is_grpc(dict(scope["headers"]).get(b"content-type", b""))
 
     def try_inline(self, request: Stream) -> bool:
-        """Handle a request without a task if it is an uncompressed unary call."""
+        """Start a complete, uncompressed unary call without a task. Return False if the request must go through
+        ASGI."""
         scope = request.scope
         method = self._methods.get(scope["path"])
         if method is None or method.kind is not Kind.UNARY:
@@ -173,17 +180,26 @@ class App:
         return 415, b'invalid gRPC request content-type "' + content_type + b'"\n', TEXT
 
     async def pass_on(self, http: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
-        """Let `http` serve a request that is not a gRPC call. It counts as an open stream if it is incomplete."""
+        """Let `http` serve a request that is not a gRPC call.
+
+        A WebSocket, or a request whose body is still arriving, counts towards the limit on open streams.
+
+        Args:
+            http: the application for such requests.
+            scope: the request's ASGI scope.
+            receive: returns the request's next ASGI event.
+            send: sends an ASGI event of the response.
+        """
         if scope["type"] == "http" and _body_complete(scope):
             await http(scope, receive, send)
             return
         self._load.streams += 1
         try:
-            # HTTP/1.1 connections have one request at a time, and their number is limited.
+            # Only HTTP/2 needs this check. HTTP/1.1 has one request per connection, and connections are limited.
             if scope.get("http_version") == "2":
                 self._check_streams(scope["path"])
         except StatusError:
-            # Without a body, which could wait for the client's flow-control window.
+            # Send no body, because it could wait for the client's flow-control window.
             await respond(send, 429, b"", TEXT)
         else:
             await http({**scope, COUNTED_STREAM: True}, receive, send)
@@ -226,7 +242,7 @@ class App:
                 else:
                     await self._stream(method, receive, direct, encoding, context, responses)
             if is_unary:
-                # From here on, the call counts its own status.
+                # From here on, `UnaryCall` counts the status.
                 code = None
                 call = UnaryCall(method, direct, self._max_send_bytes, load)
                 await call.serve(message, context, self._deadlines, send)

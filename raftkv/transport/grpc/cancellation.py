@@ -7,9 +7,10 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import parse_timeout
 
 RESOLUTION_SECONDS = 0.02
-"""Maximum delay after a deadline. Clients enforce their own; ours only ends work that nobody waits for."""
+"""Granularity of deadlines: a call ends up to this much too late. That is harmless, because clients enforce their own
+deadlines, and the server only ends work that nobody waits for."""
 NEAR_SECONDS = 60.0
-"""Deadlines that are further away have a timer of their own."""
+"""Maximum time until a deadline that shares a timer with others. A later deadline gets its own timer."""
 
 
 class Disconnected(Exception):
@@ -91,7 +92,8 @@ class Deadlines:
         if group is None:
             loop = asyncio.get_running_loop()
             if deadline - loop.time() > NEAR_SECONDS:
-                # A group exists until its deadline, so groups with distant ones, which clients choose, would pile up.
+                # Use a timer that ends with the call. A group lives until its deadline, so clients could pile up groups
+                # by choosing distant deadlines.
                 scope.expire_at(deadline)
                 return
             group = self._groups[slot] = {}

@@ -36,12 +36,13 @@ class ClientVersionCounter:
     MAX_BYTES = 64
 
     def __init__(self, header: bytes) -> None:
-        """`header` is a lower-case name."""
+        """Count by `header`, whose name must be in lower case."""
         self._header = header
         self.counts: dict[tuple[bool, bytes], int] = {}
         """Calls by (is unary, value). `UNKNOWN` stands for a missing value, and for all after `MAX_VALUES`."""
 
     def count(self, headers: dict[bytes, bytes], unary: bool) -> None:
+        """Count one call with these request headers."""
         key = unary, headers.get(self._header, self.UNKNOWN)
         if key not in self.counts and (len(self.counts) >= self.MAX_VALUES or len(key[1]) > self.MAX_BYTES):
             key = unary, self.UNKNOWN

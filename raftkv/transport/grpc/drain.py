@@ -17,7 +17,7 @@ Rule = bool | Callable[[bytes], bool]
 Serves = Callable[[str, Headers], Rule]
 """Returns the rule for the path and headers of a call."""
 Refuses = Callable[[str, Headers], StatusError | None]
-"""Returns for the path and headers of a call the status that it gets instead of a GOAWAY; None: there is none."""
+"""Given the path and headers of a call that a GOAWAY is about to exclude, returns a status to end it with, or None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,10 @@ class GrpcDrainPolicy:
             request.try_respond(header_block(((b":status", b"200"), *HEADERS)), b"", header_block(status))
 
     def error_for(self, path: str, headers: Headers, message: Callable[[], bytes]) -> StatusError | None:
-        """Return the error for a call that came through a gateway; None if it is served. `message` encodes it."""
+        """Return the error for a call that came through a gateway; None if it is served.
+
+        `message` returns the encoded request, and is called only if the decision depends on it.
+        """
         return self._error(self.serves(path, headers), message)
 
     def _error(self, rule: Rule, message: Callable[[], bytes | None]) -> StatusError | None:

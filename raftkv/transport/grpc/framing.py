@@ -44,7 +44,11 @@ def frame(message: bytes, max_bytes: int) -> bytes:
 
 
 def frame_response(message: Response, max_bytes: int) -> bytes | ChunkedMessage:
-    """Add the prefix to a response. One that is larger than `CHUNK_BYTES` is not joined yet."""
+    """Add the prefix to a response. A response above `CHUNK_BYTES` is returned in chunks, to avoid a large copy.
+
+    Raises:
+        StatusError: RESOURCE_EXHAUSTED if the message is larger than `max_bytes`.
+    """
     if isinstance(message, bytes) and len(message) <= CHUNK_BYTES - PREFIX_BYTES:
         return frame(message, max_bytes)
     size = sum(map(len, message)) if isinstance(message, list) else len(message)
@@ -63,7 +67,10 @@ def frame_response(message: Response, max_bytes: int) -> bytes | ChunkedMessage:
 
 
 def single_message(body: bytes, max_bytes: int) -> bytes | None:
-    """Return the message of a body that consists of one uncompressed message, as nearly all unary requests do."""
+    """Return the message if the body is exactly one uncompressed message of at most `max_bytes`, otherwise None.
+
+    This is the fast path for nearly all unary requests.
+    """
     size = len(body) - PREFIX_BYTES
     if 0 <= size <= max_bytes and body.startswith(_PREFIX.pack(0, size)):
         return body[PREFIX_BYTES:]
@@ -169,7 +176,7 @@ def parse_timeout(value: bytes) -> float:
 
 def percent_encode(message: str) -> bytes:
     """Encode a status message for the grpc-message header."""
-    # UTF-8 cannot encode a lone surrogate, which must not hide the original error.
+    # Replace lone surrogates, which UTF-8 cannot encode: an encoding error would hide the error being reported.
     data = message.encode("utf-8", "replace")
     if b"%" not in data and data.isascii() and message.isprintable():
         return data

@@ -47,11 +47,15 @@ def check_response_fits(load: ServerLoad, size: int) -> None:
 
 
 def inflight_bytes_exceeded() -> StatusError:
-    """Return the status for a request that no handler has seen. Clients rely on its text to repeat a write."""
+    """Return the status for a call that is refused at the limit on bytes in flight.
+
+    No handler has seen the request. Clients recognize the text, and conclude that they may safely repeat a write.
+    """
     return StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: too many bytes of requests and responses are in flight")
 
 
 def too_many_streams() -> StatusError:
+    """Return the status for a call that is refused at the limit on open streams."""
     return StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: too many streams are open")
 
 
@@ -61,7 +65,8 @@ def body_deadline() -> float:
 
 
 async def within(seconds: float, work: Awaitable[T]) -> T:
-    """Wait for `work`. For compiled modules, which cannot use `async with`.
+    """Wait up to `seconds` for `work`. This replaces `asyncio.timeout` in compiled modules, which cannot use
+    `async with`.
 
     Raises:
         TimeoutError: the work does not finish in time.
@@ -71,7 +76,7 @@ async def within(seconds: float, work: Awaitable[T]) -> T:
 
 
 async def in_time(deadline: float, part: Awaitable[T]) -> T:
-    """Wait for a part of a message.
+    """Wait for a part of a request message until `deadline` (loop time, seconds).
 
     Raises:
         StatusError: DEADLINE_EXCEEDED if the message is not complete in time.

@@ -38,6 +38,16 @@ class Context:
         cancel_scope: TaskCancelScope | None = None,
         push: StreamResponses | None = None,
     ) -> None:
+        """Describe a call that has just arrived.
+
+        Args:
+            headers: the request's HTTP headers.
+            peer: the client's host and port, if known.
+            deadline: the loop time (seconds) at which the call ends; None: never.
+            certificate_user: the user named by the client's certificate, or an empty string.
+            cancel_scope: ends a streaming call from outside its handler.
+            push: sends responses of a streaming call from outside its handler, if the server supports that.
+        """
         self._headers = headers
         self._peer = peer
         self._metadata: Mapping[str, str | bytes] | None = None
@@ -54,11 +64,11 @@ class Context:
         """Ends a streaming call from outside; None for unary calls."""
 
     def observe_requests(self, observer: Callable[[Any, Code], None]) -> None:
-        """Pass the requests that the handler of a stream reports to `observer`, which may raise to refuse one."""
+        """Register the function that `report_request` calls. It may raise an error to refuse the request."""
         self._on_request = observer
 
     def report_request(self, request: Any, code: Code) -> None:
-        """Report a relevant request of a stream and its status. Raise what the observer raises, if there is one."""
+        """Pass one request of a stream and its status to the observer, if any. The observer's errors propagate."""
         if self._on_request is not None:
             self._on_request(request, code)
 
@@ -69,7 +79,10 @@ class Context:
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """First value of each name, as in etcd. Names are lower-case; values of names that end in -bin are bytes."""
+        """The call's metadata. Of a repeated name, the first value counts, as in etcd.
+
+        Names are lower-case; values of names that end in -bin are bytes.
+        """
         if self._metadata is None:
             self._metadata = dict(reversed([*_metadata(self._headers)]))
         return self._metadata
@@ -87,7 +100,7 @@ def _metadata(headers: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[str, str
 
 
 Unary = Callable[[bytes, Context], Awaitable[Response]]
-"""Handlers receive and return encoded messages."""
+"""The handler of a unary method. Like all handlers, it receives and returns encoded messages."""
 ServerStream = Callable[[bytes, Context], AsyncIterator[bytes | FramedMessages]]
 ClientStream = Callable[[Requests, Context], Awaitable[bytes]]
 Bidi = Callable[[Incoming, Context], AsyncIterator[bytes | FramedMessages]]
@@ -104,7 +117,7 @@ class Method:
     """Maximum size of a request message of a stream; 0: the limit of the application."""
     limited: bool = True
     """Whether calls count towards the limits on open streams and on bytes in flight. False for streams between members,
-    which end immediately for anybody else."""
+    whose handlers immediately refuse any caller that is not a member."""
 
     def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
         """Return this method with the interceptor for its kind in place of its handler. Interceptors call the handler.
@@ -119,7 +132,11 @@ class Method:
         return Method(self.kind, interceptor, self.calls, self.max_receive_bytes, self.limited)
 
     def encode_response(self, response: Response, max_bytes: int, load: ServerLoad) -> bytes | ChunkedMessage:
-        """Frame and count the response of a unary call, unless it or all calls together exceed a limit."""
+        """Frame the response of a unary call, and count it in the metrics.
+
+        Raises:
+            StatusError: RESOURCE_EXHAUSTED if the response exceeds `max_bytes` or the limit on bytes in flight.
+        """
         body = frame_response(response, max_bytes)
         size = len(body)
         if isinstance(body, ChunkedMessage):
@@ -131,16 +148,20 @@ class Method:
 
     @classmethod
     def unary(cls, handler: Unary) -> "Method":
+        """Return a method with one request and one response."""
         return cls(Kind.UNARY, handler)
 
     @classmethod
     def server_stream(cls, handler: ServerStream) -> "Method":
+        """Return a method with one request and a stream of responses."""
         return cls(Kind.SERVER_STREAM, handler)
 
     @classmethod
     def client_stream(cls, handler: ClientStream, max_receive_bytes: int = 0, *, limited: bool = True) -> "Method":
+        """Return a method with a stream of requests and one response."""
         return cls(Kind.CLIENT_STREAM, handler, max_receive_bytes=max_receive_bytes, limited=limited)
 
     @classmethod
     def bidi(cls, handler: Bidi) -> "Method":
+        """Return a method that streams in both directions."""
         return cls(Kind.BIDI, handler)

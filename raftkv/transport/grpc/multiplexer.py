@@ -16,7 +16,8 @@ class Multiplexer:
     def __init__(self, grpc: App, http: ASGIApp) -> None:
         self._grpc = grpc
         self._http = http
-        # The server looks for these two. They are not wrapped, because every unary call passes through the first.
+        # Optional hooks that the HTTP server looks up on its application. They are assigned instead of wrapped, because
+        # every unary call passes through `try_inline`.
         self.try_inline = grpc.try_inline
         self.stop_streams = grpc.stop_streams
 

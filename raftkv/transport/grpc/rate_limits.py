@@ -5,7 +5,8 @@ from dataclasses import dataclass
 
 EVERY = "*"
 MAX_BUCKETS = 10_000
-"""Maximum number of buckets. Above it, full buckets are removed, which changes nothing, and then the oldest."""
+"""Maximum number of buckets. Above it, full buckets are removed first, because a missing bucket counts as full. Then
+the oldest are removed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,10 +69,11 @@ class RateLimiter:
         """Token buckets by rule and caller: the number of tokens at the last call, and its time."""
 
     def applies_to(self, method: str) -> bool:
+        """Return whether any rule limits this method, for any user."""
         return any(named == method or (named == EVERY and method not in self._separate) for _, named in self._rates)
 
     def acquire(self, user: str, who: str, method: str) -> None:
-        """Count a call of a user ("" if there is none). `who` distinguishes callers to which the same rule applies.
+        """Count a call of a user ("" if there is none). `who` identifies the caller: each has its own buckets.
 
         Raises:
             RateExceeded: the call exceeds a limit.

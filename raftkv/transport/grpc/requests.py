@@ -18,8 +18,8 @@ from raftkv.transport.http.stream import Stream
 READ_AHEAD_BYTES = 1 << 20
 READ_AHEAD_MESSAGES = 1024
 UNCOUNTED_BYTES = 64 << 10
-"""Complete messages up to this size are not counted as in flight immediately; most are processed in the same event-loop
-iteration."""
+"""Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
+wasted work, because most are processed in the same event-loop iteration."""
 
 
 class Incoming(Protocol):
@@ -51,7 +51,7 @@ class Requests:
     _calls: MethodCounters
     _direct: Stream | None = None
     _reservation: ByteReservation = field(default_factory=lambda: ByteReservation(ServerLoad()))
-    """Counts the waiting messages."""
+    """Counts the waiting messages as bytes in flight."""
     _waiting: deque[bytes] = field(default_factory=deque)
     _waiting_bytes: int = 0
     _callback: Callable[[bytes], None] | None = None
@@ -70,6 +70,7 @@ class Requests:
         self._take_all((await self._receive()).get("body", b""), True)
 
     def close(self) -> None:
+        """Stop counting the waiting messages as bytes in flight."""
         self._reservation.resize(0)
 
     async def read(self) -> None:
@@ -187,7 +188,11 @@ class Requests:
             del error
 
     async def only(self) -> bytes:
-        """Return the single request of a server-streaming call."""
+        """Return the single request of a server-streaming call.
+
+        Raises:
+            StatusError: INTERNAL if the client sent no message.
+        """
         async for message in self:
             return message
         raise StatusError(Code.INTERNAL, "grpc: the call has no request message")

@@ -32,7 +32,14 @@ def to_status(error: Exception, handler: Callable[..., object]) -> StatusError:
 
 
 async def send_error(send: Send, error: Exception, handler: Callable[..., object], *, started: bool) -> Code:
-    """End a call with the status for an exception of a handler, and return its code."""
+    """End a call with the status for an exception of a handler, and return its code.
+
+    Args:
+        send: the request's ASGI function.
+        error: the exception.
+        handler: the handler that raised it, which the log names if the exception is a bug.
+        started: whether the response headers have been sent.
+    """
     status = to_status(error, handler)
     await send_status(send, status, started=started)
     return status.code
@@ -44,7 +51,7 @@ async def send_response(send: Send, response: bytes | ChunkedMessage, load: Serv
         await send(START)
         if isinstance(response, ChunkedMessage):
             response = await send_all_but_last(send, response, load)
-        # The last chunk may also have to wait, because earlier ones may fill the server's buffer.
+        # The last chunk needs the timeout too, because earlier ones may have filled the server's buffer.
         async with asyncio.timeout(READ_SECONDS):
             await send({"type": "http.response.body", "body": response, "more_body": False})
         await send(_TRAILERS_OK)

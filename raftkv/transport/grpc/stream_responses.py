@@ -23,8 +23,9 @@ from raftkv.transport.http.stream import Stream
 class StreamResponses:
     """Sends the responses of a streaming call.
 
-    A handler yields messages for `send`. If raftkv's server received the request, it may also call this object to send
-    messages immediately, from outside the handler. These do not wait for earlier ones, so check `congested`.
+    Normally a handler yields its messages, and `App` passes them to `send`. On raftkv's own server, code outside the
+    handler may also call this object to write messages immediately. Such a call has no backpressure, so check
+    `congested` first.
     """
 
     _send: Send
@@ -37,16 +38,27 @@ class StreamResponses:
     """Whether a message is partly sent, so that nothing else may be sent."""
 
     async def start(self) -> None:
+        """Send the response headers.
+
+        Raises:
+            Disconnected: the client has disconnected.
+        """
         self.started = True
         try:
             await self._send(START)
-            # Servers keep the headers until the body starts, because the response may consist of a single header block.
+            # An empty body flushes the headers. Servers hold them back until the body starts, because the response may
+            # consist of a single header block.
             await self._send(EMPTY_BODY)
         except OSError as error:
             raise Disconnected from error
 
     async def send(self, message: Response | FramedMessages) -> None:
-        """Send a message and wait until the server has taken it."""
+        """Send a message and wait until the server has taken it.
+
+        Raises:
+            Disconnected: the client disconnects or stops reading.
+            StatusError: RESOURCE_EXHAUSTED if the message exceeds its size limit or the limit on bytes in flight.
+        """
         body: bytes | ChunkedMessage
         if isinstance(message, FramedMessages):
             body, count = message.data, message.count

@@ -1,7 +1,7 @@
 """A unary call, from its complete request message to its response.
 
-A task and its coroutines cost about as much as the work of a typical call. Here, the handler runs as soon as the
-request has arrived. If it has to wait, a callback continues the call.
+A task and its coroutines cost about as much as the work of a typical call. To avoid that cost, the handler is called
+directly as soon as the request has arrived. If it has to wait, a callback continues the call.
 """
 
 import asyncio
@@ -65,7 +65,14 @@ class UnaryCall(CancelScope):
     )
 
     def __init__(self, method: Method, stream: Stream | None, max_send_bytes: int, load: ServerLoad) -> None:
-        """`stream` is None unless raftkv's HTTP/2 server received the request."""
+        """Prepare a call, which `start` or `serve` then runs.
+
+        Args:
+            method: the method that is called.
+            stream: the request's stream; None unless raftkv's HTTP/2 server received it.
+            max_send_bytes: the maximum size of the response message.
+            load: counts the call's bytes in flight.
+        """
         super().__init__()
         self._load = load
         self._request_bytes = 0
@@ -113,7 +120,14 @@ class UnaryCall(CancelScope):
         future.add_done_callback(self._done)
 
     async def serve(self, message: bytes, context: Context, deadlines: Deadlines, send: Send) -> None:
-        """Start the call from the task of an ASGI request, and return after the response."""
+        """Start the call from the task of an ASGI request, and return after the response.
+
+        Args:
+            message: the encoded request, without its prefix.
+            context: passed to the handler.
+            deadlines: the timers that enforce the context's deadline.
+            send: the request's ASGI function, for a response that cannot be written directly to the stream.
+        """
         self._unsent = asyncio.get_running_loop().create_future()
         self.start(message, context, deadlines)
         try:
@@ -147,7 +161,8 @@ class UnaryCall(CancelScope):
             self._end(Code.OK, None if sent else response)
             return
         self._end(Code.OK, response)
-        # The task counts the response once it runs. Until then, no other response may use the same room.
+        # Count the large response as in flight until the next iteration, when the task that sends it takes over.
+        # Otherwise several responses could pass the limit's check against the same free bytes.
         self._reserved = len(response)
         self._load.bytes += self._reserved
         asyncio.get_running_loop().call_soon(self._release)

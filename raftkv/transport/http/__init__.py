@@ -2,6 +2,17 @@
 
 It is written by hand because every request and every message between members passes through it; docs/decisions has the
 measurements.
+
+In reading order:
+
+    asgi, server              the interface to applications, and the listener that detects each protocol
+    frames, hpack, requests   HTTP/2's wire format, and the validation of request headers
+    http2                     frame processing and flow control, shared by servers and clients
+    connection, stream        the server side of an HTTP/2 connection, and one request on it
+    limits, unread_responses  protection from clients that send too much or read too little
+    drain, connection_drain   moving clients to other servers
+    http1, websocket          the other two protocols
+    tls, self_signed          TLS contexts and certificates
 """
 
 from raftkv.transport.http.connection import MAX_STREAMS, STREAM_WINDOW_BYTES

@@ -31,7 +31,14 @@ ONLY_TEXT: Headers = (*TEXT, (b"x-content-type-options", b"nosniff"))
 
 
 async def respond(send: Send, status: int, body: bytes, headers: Iterable[tuple[bytes, bytes]]) -> None:
-    """Send a complete response, unless the client has disconnected. `content-length` is added."""
+    """Send a complete response, unless the client has disconnected. `content-length` is added.
+
+    Args:
+        send: the request's ASGI function.
+        status: the HTTP status code.
+        body: the whole body.
+        headers: pairs of a lower-case name and a value.
+    """
     try:
         headers = [*headers, (b"content-length", b"%d" % len(body))]
         await send({"type": "http.response.start", "status": status, "headers": headers})

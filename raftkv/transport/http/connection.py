@@ -34,14 +34,17 @@ ITERATION_WORK = 128
 """Work units that a connection may use in the event-loop iteration that receives its data. A header block costs one
 unit, and one more per 64 bytes. The remaining data is processed later by the `FairScheduler`."""
 FIRST_READ_WORK = 16
-"""The same for the first data of a connection, because a client can open a new connection for every flood."""
+"""Work units for the first data of a connection. They are fewer than `ITERATION_WORK`, because a flooding client could
+get a new budget by opening a new connection."""
 GRPC_GO_BDP_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
 BDP_PING_SECONDS = 0.05
-"""Delay of the response to such a ping: the duration of a long event-loop iteration.
+"""Delay of the response to a BDP ping: the duration of a long event-loop iteration.
 
 A client receives at most one window per iteration. grpc-go enlarges its window only when it measures a higher bandwidth
-than ever before. After one fast response from an idle member, the window would stay too small for a busy one."""
+than ever before. Without the delay, an idle member would set a record that a busy one cannot beat, and the window would
+stay too small under load.
+"""
 
 
 class Connection(Drainable):
@@ -93,7 +96,7 @@ class Connection(Drainable):
         self._complete_reads = 0
         """Number of reads that completed a frame."""
         self._frame_timer: asyncio.TimerHandle | None = None
-        """Runs while a frame or header block is incomplete."""
+        """Timeout of an incomplete frame or header block."""
         self._incomplete = (0, 0)
         """`_complete_reads` and `_block_stream` when the timer was started."""
         self._pings = PingLimiter(ping_seconds)
@@ -276,7 +279,8 @@ class Connection(Drainable):
         if self.shutting_down:
             # Our GOAWAY told the client that this request is not processed; it retries on another connection.
             return
-        # A call keeps its headers twice: as they arrived, and as its metadata.
+        # Large headers count twice as bytes in flight, because a call keeps two copies: as they arrived, and as its
+        # metadata.
         counted = 2 * request.header_bytes if request.header_bytes > SMALL_HEADER_BYTES else 0
         above_limit = self.load.bytes >= self.load.max_bytes
         if (
@@ -301,8 +305,9 @@ class Connection(Drainable):
         valid = self._header_reader.trailers(block)
         stream = self._streams.get(stream_id)
         if stream is None:
-            # Trailers may have been on their way when we closed the stream. A new request needs a higher stream ID than
-            # all earlier ones (RFC 9113, section 5.1.1), and would otherwise wait for a response forever.
+            # Ignore valid trailers, which may have been on their way when we closed the stream. Anything else is a new
+            # request whose stream ID is not higher than all earlier ones (RFC 9113, section 5.1.1). If we ignored it,
+            # its client would wait forever.
             if not valid:
                 raise ProtocolError(ErrorCode.PROTOCOL_ERROR, f"a client cannot open stream {stream_id}: it is closed")
         elif stream.request_ended:
@@ -343,7 +348,7 @@ class Connection(Drainable):
     # Requests
 
     def start_requests(self) -> None:
-        """Run the application for new requests, except for those that the same data reset."""
+        """Run the application for new requests, except for those that the client has already reset."""
         new, self.new_requests = self.new_requests, []
         try_inline = self._try_inline
         for stream in new:
@@ -373,7 +378,7 @@ class Connection(Drainable):
             stream.unacknowledged = 0
 
     def _acknowledge(self, size: int) -> None:
-        """Return flow-control window of the connection."""
+        """Give `size` bytes back to the connection's receive window. Updates are sent once half of it is due."""
         self._unacknowledged += size
         if self._unacknowledged >= CONNECTION_WINDOW_BYTES // 2:
             self._receive_window += self._unacknowledged
@@ -386,7 +391,7 @@ class Connection(Drainable):
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream.id, ErrorCode.NO_ERROR))
         self._close_stream(stream)
         if not (self._streams or self._corked):
-            # No other response can join this write.
+            # Write immediately: no other stream is open whose response could share the write.
             self._write_output()
 
     def expect_progress(self, stream: Stream) -> None:
@@ -394,7 +399,7 @@ class Connection(Drainable):
         if self._unread is None:
             self._unread = UnreadResponses(self._loop, self.load, self.reset)
         if not self._unread.try_add(stream):
-            # Not `reset`, which would cancel the task that is sending this response.
+            # Reset the stream by hand, because `reset` would cancel the task that is sending this response.
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream.id, ErrorCode.ENHANCE_YOUR_CALM))
             self._close_stream(stream)
 

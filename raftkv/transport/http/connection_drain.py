@@ -15,14 +15,14 @@ from raftkv.transport.http.stream import Stream, StreamOwner
 SETTINGS_DELAY_SECONDS = 1.0
 """Delay of the server's SETTINGS on a new connection. gRPC clients use their other connections until it arrives."""
 MAX_DELAYED_BYTES = 1024
-"""Output above which that delay ends early."""
+"""Bytes of held-back output above which the delay of SETTINGS ends early."""
 CLOSE_SECONDS = 1.0
 """Grace period after GOAWAY, in which the client may close the connection itself. If we closed it first, requests that
 cross the GOAWAY could be answered with a reset, and the client would not know that it may repeat them."""
 
 
 class Drainable(StreamOwner):
-    """What a drain needs of its connection."""
+    """The interface through which `ConnectionDrain` controls its connection."""
 
     def __init__(self, load: ServerLoad) -> None:
         super().__init__(load)

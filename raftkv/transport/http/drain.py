@@ -11,7 +11,7 @@ from raftkv.transport.http.stream import Stream
 MAX_UNDECIDED = 64
 """Maximum number of requests on a connection that wait for a decision of the policy."""
 MAX_UNDECIDED_BYTES = 1 << 20
-"""Maximum bytes of their bodies."""
+"""Maximum total size of the bodies of a connection's undecided requests."""
 
 
 class DrainAction(Enum):

@@ -10,7 +10,7 @@ from raftkv.transport.http.asgi import Headers
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
-# The compiled form inlines constants that are `Final`.
+# mypyc inlines constants that are `Final`.
 DATA: Final = 0
 HEADERS: Final = 1
 PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(2, 10)
@@ -62,11 +62,20 @@ class ProtocolError(Exception):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"") -> bytes:
+    """Encode a frame (RFC 9113, section 4.1).
+
+    Args:
+        kind: the frame type, such as `DATA`.
+        flags: a combination of that type's flags.
+        stream: the stream ID; 0 for the connection.
+        payload: the contents, at most `FRAME_BYTES`.
+    """
     size = len(payload)
     return b"".join((FRAME_HEADER.pack(size >> 16, size & 0xFFFF, kind, flags, stream), payload))
 
 
 def settings(values: Iterable[tuple[int, int]]) -> bytes:
+    """Encode a SETTINGS frame from pairs of an identifier and a value."""
     return frame(SETTINGS, 0, 0, b"".join(SETTING.pack(*value) for value in values))
 
 

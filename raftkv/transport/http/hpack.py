@@ -22,7 +22,8 @@ _STATIC: tuple[Header, ...] = (
 )
 _FIRST_DYNAMIC: Final = len(_STATIC)
 _MAX_SIZE_UPDATES = 64
-"""Maximum table size updates in a block. Two serve every purpose; an endless series would take long to read."""
+"""Maximum table size updates in a block. An encoder needs at most two, and an endless series would take long to
+read."""
 _MAX_NUMBER = 1 << 28
 _MAX_SHIFT = 28
 
@@ -33,7 +34,7 @@ class Decoder:
     __slots__ = ("_entries", "_limit", "_max_list_bytes", "_size", "version")
 
     def __init__(self, max_list_bytes: int) -> None:
-        """`max_list_bytes` limits the size of a block's headers; each counts `ENTRY_BYTES` more."""
+        """Limit the decoded headers of a block to `max_list_bytes`, counting `ENTRY_BYTES` extra for each header."""
         self._max_list_bytes = max_list_bytes
         self._entries: deque[Header] = deque()
         self._size = 0
@@ -42,7 +43,11 @@ class Decoder:
         """Increases whenever the dynamic table may have changed."""
 
     def decode(self, block: bytes) -> list[Header]:
-        """Decode a block. A ProtocolError means that it is invalid and the connection must end."""
+        """Return the headers in a block.
+
+        Raises:
+            ProtocolError: the block is invalid, and the connection must end.
+        """
         try:
             return self._decode(block)
         except IndexError as error:
@@ -159,7 +164,10 @@ on the way."""
 
 
 def _step(state: int, byte: int) -> tuple[int, bool, bytes]:
-    """Process a byte bit by bit. A state is the bits read of the next code, after a leading 1."""
+    """Compute and cache the Huffman decoder's transition for one byte.
+
+    A state holds the bits read so far of the current code, prefixed with a 1 bit that preserves leading zeros.
+    """
     symbols, start = bytearray(), state
     for shift in range(7, -1, -1):
         state = state << 1 | byte >> shift & 1
@@ -200,7 +208,10 @@ _CODE_BITS: Final[tuple[int, ...]] = (
 
 
 def _symbols_by_code() -> dict[int, int]:
-    """Return the symbol of each code, after a leading 1. Codes are canonical: they count up by length and symbol."""
+    """Return the symbols by Huffman code. Each code is prefixed with a 1 bit, like the states of `_step`.
+
+    The lengths determine the codes, because these are canonical: they count up by length and then by symbol.
+    """
     symbols = {}
     code, previous_bits = _NO_BITS, 0
     for bits, symbol in sorted((bits, symbol) for symbol, bits in enumerate(_CODE_BITS)):

@@ -24,11 +24,14 @@ HEAD_SECONDS = 10.0
 _ITERATION_EVENTS = 256
 """Maximum h11 events of a connection in one event-loop iteration."""
 _PHRASES = {status.value: status.phrase.encode() for status in HTTPStatus}
-"""The reason phrase is optional, but some clients do not parse a status line without one."""
+"""Reason phrases by status. A phrase is optional, but some clients do not parse a status line without one."""
 
 
 class Http1(asyncio.Protocol):
-    """Handles one request at a time; the next one is read after the response."""
+    """The server side of an HTTP/1.1 connection.
+
+    It handles one request at a time; the next one is read after the response.
+    """
 
     def __init__(
         self,
@@ -38,9 +41,15 @@ class Http1(asyncio.Protocol):
         on_close: Callable[[Any], None],
         user: str = "",
     ) -> None:
-        """`on_upgrade` is called with the WebSocket that replaces the connection, `on_close` after either is closed.
+        """Take over an accepted connection.
 
-        `user` is the name in the client's certificate.
+        Args:
+            app: the application that handles the requests.
+            transport: the socket, after any TLS handshake.
+            on_upgrade: called with the WebSocket that replaces this connection.
+            on_close: called with this connection when it is closed or replaced, and with its WebSocket when that
+                closes.
+            user: the name in the client's certificate.
         """
         self._connection = connection_scope(transport, user)
         self._on_upgrade = on_upgrade
@@ -274,6 +283,7 @@ class Http1(asyncio.Protocol):
             self._close()
 
     def abort(self) -> None:
+        """Close the socket immediately, which cancels the current request."""
         self._transport.abort()
 
 

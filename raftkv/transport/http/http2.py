@@ -14,6 +14,7 @@ MAX_BLOCK_FRAMES = 128
 FRAMES_PER_WORK = 2.5
 """Number of frames, of any size, that cost one work unit."""
 SETTINGS_BYTES_PER_WORK = 1 << 10
+"""Bytes of a SETTINGS frame that cost one work unit (see `connection.ITERATION_WORK`)."""
 MAX_OUTPUT_BYTES = 1 << 20
 """Maximum bytes waiting for a peer that does not read; above it, the peer is not read either. Ping responses and resets
 have no flow-control window and would pile up."""
@@ -66,6 +67,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         self._budget = 0
         """Work units left in this event-loop iteration."""
         self._deferred = False
+        """Whether the budget is used up, so that received data waits for the `FairScheduler`."""
         self._block = bytearray()
         self._block_stream = 0
         """Stream whose header block is incomplete; 0: none."""
@@ -75,7 +77,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         self._window = self._initial_window = self._total_window = frames.DEFAULT_WINDOW
         self._initial_window_grew = False
         self._peer_header_bytes = 0
-        """The peer's advice on the size of headers; 0: none."""
+        """The peer's SETTINGS_MAX_HEADER_LIST_SIZE; 0 if it has sent none."""
         self._table_size_update = b""
         self._writing_paused = False
         self._output_full = False
@@ -84,6 +86,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         self._output_bytes = 0
         self._flush_scheduled = False
         self._corked = False
+        """Whether output is being collected for one explicit write, so that no flush is scheduled."""
 
     # Socket
 
@@ -205,7 +208,8 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
                 self._initial_window = value
             elif name == frames.HEADER_TABLE_SIZE:
                 if value < frames.DEFAULT_TABLE_BYTES:
-                    # The next header block must confirm the smaller table (RFC 7541, section 4.2). We use none at all.
+                    # The next header block must confirm the smaller table (RFC 7541, section 4.2). We announce size 0,
+                    # because our encoder has no dynamic table.
                     self._table_size_update = b"\x20"
             elif (name == frames.ENABLE_PUSH and value > 1) or (
                 name == frames.MAX_FRAME_SIZE and not frames.FRAME_BYTES <= value <= frames.MAX_FRAME_BYTES
@@ -369,7 +373,11 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
 
 
 def unpadded(payload: bytes) -> bytes:
-    """Return the payload of a frame without its padding."""
+    """Return the payload of a frame without its padding.
+
+    Raises:
+        ProtocolError: the padding does not fit in the frame.
+    """
     _check_size(bool(payload))
     padding = payload[0]
     if padding >= len(payload):

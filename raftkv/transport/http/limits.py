@@ -10,12 +10,13 @@ from raftkv.system import resources, sockets
 UNLIMITED = 1 << 62
 RESERVED_FILES = 128
 STORE_FILES = 2048
-"""Open files reserved for the log, the store and connections between members: a quarter of the limit, within these
-bounds. A large store has several hundred files."""
+"""Lower and upper bound of the file descriptors that are reserved for the log, the store and connections between
+members. Within them, a quarter of the process's limit is reserved. A large store has several hundred files."""
 BATCH_WORK = 32
 """Work units of one batch, as `Connection` counts them; about a millisecond."""
 SEND_WORK = 16
-"""Work units of requests for which large responses may send one more portion in an event-loop iteration."""
+"""Work units spent on requests that entitle a large response to send another `stream.ITERATION_BYTES` without yielding
+to the event loop."""
 MAX_SEND_CREDIT = 8 * SEND_WORK
 FRAME_SECONDS = 30.0
 """Maximum time from the first to the last byte of a frame, or of the headers of a request."""
@@ -33,10 +34,12 @@ _OUTPUT_SECONDS = 10.0
 
 @dataclass(slots=True)
 class FairScheduler:
-    """Resumes deferred connections in turn. Together they share one batch of work in every second iteration.
+    """Shares the event loop among connections that send more than their work budget allows.
+
+    Such connections are deferred: they take turns, and share one batch of work in every second iteration.
 
     If each of them had a batch in every iteration, the delay for all other connections would grow with the number of
-    floods. While other connections are busy, the batch is as large as the work that they did.
+    flooding connections. While other connections are busy, the batch is as large as the work that they did.
     """
 
     new_work: int = 0
@@ -53,7 +56,8 @@ class FairScheduler:
     def may_send_more(self) -> bool:
         """Return whether a large response may send another portion in this iteration, and count it if so.
 
-        Requests make iterations longer. With one portion in each, lists and backups would nearly stop on a busy member.
+        A portion is `stream.ITERATION_BYTES`. Many requests make iterations long, so with only one portion per
+        iteration, large ranges and backups would nearly stop on a busy member.
         """
         if self._send_credit < SEND_WORK:
             return False
@@ -88,7 +92,7 @@ class IterationBudget:
     def __init__(self, amount: int) -> None:
         self._amount = amount
         self.left = amount
-        """Work that may still be done in this iteration; negative if later iterations owe some."""
+        """Work that may still be done in this iteration; negative if work was borrowed from later iterations."""
 
     def spend(self, work: int) -> None:
         """Count work that was done."""
@@ -135,7 +139,7 @@ class PingLimiter:
 
     It accepts everything that grpc-go accepts with etcd's settings, and more: a ping that is not early resets the
     count, and a connection without streams may ping as often as one with streams. grpc-go allows one ping in two hours
-    there.
+    on a connection without streams.
     """
 
     _interval: float
@@ -145,7 +149,10 @@ class PingLimiter:
     _strikes: int = 0
 
     def too_many(self, now: float, activity: tuple[int, int]) -> bool:
-        """Count a ping. `activity` must change whenever the connection has started a request or sent data."""
+        """Count a ping, and return whether the client must be disconnected.
+
+        `activity` must change whenever the connection has started a request or sent data.
+        """
         if not self._interval:
             return False
         if activity != self._activity:
@@ -171,7 +178,7 @@ class LingeringClose:
         self._loop = asyncio.get_running_loop()
         self._deadline = self._loop.time() + _OUTPUT_SECONDS
         if not transport.can_write_eof():
-            # TLS has its own closing message.
+            # A TLS transport cannot be half-closed. Closing it sends close_notify instead.
             transport.close()
         elif not transport.is_closing():
             try:

@@ -31,7 +31,7 @@ class Request(NamedTuple):
     """The decoded headers of a request."""
 
     scope: Scope
-    """Shared; do not change it."""
+    """The ASGI scope. Requests with the same headers share it, so do not change it."""
     content_length: int | None
     """Announced size of the body."""
     header_bytes: int
@@ -64,7 +64,10 @@ class HeaderReader:
         return found
 
     def _parse(self, headers: list[tuple[bytes, bytes]]) -> Request | None:
-        """Validate headers, with a second cache: the calls of a gRPC client differ only in their remaining time."""
+        """Validate decoded headers, and return their request; None if they are malformed.
+
+        Results are cached without `grpc-timeout`, which is usually all that differs between calls of one method.
+        """
         at = len(headers) - 1
         while at >= 0 and headers[at][0] != b"grpc-timeout":
             at -= 1
@@ -158,7 +161,16 @@ def address_of(transport: asyncio.BaseTransport, which: str) -> tuple[str, int] 
 def request_scope(
     version: str, method: bytes, scheme: str, target: bytes, headers: list[tuple[bytes, bytes]], connection: Scope
 ) -> Scope:
-    """Return the ASGI scope of a request, whose target is a path and a query."""
+    """Return the ASGI scope of a request.
+
+    Args:
+        version: the HTTP version, such as `1.1` or `2`.
+        method: the HTTP method.
+        scheme: `http` or `https`.
+        target: the percent-encoded path, with any query.
+        headers: the headers, without pseudo-headers.
+        connection: the result of `connection_scope`.
+    """
     raw_path, _, query = target.partition(b"?")
     path = raw_path.decode("latin-1")
     return {

@@ -13,7 +13,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 
 def ensure_certificate(certificate: Path, key: Path, hosts: Iterable[str], *, years: int) -> bool:
-    """Create a certificate for these host names and addresses, unless there is a valid one. Return whether it did.
+    """Create a self-signed certificate and its key, unless an unexpired pair exists. Return whether they are new.
+
+    Args:
+        certificate: the certificate's PEM file.
+        key: the private key's PEM file.
+        hosts: the names and addresses for which a new certificate is valid, in addition to localhost.
+        years: the lifetime of a new certificate.
 
     Raises:
         OSError: the files cannot be written.

@@ -37,16 +37,17 @@ _BACKLOG = 65_535
 
 
 ServerConnection: TypeAlias = "Connection | Http1 | WebSocket | _NewConnection"
-"""`shutdown` lets running requests finish before the connection closes, `abort` cancels them."""
+"""Any connection of a server. Its `shutdown` lets running requests finish before the connection closes, `abort` cancels
+them."""
 
 
 class HttpServer:
     """Serves an ASGI application on one address.
 
     It accepts one connection per event-loop iteration; asyncio's own servers accept all pending ones, which delays all
-    other work. A TLS handshake needs buffers before the client has proved anything. When the limit is reached, the
-    oldest handshake is therefore dropped for the next one: a real client needs only two round trips, so connections
-    that merely occupy a slot are the oldest.
+    other work. A TLS handshake needs buffers before the client has proved anything. When `MAX_HANDSHAKES` or the limit
+    on connections is reached, the oldest handshake is therefore dropped for the next one: a real client needs only two
+    round trips, so connections that merely occupy a slot are the oldest.
     """
 
     def __init__(
@@ -62,9 +63,15 @@ class HttpServer:
     ) -> None:
         """Take ownership of a bound socket.
 
-        `max_concurrent_streams` applies to each connection. `grace_seconds` is how long `stop` waits for requests.
-        `load` can be shared with other servers. `ping_seconds` is the minimum time between a client's pings (0: none).
-        A `ListenerTls` has loaded its files already, and can be passed from one server to the next.
+        Args:
+            app: the application that handles the requests.
+            listener: a socket from `listen` or `listen_unix`.
+            max_concurrent_streams: the limit on open streams of each HTTP/2 connection.
+            grace_seconds: how long `stop` waits for requests.
+            tls: the TLS settings, if any. A `ListenerTls` has already loaded its files, and can be passed from one
+                server to the next.
+            load: the limits and counters, which can be shared with other servers.
+            ping_seconds: the minimum time between a client's pings; 0: no limit.
 
         Raises:
             ValueError: a TLS file is missing or invalid.
@@ -90,6 +97,7 @@ class HttpServer:
         self._no_connections = asyncio.Event()
 
     async def start(self) -> None:
+        """Start accepting connections."""
         self._started = True
         self._listen()
 
@@ -124,7 +132,7 @@ class HttpServer:
             logger.error("requests on %s did not end after they were cancelled", self.address)
 
     def set_drain_policy(self, policy: DrainPolicy | None) -> None:
-        """Send the HTTP/2 clients to other servers; None: serve them again. HTTP/1.1 has no means for this."""
+        """Drain the HTTP/2 clients to other servers; None: serve them again. HTTP/1.1 has no means for this."""
         self._drain_policy = policy
         for connection in tuple(self._connections):
             if isinstance(connection, Connection):
@@ -238,12 +246,14 @@ class HttpServer:
         return Http1(self._app, transport, self.add, self.remove, user)
 
     def add(self, connection: ServerConnection) -> None:
+        """Track and count a connection. Shut it down if the server is stopping."""
         self._connections.add(connection)
         self.load.connections += 1
         if self._stopping:
             connection.shutdown()
 
     def remove(self, connection: ServerConnection) -> None:
+        """Forget a connection that was closed or replaced. Safe to call twice."""
         if connection in self._connections:
             self._connections.discard(connection)
             self.load.connections -= 1
@@ -320,7 +330,7 @@ def listen(host: str, port: int) -> socket.socket:
     sockets.allow_restart(listener)
     if both:
         listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    # The server sends no pings.
+    # Let TCP detect clients that have vanished, because the server sends no HTTP/2 pings.
     sockets.detect_dead_peers(listener, _DEAD_PEER_SECONDS)
     return _bind(listener, address)
 
@@ -331,8 +341,8 @@ def listen_unix(path: str) -> socket.socket:
     Raises:
         OSError: the path is in use.
     """
-    # Without the lock, two members that start at once could both find a dead socket, and one remove the other's. It is
-    # private, because everyone who can read the file could hold the lock.
+    # Without the lock, two members that start at once could both find a dead socket, and one remove the other's. Only
+    # its owner may read the lock file, because everyone who can read the file could hold the lock.
     with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock:
         try:
             files.lock(lock.fileno())
@@ -348,7 +358,7 @@ def listen_unix(path: str) -> socket.socket:
 
 class _UnixListener(socket.socket):
     def close(self) -> None:
-        """Remove the file as well, first: afterwards, it could be that of another process."""
+        """Remove the socket's file, then close the socket. After the close, another process could own the path."""
         if self.fileno() >= 0:
             with contextlib.suppress(OSError):
                 os.unlink(self.getsockname())

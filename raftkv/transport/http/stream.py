@@ -46,12 +46,20 @@ class Stream(SendQueue):
     """
 
     def __init__(self, connection: "StreamOwner", stream_id: int, receive_window: int, request: Request) -> None:
+        """Open a stream whose request headers have arrived.
+
+        Args:
+            connection: the connection that carries the stream.
+            stream_id: the ID that the client chose.
+            receive_window: the initial flow-control window for the request's body (bytes).
+            request: the decoded headers.
+        """
         super().__init__(stream_id)
         self._connection = connection
         self.scope = request.scope
         """The ASGI scope of the request; shared, so do not change it."""
         self.task: asyncio.Future[Any] | None = None
-        """Cancelled when the client disconnects."""
+        """The task or future that handles the request. It is cancelled when the client disconnects."""
         self.closed = False
         self.counted_bytes = 0
         """Bytes in flight that the connection has counted for large headers, and for a response that waits."""
@@ -97,6 +105,7 @@ class Stream(SendQueue):
                 _wake(self._receive_waiter)
 
     def end_request(self) -> None:
+        """Mark the request's body as complete, and notify the application."""
         self.request_ended = True
         if self._body_callback is not None:
             self._body_callback(b"", True)
@@ -187,7 +196,7 @@ class Stream(SendQueue):
                 if self.closed:
                     raise ConnectionResetError("the client disconnected")
             elif more and self._sent_without_waiting >= ITERATION_BYTES:
-                # A client that reads as fast as we write would otherwise keep the event loop to itself.
+                # Yield regularly, or a client that reads as fast as we write would monopolize the event loop.
                 self._sent_without_waiting = 0
                 if not self._connection.load.scheduler.may_send_more():
                     await asyncio.sleep(0)
@@ -296,7 +305,7 @@ class Stream(SendQueue):
 
 
 class StreamOwner(Http2Connection[Stream]):
-    """What a stream needs of its connection: the sending side of HTTP/2, and methods that take its progress.
+    """A stream's interface to its connection: the sending side of HTTP/2, and methods to report its progress.
 
     This is a base class instead of a protocol, because mypyc looks up the methods of a protocol by name at each call.
     """

@@ -5,7 +5,8 @@ are invalid (for example because the key is written after its certificate), the 
 list is different: while it cannot be read, all client certificates are refused.
 
 Where OpenSSL's rules differ from those of Go, and so of etcd, Go's apply: every certificate in a CA file is trusted,
-whether or not it is a root, and a wildcard may precede a single label (`*.etcd`). `untrusted` explains the rest.
+whether or not it is a root, and a wildcard may precede a single label (`*.etcd`). Where a difference remains,
+`untrusted` adds a remedy to the error.
 """
 
 import logging
@@ -93,6 +94,7 @@ class Tls(_Versions):
 
     @property
     def requires_certificate(self) -> bool:
+        """Whether clients must present a certificate."""
         return self.client_ca is not None or self.client_certificates
 
     def context(self) -> ssl.SSLContext:
@@ -101,10 +103,11 @@ class Tls(_Versions):
         Raises:
             ValueError: a file is missing or not PEM, or the key does not match the certificate.
         """
-        # Since Python 3.13, create_default_context rejects certificates that etcd and older versions of Python accept.
+        # Avoid create_default_context: since Python 3.13, it rejects certificates that etcd and older versions of
+        # Python accept.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.set_alpn_protocols(["h2", "http/1.1"])
-        # A resumed session would bypass the checks of the certificate.
+        # Disable session tickets, because a resumed session would bypass the checks of the certificate.
         context.options |= ssl.OP_NO_TICKET
         context.num_tickets = 0
         if self.requires_certificate:
@@ -121,7 +124,7 @@ class DialTls(_Versions):
     certificate: Path | None = None
     key: Path | None = None
     ca: Path | None = None
-    """Authority that signed their certificates; None: any that the system trusts."""
+    """Authority that signed the other members' certificates; None: any that the system trusts."""
     verify: bool = True
 
     def context(self) -> ssl.SSLContext:
@@ -218,7 +221,8 @@ class ListenerTls:
             try:
                 self._current = self._tls.context()
             except ValueError as error:
-                # The next handshake tries again: the cause may be a permission or a limit, which no stamp shows.
+                # The next handshake tries again: the cause may be a permission or a limit, and fixing that does not
+                # change the file's `_stamp`.
                 if (found, str(error)) != self._failure:
                     self._failure = found, str(error)
                     logger.warning("%s; still using the previous files", error)
@@ -268,8 +272,11 @@ class Revocations:
         self._read_if_changed()
 
     def check(self, number: int) -> None:
-        """Raise CertificateRefused if the certificate with this serial number is revoked, or if the list cannot be
-        read."""
+        """Check the serial number of a certificate against the current list.
+
+        Raises:
+            CertificateRefused: the certificate is revoked, or the list cannot be read.
+        """
         try:
             self._read_if_changed()
         except ValueError as error:

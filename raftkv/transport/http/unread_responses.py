@@ -9,9 +9,9 @@ from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream
 
 UNREAD_STREAM_BYTES = 4 << 10
-"""Bytes in flight for the stream of a complete response that waits for its client, in addition to its data."""
+"""Overhead of a stream whose complete response waits for its client. It counts as in flight, like the data."""
 MAX_UNREAD_ABOVE_LIMIT = 8
-"""Maximum number of such responses that a connection may add while the limit on bytes in flight is reached."""
+"""Maximum number of unread responses that a connection may add while the limit on bytes in flight is reached."""
 
 
 class UnreadResponses:
@@ -34,7 +34,7 @@ class UnreadResponses:
         self._unsent_bytes: dict[Stream, int] = {}
         """The waiting responses, and their unsent bytes at the last check."""
         self._above_limit: set[Stream] = set()
-        """Those that count towards `MAX_UNREAD_ABOVE_LIMIT`."""
+        """The waiting responses that count towards `MAX_UNREAD_ABOVE_LIMIT`."""
         self._timer: asyncio.TimerHandle | None = None
 
     def try_add(self, stream: Stream) -> bool:

@@ -27,7 +27,14 @@ class WebSocket(asyncio.Protocol):
     def __init__(
         self, app: ASGIApp, transport: asyncio.Transport, scope: Scope, on_close: Callable[["WebSocket"], None]
     ) -> None:
-        """Continue from the scope of an upgrade request. `on_close` is called after the connection is closed."""
+        """Take over a connection after its upgrade request, and start the application.
+
+        Args:
+            app: the application that handles the messages.
+            transport: the socket of the HTTP/1.1 connection.
+            scope: the ASGI scope of the upgrade request.
+            on_close: called after the connection is closed.
+        """
         self._on_close = on_close
         self._ws = WSConnection(ConnectionType.SERVER)
         self._ws.initiate_upgrade_connection(scope["headers"], scope["raw_path"])
@@ -106,6 +113,7 @@ class WebSocket(asyncio.Protocol):
         self._update_reading()
 
     async def receive(self) -> MutableMapping[str, Any]:
+        """Wait for the next ASGI event from the client."""
         while not self._unread:
             if self._code is not None:
                 return {"type": "websocket.disconnect", "code": self._code}
@@ -117,6 +125,11 @@ class WebSocket(asyncio.Protocol):
         return event
 
     async def send(self, event: MutableMapping[str, Any]) -> None:
+        """Accept the connection, send a message or close, as the ASGI event says.
+
+        Raises:
+            ConnectionResetError: the connection has ended.
+        """
         if self._code is not None:
             raise ConnectionResetError("the client disconnected")
         kind = event["type"]
@@ -161,6 +174,7 @@ class WebSocket(asyncio.Protocol):
             self._close(_GOING_AWAY)
 
     def abort(self) -> None:
+        """Cancel the application, and close the socket immediately."""
         if self._task is not None:
             self._task.cancel()
         self._transport.abort()

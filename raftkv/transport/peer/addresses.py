@@ -2,8 +2,8 @@
 
 A member sends to the URLs in its own member list. That list may be older than the leader's, and to update it the member
 must first respond to the leader. So every caller announces the URLs that its own list has for it, with the log index of
-that list. If the index is newer than the recipient's, responses go to the announced URLs.
-No other Raft message does.
+that list. If the index is newer than the recipient's, responses go to the announced URLs. All other Raft messages still
+go to the listed URLs.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -27,8 +27,11 @@ class Announcement(NamedTuple):
 
     @property
     def recency(self) -> tuple[int, int]:
-        """Sort key. A caller that has not applied its move yet announces the old URLs too, and ranks below one that
-        has: it may be a copy that was left at the old address."""
+        """Sort key that puts the newest announcement of a member last.
+
+        At the same index, the one with fewer URLs is newer. A caller that has not yet applied its change of URLs
+        announces the old ones too, and may be a copy of the member that was left at the old address.
+        """
         return self.as_of, -len(self.urls)
 
 
@@ -46,7 +49,7 @@ class AddressBook:
     def response_urls(self, caller: NodeId, announced: Announcement) -> tuple[str, ...]:
         """Return the URLs for responses to a caller, or nothing if those in `urls` apply.
 
-        A cluster that uses TLS between all members never responds without it.
+        If all listed URLs use TLS, announced URLs without TLS are ignored.
         """
         if announced.as_of <= self.as_of or announced.urls == tuple(self.urls.get(caller, ())):
             return ()

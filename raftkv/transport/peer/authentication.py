@@ -93,6 +93,7 @@ class LogThrottle:
         self._last: dict[object, float] = {}
 
     def allows(self, event: object) -> bool:
+        """Return whether an event may be logged now. If so, suppress it for the next interval."""
         now = asyncio.get_running_loop().time()
         if now - self._last.get(event, float("-inf")) < self._seconds:
             return False

@@ -13,8 +13,8 @@ logger = logging.getLogger(__name__)
 _KINDS = {re.sub("(?<=[a-z])(?=[A-Z])", "_", kind.__name__).lower(): kind for kind in get_args(Message)}
 """Each kind of message by its field in `peer_pb2.Message`, for example `request_vote`."""
 _FIELDS = {kind: (name, [field.name for field in fields(kind)[3:]]) for name, kind in _KINDS.items()}
-"""Name of that field for each kind of message, and the names of the kind's own fields, which are the same in both
-forms. The first three (sender, to and term) are common to all kinds."""
+"""For each class of message: its field in `peer_pb2.Message`, and the names of its own fields, which are the same in
+the dataclass and in protobuf. Sender, to and term are omitted, because all classes have them."""
 
 
 def encode_framed(message: Message) -> bytes:

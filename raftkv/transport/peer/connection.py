@@ -26,22 +26,23 @@ CONNECT_SECONDS = 5.0
 """Time to connect to one address, and then to receive the settings of the server. It excludes the name lookup."""
 PING_SECONDS = 5.0
 PONG_SECONDS = 3.0
-"""How long to wait for the response to a ping. A member that vanishes is noticed after the sum of these two."""
+"""How long to wait for the response to a ping. A member that vanishes is noticed after `PING_SECONDS` plus this
+time."""
 
 MAX_MESSAGE_BYTES = (1 << 32) - 1
 MAX_ANSWER_BYTES = 512 << 20
-"""Maximum size of a response: that of a message from an authenticated member."""
+"""Maximum size of a response. It equals the limit on a request from an authenticated member."""
 LAST_STREAM = 2**31 - 1
 """Highest stream ID of a connection."""
 _WINDOW_BYTES = 1 << 30
-"""Flow-control windows for responses. They are larger than any response, so that no stream ever waits for its own."""
+"""Flow-control windows for responses. They are larger than any response, so a stream never needs a WINDOW_UPDATE."""
 _UNLIMITED_WORK = 1 << 30
 
 Metadata = Sequence[tuple[str, str]]
 
 
 class PeerStream(SendQueue):
-    """One call.
+    """The HTTP/2 stream of one call to another member, and the response received so far.
 
     `ended` completes with the gRPC status, or None if the connection failed, and a text.
     """
@@ -66,7 +67,7 @@ class PeerStream(SendQueue):
 
 
 class PeerConnection(Http2Connection[PeerStream]):
-    """One connection and its calls.
+    """An HTTP/2 connection to another member, with its calls in progress.
 
     Once `open` is false, no new call is started, and the connection is closed when it has no calls left.
     """
@@ -157,7 +158,7 @@ class PeerConnection(Http2Connection[PeerStream]):
         if not flags & frames.ACK:
             self.write_frames(frames.frame(frames.PING, frames.ACK, 0, payload))
         elif self._timer is not None:
-            # The time of the event loop may not advance within an iteration.
+            # Use the system's clock, because the event loop's may not advance within an iteration.
             self._on_round_trip(time.monotonic() - self._pinged_at)
             self._timer.cancel()
             self._timer = self._loop.call_later(PING_SECONDS, self._ping)
@@ -178,7 +179,7 @@ class PeerConnection(Http2Connection[PeerStream]):
             self._timer = self._loop.call_later(PONG_SECONDS, self._judge)
 
     def _send_headers(self, path: str, metadata: Metadata) -> None:
-        """Start the call of the last stream."""
+        """Send the request headers of the newest stream."""
         secure = self._transport is not None and self._transport.get_extra_info("ssl_object") is not None
         headers = (
             (":method", "POST"),
@@ -243,8 +244,15 @@ class ClientStream(PeerConnection):
         on_writable: Callable[[], None],
         on_round_trip: Callable[[float], None] = lambda seconds: None,
     ) -> None:
-        """`on_writable` is called whenever `congested` becomes false, `on_round_trip` with the duration of each
-        answered ping (seconds)."""
+        """Prepare a call, which starts when `Dialer.connect` has connected it.
+
+        Args:
+            path: the gRPC method.
+            authority: the server's `host:port`.
+            metadata: additional request headers.
+            on_writable: called whenever `congested` may have become false.
+            on_round_trip: called with the duration of each answered ping (seconds).
+        """
         super().__init__(authority, on_round_trip)
         self._on_writable = on_writable
         self._path = path

@@ -16,7 +16,10 @@ REFRESH_SECONDS = 0.2
 
 
 class Resolver:
-    """Looks up a name for every connection, because members move, but runs only one lookup per name at a time."""
+    """Resolves the host names of members, with at most one lookup per name at a time.
+
+    A name is looked up again for every connection, because members move.
+    """
 
     def __init__(self) -> None:
         self._lookups: dict[str, asyncio.Future[list[str]]] = {}
@@ -56,6 +59,7 @@ def look_up(host: str) -> asyncio.Future[list[str]]:
         except Exception as error:
             found.set_exception(error)
 
-    # In a thread pool, slow lookups would delay each other, unrelated work and the exit of the process.
+    # Each lookup gets a daemon thread. In a pool, slow lookups would delay each other, unrelated work and the exit of
+    # the process.
     threading.Thread(target=work, name="lookup", daemon=True).start()
     return asyncio.wrap_future(found)

@@ -43,7 +43,14 @@ async def send_snapshot(
 ) -> None:
     """Send an InstallSnapshot message and its file. The receiver has installed the store when this returns.
 
-    `read` returns bytes of the file at an offset, up to a length.
+    Args:
+        url: the receiver's peer URL.
+        metadata: the headers that identify the cluster, the sender and the receiver.
+        message: the Raft message that describes the snapshot.
+        size_bytes: the size of the file.
+        read: returns bytes of the file, given an offset and a maximum length.
+        bytes_per_second: the limit on the average rate.
+        dial: opens the connection; by default, with the system's certificate authorities.
 
     Raises:
         ConnectionError: the stream is interrupted, or the receiver cannot use the store.
@@ -77,11 +84,11 @@ async def _send_data(
     digest = hashlib.sha256()
     started = loop.time()
     offset = 0
-    # At a low rate, the pause after a whole chunk would be taken for silence.
+    # Send smaller chunks at a low rate, or the pause after each could exceed the receiver's `SILENCE_SECONDS`.
     least = max(1, int(min(CHUNK_BYTES, rate * SILENCE_SECONDS / 10)))
     while offset < size_bytes and not call.ended.done():
-        # A read takes two event loop iterations, which are long on a busy leader. With reads of a fixed size, its log
-        # could grow faster than the store is sent.
+        # Read as much as the rate allows by now. A read takes two event loop iterations, which are long on a busy
+        # leader. With reads of a fixed size, its log could grow faster than the store is sent.
         due = int((loop.time() - started) * rate) - offset
         data = await read(offset, min(max(due, least), MAX_READ_BYTES))
         offset += len(data)
@@ -115,6 +122,12 @@ async def receive_snapshot(
     parts: AsyncIterable[bytes], sender: NodeId, member_id: NodeId, begin: Callable[[InstallSnapshot], Sink]
 ) -> bytes:
     """Receive a store from another member, and return the encoded response.
+
+    Args:
+        parts: the encoded `SnapshotPart` messages: the header, the data, and then its hash.
+        sender: the authenticated caller.
+        member_id: this member's ID.
+        begin: called with the Raft message, and returns where to write the store.
 
     Raises:
         StatusError: the data is damaged or does not belong to the message, the sender is silent, or the sink fails.

@@ -1,19 +1,19 @@
 """Raft messages between members: one gRPC stream per peer and direction.
 
-Messages sent together leave together. A stream has two lanes, `bulk` for messages with log entries and `urgent` for all
-others. The urgent lane is sent first, so a heartbeat waits for one batch at most. Each lane keeps its order: Raft
-tolerates any order, but rejects an append that overtakes another, which costs a round trip.
+The messages of one `send` are batched per peer. A stream has two queues, called lanes: `bulk` for messages with log
+entries and `urgent` for all others. The urgent lane is sent first, so a heartbeat waits for one batch at most. Each
+lane keeps its order: Raft tolerates any order, but rejects an append that overtakes another, which costs a round trip.
 
 Sending never blocks, and memory use is limited. A full lane drops the newest message, so that the remaining ones are
 contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
 because only the latest heartbeat or vote request matters. A failed attempt to connect empties the bulk lane, including
-forwarded writes, unless the peer has called meanwhile. A loss is reported once, and again only after messages have
-flowed.
+forwarded writes, unless the peer has opened its own stream meanwhile. A loss is reported to `on_unreachable` once, and
+again only after messages have flowed.
 
 A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
-one with the new commit index. The next entry carries that index as well, so during such a series the silent append
-waits up to `COMMIT_DELAY_SECONDS` for it. It does not wait if the follower forwards writes, and any other message
-to the follower ends the wait.
+one (which gets no response) with the new commit index. The next entry carries that index as well, so during such a
+series the silent append waits up to `COMMIT_DELAY_SECONDS` for it. It does not wait if the follower forwards writes,
+and any other message to the follower ends the wait.
 
 A peer counts as down when its own stream has ended and the attempt to open ours has failed. Its last messages have been
 delivered by then. Any failure counts, because a proxy accepts the connection to a dead process and then closes it.
@@ -92,13 +92,22 @@ class PeerTransport:
         on_removed: Callable[[], None] = lambda: None,
         dial: Dialer | None = None,
     ) -> None:
-        """There are no peers until `update`. Callbacks run in the event loop, never within `send`, except for
-        `on_snapshot`, which gets messages that do not travel on these streams.
+        """Create a transport, which has no peers until `update`.
 
-        `on_messages` gets all messages that arrived together. `admit` is awaited before the first message of a stream
-        is accepted, and its error ends the stream. A removed member is refused with an explanation; `on_removed` is
-        called when this member is refused for that reason. `on_down` is called, perhaps repeatedly, while a peer is
-        down.
+        Callbacks run in the event loop. Only `on_snapshot` is called from within `send`.
+
+        Args:
+            cluster_id: the ID of this member's cluster.
+            member_id: this member's ID.
+            on_messages: called with all messages that arrived together.
+            on_unreachable: called when messages to a peer may have been lost.
+            admit: awaited before the first message of a peer's stream is accepted. Its error ends the stream.
+            rng: the source of jitter for the backoff between attempts to connect.
+            on_down: called, perhaps repeatedly, while a peer is down.
+            on_snapshot: called with each outgoing InstallSnapshot, which does not travel on these streams.
+            is_removed: returns whether a member was removed. Its calls are then refused with that explanation.
+            on_removed: called when a peer refuses this member because it was removed.
+            dial: opens connections; by default, with the system's certificate authorities.
         """
         self._cluster_id = cluster_id
         self._member_id = member_id
@@ -151,7 +160,8 @@ class PeerTransport:
         """
         if self._closed:
             return
-        # A member that has rejoined finds its former ID at its own URLs, until it has applied the replacement.
+        # Never connect to our own URLs. A member that has rejoined finds its former ID at its own URLs, until it has
+        # applied the replacement.
         self._own_urls = addresses.own.urls or self._own_urls
         peers = {peer: urls for peer, urls in addresses.urls.items() if tuple(urls) != self._own_urls}
         moved = addresses.own.urls != self._addresses.own.urls
@@ -171,7 +181,7 @@ class PeerTransport:
         self._route_responses()
 
     def _route_responses(self) -> None:
-        """Keep a stream to the announced address of each caller that knows better than this member where it is."""
+        """Keep a stream to the announced address of each caller whose URLs are newer than those in our member list."""
         wanted = self._addresses.moved(self._incoming.values())
         for peer in sorted(self._responses):
             if self._responses[peer].urls != wanted.get(peer):
@@ -238,7 +248,8 @@ class PeerTransport:
         for reader in self._incoming:
             reader.cancel()
         for stream in (*self._leaving, *self._streams.values(), *self._responses.values()):
-            # A leader that has removed itself has no later chance to announce that commit.
+            # Send any delayed commit index: a leader that has removed itself has no later chance to announce that
+            # commit.
             stream.send_delayed()
             self._retire(stream)
         for timer in self._leaving.values():
@@ -250,7 +261,12 @@ class PeerTransport:
             await asyncio.gather(*self._closing, return_exceptions=True)
 
     async def admit(self, context: Context) -> NodeId:
-        """Return the member that makes this call, and refuse other callers."""
+        """Return the member that makes this call, and refuse other callers.
+
+        Raises:
+            StatusError: the caller belongs to another cluster, addresses another member, was removed, or is not
+                admitted.
+        """
         sender = self._authenticator.sender(context)
         self._check_not_removed(sender)
         await self._admit(sender)
@@ -272,7 +288,8 @@ class PeerTransport:
             sender = await self.admit(context)
         finally:
             self._waiting.remove(caller)
-        # Bitnami's scripts take etcd's phrase as proof of membership. An outgoing stream may still be refused.
+        # Bitnami's scripts look for this phrase of etcd as proof of membership. It is logged for incoming streams,
+        # because an outgoing one may still be refused after it has connected.
         logger.info("established TCP streaming connection with remote peer %x", sender)
         reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, sender, context.peer)))
         self._incoming[reader] = caller
@@ -347,7 +364,7 @@ class _Stream:
         self.forwarded_at = self._committed_at = -math.inf
         """Times of the last write that the peer forwarded, and of the last silent append (monotonic, seconds)."""
         self._in_series = False
-        """Whether the last entries closely followed the previous commit."""
+        """Whether the last entries were sent within `COMMIT_DELAY_SECONDS` of a silent append, so more are likely."""
         self._delayed: tuple[Message, asyncio.TimerHandle] | None = None
 
     def start(self) -> None:
@@ -359,7 +376,7 @@ class _Stream:
         return self._call is not None
 
     def peer_is_up(self) -> None:
-        """End the backoff: an election may need this stream before it is over."""
+        """Reconnect now, because the peer has opened its own stream. An election should not wait for the backoff."""
         self.refused = False
         self._called.set()
 
@@ -399,7 +416,7 @@ class _Stream:
         if not self.connected:
             full = len(lane) >= MAX_WAITING_MESSAGES
         elif is_bulk:
-            # A single message that exceeds the limit must be sent, or the follower would never get it.
+            # The new message's size is left out: one that alone exceeds the limit must still reach the follower.
             full = self._bulk_bytes >= MAX_BULK_BYTES
         else:
             full = len(lane) >= MAX_URGENT_MESSAGES
@@ -440,7 +457,7 @@ class _Stream:
     def _report(self) -> None:
         if not self._reported:
             self._reported = True
-            # Not within `put`: the caller may be in the middle of producing messages.
+            # Defer the callback, because the caller of `send` may be in the middle of producing messages.
             asyncio.get_running_loop().call_soon(self._transport.on_unreachable, self.peer)
 
     async def _run(self) -> None:
@@ -460,7 +477,8 @@ class _Stream:
                 logger.warning("the stream to member %x failed", self.peer, exc_info=True)
                 problem = str(error)
             was_connected, self._call = self.connected, None
-            # A peer that was down may return with another problem, such as a wrong certificate.
+            # Log at INFO whenever the problem changes: a peer that was down may return with another problem, such as a
+            # wrong certificate.
             level = logging.INFO if was_connected or last_problems.get(url) != problem else logging.DEBUG
             last_problems[url] = problem
             logger.log(level, "no stream to member %x at %s: %s", self.peer, target, problem)
@@ -471,12 +489,13 @@ class _Stream:
                 transport.disconnections[self.peer] += 1
                 self._forget()
                 self._called.clear()
-                # The next attempt shows whether the peer has died, so only a short-lived stream is followed by a pause.
+                # Reconnect immediately, to find out whether the peer has died. Pause only after a short-lived stream.
                 pause = backoff.next_delay() - (time.monotonic() - began)
             else:
                 self.refused = not self._called.is_set()
                 if self.refused:
-                    # A peer that restarts would conclude from old entries that it needs no snapshot.
+                    # Drop the queued entries. A peer that restarts would conclude from old entries that it needs no
+                    # snapshot.
                     self._forget_bulk()
                 transport.check_down(self.peer)
                 pause = backoff.next_delay() * transport.rng.uniform(0.5, 1.5)

@@ -33,7 +33,14 @@ class ConnectionPool:
         self._closed = False
 
     async def call(self, url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
-        """Call a method and return its response; `timeout` in seconds.
+        """Call a method at a URL, and return its encoded response.
+
+        Args:
+            url: the member's peer URL.
+            path: the gRPC method.
+            request: the encoded request message.
+            metadata: additional request headers.
+            timeout: the time limit, including the time to connect (seconds).
 
         Raises:
             StatusError: the call fails.
@@ -63,7 +70,7 @@ class ConnectionPool:
         return outcome
 
     async def _connect(self, url: str) -> UnaryConnection | OSError:
-        """Return the error instead of raising it, because no call may be waiting any more."""
+        """Open a connection. An error is returned instead of raised, because all callers may have stopped waiting."""
         connection = UnaryConnection(urlsplit(url).netloc)
         self._made = [connection, *(made for made in self._made if not made.closed)]
         try:
@@ -93,18 +100,31 @@ class PeerClient:
         url: Callable[[NodeId], str | None],
         dial: Dialer | None = None,
     ) -> None:
-        """`url` returns where to call a member, or None if it is unknown."""
+        """Create a client, which connects to each member at its first call.
+
+        Args:
+            cluster_id: the ID of this member's cluster.
+            member_id: this member's ID.
+            url: returns where to call a member, or None if it is unknown.
+            dial: opens connections; by default, with the system's certificate authorities.
+        """
         self._cluster_id = cluster_id
         self._member_id = member_id
         self._url = url
         self._connections = ConnectionPool(dial or Dialer())
 
     async def call(self, peer: NodeId, path: str, request: bytes, timeout: float) -> bytes:
-        """Call a method of a member; `timeout` in seconds.
+        """Call a method of a member, and return its encoded response.
+
+        Args:
+            peer: the member's ID.
+            path: the gRPC method.
+            request: the encoded request message.
+            timeout: the time limit, including the time to connect (seconds).
 
         Raises:
             NotLeader: that member does not lead.
-            ConnectionError: there is no response, or an invalid one.
+            ConnectionError: there is no valid response, or the call fails with any other status.
         """
         url = self._url(peer)
         if url is None:
