@@ -20,7 +20,8 @@ _LOG_LINES = 20
 class _PlainImports:
     """Finds the modules of raftkv without pytest's import hook.
 
-    pytest rewrites the assertions in every package that has a plugin. For all of raftkv, that takes several seconds.
+    pytest rewrites the assertions in every package that has a plugin. This finder avoids that, because rewriting all of
+    raftkv takes several seconds.
     """
 
     def __init__(self, rewriter: object) -> None:

@@ -6,7 +6,18 @@
             print(cluster.leader())  # b or c
 
 `MemberGroup` starts members without faults. `raftkv cluster`, the tests of raftkv and its benchmarks all use it.
-`raftkv.testing.workload` has clients that record their operations, and checks of what they recorded.
+
+In reading order:
+
+    endpoints, embedded          the base class that creates clients, and a member inside the test process
+    program, addresses, process  one member as a process: what it runs, where it listens, how to control it
+    group                        several processes that form a cluster
+    cluster, faults, damage      a group with faults, the handle of a fault, and damage to files
+    links, namespaces, proxies   the interface of a network with faults, and its two implementations
+    pipe, tap, messages          how a proxy applies faults to bytes and to single Raft messages
+    workload, checkers           clients that record their operations, and checks of what they recorded
+    command, layout, supervisor  the `raftkv cluster` command
+    waiting, loop_thread         waiting for a condition, and an event loop in a thread
 """
 
 from raftkv.testing.addresses import Ports

@@ -31,7 +31,7 @@ HEARTBEAT_MS, ELECTION_MS = 50, 500
 Parties = MemberRef | Iterable[MemberRef]
 """A member, its name, `CLIENTS`, or several of these."""
 _QUORUM_SECONDS = 10.0
-"""Time to wait for a leader where other faults may prevent one."""
+"""Timeout of a step that needs a quorum, while other active faults may prevent a quorum."""
 _FAILPOINTS_LOCK = threading.Lock()
 
 
@@ -58,11 +58,21 @@ class Cluster(MemberGroup):
     ) -> None:
         """Start a cluster, and wait until all its members are ready.
 
-        The `network` of proxies needs no privileges, and `seed` determines its random decisions and those of `damage`.
-        Namespaces drop real packets, and need Linux, root, `ip` and `iptables`. `MemberGroup` explains the other
-        arguments.
+        With `peer_tls`, or with another `program`, proxies cannot read Raft messages, so faults of single messages have
+        no effect.
 
-        With `peer_tls`, or with another `program`, proxies cannot read Raft messages, so their faults have no effect.
+        Args:
+            members: the number of members.
+            flags: additional arguments of every member, such as `["--snapshot-count", "100"]`.
+            network: how faults of links are caused. Proxies need no privileges. Namespaces drop real packets, and need
+                Linux, root, `ip` and `iptables`.
+            directory: where data and logs are kept; by default, a temporary directory that `close` removes.
+            seed: determines the random decisions of the proxies and of `damage`; random by default.
+            program: the server that the members run.
+            tls: if set, the client URLs use https, and the cluster's clients use these settings. `flags` must name the
+                members' certificates.
+            peer_tls: whether the peer URLs use https. `flags` must name the members' certificates.
+            start: False leaves the start to `start()`, so that single members can be given other flags first.
 
         Raises:
             ValueError: an argument is not valid.
@@ -101,7 +111,8 @@ class Cluster(MemberGroup):
         return self.directory.absolute() / f"{name}.failpoints"
 
     def _still_leads(self, leader: MemberProcess, options: dict[str, Any]) -> bool:
-        # Followers report a leader that was cut off until their election timeout. A read needs a quorum now.
+        # Confirm with a linearizable read, which needs a quorum. Followers keep reporting a leader that was cut off
+        # until their election timeout.
         with leader.client(direct=True, **options) as client:
             client.get("ready")
             return client.admin.status().is_leader
@@ -127,7 +138,8 @@ class Cluster(MemberGroup):
         Raises:
             MemberExited: a member has exited by itself.
         """
-        # Members start with working disks and links. Only then is there a quorum to replace members and clear alarms.
+        # Restore disks and links first, then restart members. Replacing wiped members and clearing alarms come last,
+        # because they need a quorum.
         order = {"kill": 1, "failpoint": 1, "wipe": 2, "full_disk": 3}
         for member in self.members:
             self._failpoints_file(member.name).unlink(missing_ok=True)
@@ -168,7 +180,10 @@ class Cluster(MemberGroup):
         return self._begin("kill", victim, lambda: self._revive(victim, "kill"), victim)
 
     def kill_leader(self) -> ActiveFault:
-        """Wait for a leader and kill it, without waiting for the next one. It is the `member` of the result."""
+        """Wait for a leader and kill it, without waiting for the next one.
+
+        The `member` of the returned fault is the killed leader.
+        """
         return self.kill(self.leader())
 
     def restart(self, member: MemberRef) -> None:
@@ -208,7 +223,8 @@ class Cluster(MemberGroup):
             fault.dismiss()
 
     def _revive(self, member: MemberProcess, ending: str = "") -> None:
-        """Start a member that is down, unless a fault keeps it down that is not of the kind `ending`."""
+        """Start a member that is down, unless a kill or wipe is still active. Faults of the kind `ending` are being
+        undone, and do not count."""
         if (
             member in self.members
             and not member.running()
@@ -240,13 +256,22 @@ class Cluster(MemberGroup):
     def delay(
         self, seconds: float, source: Parties | None = None, target: Parties | None = None, *, jitter: float = 0.0
     ) -> ActiveFault:
-        """Delay the data from `source` to `target`, each by default all members, and keep its order. `jitter` adds a
-        random time of up to that many seconds."""
+        """Delay the data from `source` to `target`, and keep its order. Needs the network of proxies.
+
+        Args:
+            seconds: the one-way delay.
+            source: the senders; by default, all members.
+            target: the receivers; by default, all members.
+            jitter: the maximum random time that is added to the delay (seconds).
+        """
         undo = self._proxies.delay(self._between(source, target), _duration(seconds), _duration(jitter))
         return self._begin("delay", f"{source or 'members'} -> {target or 'members'} by {seconds:g} s", undo)
 
     def lose_packets(self, probability: float) -> ActiveFault:
-        """Lose packets of members and clients. Proxies cannot lose a part of a stream, and break it instead."""
+        """Lose packets of members and clients.
+
+        Proxies see TCP streams and not packets, so they break the connection instead.
+        """
         return self._begin("lose_packets", f"{probability:.0%}", self._links.lose_packets(_probability(probability)))
 
     def _parties(self, parties: Parties | None) -> list[str]:
@@ -358,6 +383,12 @@ class Cluster(MemberGroup):
         """Damage one of a member's files, as `damage_file` describes. This cannot be undone: the member must find the
         damage and repair it.
 
+        Args:
+            member: the member, which may be running.
+            file: the kind of file: `log`, `vote`, `extent`, `known-peers`, `manifest` or `segment`.
+            fault: `flip`, `zero`, `stale`, `truncate` or `delete`.
+            earlier: an earlier result of `copy_files`, from which `stale` takes its block.
+
         Raises:
             TimeoutError: the member has no such file.
         """
@@ -386,7 +417,7 @@ class Cluster(MemberGroup):
             with _FAILPOINTS_LOCK:
                 draft = path.with_suffix(".draft")
                 draft.write_text(change(path.read_text() if path.exists() else "\n"))
-                # The member must never read half of the file.
+                # Replace the file atomically, because the member may read it at any time.
                 draft.replace(path)
 
         edit(lambda text: text + line)
@@ -394,7 +425,10 @@ class Cluster(MemberGroup):
 
     @contextlib.contextmanager
     def _if_quorum(self) -> Iterator[float]:
-        """Yield the timeout of a step that needs a quorum. If other faults may prevent one, the step may fail."""
+        """Yield the timeout (seconds) of a step that needs a quorum.
+
+        While other faults are active, there may be no quorum, so the timeout is short and a TimeoutError is ignored.
+        """
         if len(self.faults) > 1:
             with contextlib.suppress(TimeoutError):
                 yield _QUORUM_SECONDS

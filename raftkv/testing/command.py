@@ -135,7 +135,7 @@ def _receive_signals() -> list[int]:
     received: list[int] = []
 
     def receive(number: int, _: object) -> None:
-        # When a terminal closes, both the shell and the kernel send SIGHUP.
+        # A repeated SIGHUP does not count: when a terminal closes, both the shell and the kernel send one.
         if received and number in (signal.SIGINT, signal.SIGTERM):
             raise KeyboardInterrupt
         received.append(number)
@@ -157,6 +157,6 @@ def _welcome(group: MemberGroup, restart_seconds: float) -> str:
 
 
 def _say(text: str) -> None:
-    # If the terminal or the pipe is closed, the members must still be stopped. Their logs are in files as well.
+    # Ignore a closed terminal or pipe, because the members must still be stopped. Their logs are in files as well.
     with contextlib.suppress(StreamError):
         print(text)

@@ -53,6 +53,13 @@ def damage_file(data: Path, file: str, fault: str, rng: random.Random, earlier: 
     `flip` inverts one bit. `zero` and `stale` overwrite a block. A stale block comes from the `earlier` version of the
     file. If that is the same or missing, it comes from another file, like a block that the file system has reused.
 
+    Args:
+        data: the member's data directory.
+        file: the kind of file, a key of `FILES`.
+        fault: one of `FAULTS`.
+        rng: chooses the file and the position.
+        earlier: an earlier result of `copy_files`, for `stale`.
+
     Raises:
         ValueError: `file` is not in `FILES`, or `fault` not in `FAULTS`.
         TimeoutError: there is no such file.
@@ -80,7 +87,7 @@ def _read(data: Path, file: str) -> dict[Path, bytes]:
     """Return the bytes in use of each file of a kind that has any."""
     paths = list((data / "member").glob(FILES[file]))
     if file == "segment":
-        # A start removes the segments that the manifest does not name.
+        # Skip segments that the manifest does not name: the member deletes them at its next start.
         with contextlib.suppress(FileNotFoundError, StoreDamaged):
             manifest = decode_manifest(MANIFEST, (data / "member" / FILES["manifest"]).read_bytes())
             named = {(manifest.generation, segment.serial) for segment in manifest.segments}

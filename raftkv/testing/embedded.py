@@ -49,6 +49,7 @@ class EmbeddedMember(Endpoints):
 async def _start(member: MemberServer) -> None:
     async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
         await member.start()
-        # Some clients replace their endpoints with those of the member list, so these must have been published.
+        # Wait until the member has published its client URLs, because some clients take their endpoints from the member
+        # list.
         while not all(one.clientURLs for one in member.replica.state.membership.members):
             await asyncio.sleep(0.001)

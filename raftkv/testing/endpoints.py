@@ -9,7 +9,7 @@ from raftkv.client._core.tls import ClientTls
 
 
 class Endpoints(ABC):
-    """Members that serve clients until `close()` or the end of a `with` block."""
+    """Base class of test servers: it creates their clients, and cleans up at `close()` or the end of a `with` block."""
 
     def __init__(self, tls: ClientTls | None = None) -> None:
         self._tls = tls
@@ -33,7 +33,7 @@ class Endpoints(ABC):
         return dict.fromkeys(("ETCD_ENDPOINTS", "ETCDCTL_ENDPOINTS", "RAFTCTL_ENDPOINTS"), urls)
 
     def client(self, **options: Any) -> Client:
-        """Return a client of all members, with the options of `Client`. It is closed with them at the latest."""
+        """Return a client of all members, with the options of `Client`. `close()` also closes this client."""
         return self._exit.enter_context(Client(self.endpoints, **self._client_options | options))
 
     def async_client(self, **options: Any) -> AsyncClient:

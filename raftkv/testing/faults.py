@@ -12,6 +12,14 @@ class ActiveFault:
     """A fault that is in effect until `undo()`, the end of its `with` or `async with` block, or `Cluster.heal()`."""
 
     def __init__(self, kind: str, details: str, undo: Undo, member: MemberProcess | None = None) -> None:
+        """Create the handle of a fault that is already in effect.
+
+        Args:
+            kind: the name of the method of `Cluster` that caused the fault.
+            details: the text that follows the kind in the fault's description.
+            undo: ends the fault.
+            member: the affected member, if there is exactly one.
+        """
         self.kind = kind
         """Name of the method of `Cluster` that caused the fault, such as `kill`."""
         self.active = True

@@ -44,14 +44,16 @@ class MemberGroup(Endpoints):
     ) -> None:
         """Start members named m0, m1 and so on, and wait until all are ready.
 
-        Every member runs `program` with the additional `flags`, such as `["--snapshot-count", "100"]`. Data and logs
-        are kept in `directory`; by default, a temporary one is used and removed at the end. `network` chooses the
-        addresses, by default free ports on loopback, and is closed with the group.
-
-        With `tls`, the client URLs use https, and all clients made here use these settings. With `peer_tls`, the peer
-        URLs use https. In both cases, `flags` must name the certificates of the members.
-
-        `start=False` leaves the start to `start()`, so that single members can be given other flags first.
+        Args:
+            members: the number of members.
+            flags: additional arguments of every member, such as `["--snapshot-count", "100"]`.
+            program: the server that the members run.
+            directory: where data and logs are kept; by default, a temporary directory that `close` removes.
+            network: chooses the addresses, by default free ports on loopback. It is closed with the group.
+            tls: if set, the client URLs use https, and the group's clients use these settings. `flags` must name the
+                members' certificates.
+            peer_tls: whether the peer URLs use https. `flags` must name the members' certificates.
+            start: False leaves the start to `start()`, so that single members can be given other flags first.
 
         Raises:
             ValueError: an argument is not valid.
@@ -167,7 +169,7 @@ class MemberGroup(Endpoints):
         return until(found, f"one of {asked} leads a quorum", timeout)
 
     def _still_leads(self, leader: MemberProcess, options: dict[str, Any]) -> bool:
-        """Return whether the member that a majority follows can reach it. Without faults of links, it can."""
+        """Return whether the reported leader can still reach a quorum. Always true here, where links have no faults."""
         return True
 
     def followers(self) -> list[MemberProcess]:

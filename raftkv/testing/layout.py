@@ -11,7 +11,7 @@ DEFAULT_MEMBERS, MAX_MEMBERS = 3, 9
 MAX_FIRST_PORT = 65536 - 2 * MAX_MEMBERS
 LAYOUT_FILE = "cluster.json"
 _DEFAULT_CLIENT_PORTS = (2379, 22379, *range(32379, 32379 + 2 * (MAX_MEMBERS - 2), 2))
-"""The first three are those of docker-compose.yml. All are below the ports that Linux uses for outgoing connections."""
+"""Client port of each member. The first three match docker-compose.yml, and all are below Linux's ephemeral ports."""
 _OTHER_DIRECTORY = "choose another --data-dir for a new cluster"
 
 

@@ -41,8 +41,10 @@ class Links(NetworkLayout, Protocol):
 
 
 class Loopback:
-    """A `NetworkLayout` in which members connect directly. The first members get the given `ports`, the others free
-    ones."""
+    """A `NetworkLayout` in which members connect to each other directly.
+
+    The first members get the given `ports`, and any further members get free ports.
+    """
 
     def __init__(self, ports: Iterable[Ports] = ()) -> None:
         self._given = iter(ports)

@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 class _RealTimeLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
-        # A timer that was set under a frozen `time.monotonic` would be due decades later.
+        # Use the real clock: a timer that was set while a test froze `time.monotonic` would be due decades later.
         return real_monotonic()
 
 

@@ -52,7 +52,10 @@ def any_message(envelope: Envelope) -> bool:
 
 @dataclass(eq=False)
 class MessageRule:
-    """The fate of the messages that `where` selects. `seconds` is the maximum delay of a late one."""
+    """A fault that gives each message selected by `where` this `fate`, with this `probability`.
+
+    `seconds` is the maximum delay of a late message.
+    """
 
     fate: Fate
     probability: float
@@ -75,7 +78,7 @@ class MessageRouter:
         self._is_cut = is_cut
 
     def route(self, envelope: Envelope, deliver: Callable[[], None]) -> None:
-        """Call `deliver` whenever a copy of the message is due."""
+        """Apply cuts and rules to a message, and report it. `deliver` is called for each copy, when it is to arrive."""
         fate: Fate = "delivered"
         if self._is_cut(envelope.sender.name, envelope.receiver.name):
             fate = "cut"
@@ -112,6 +115,7 @@ class MessageRouter:
         try:
             return function(envelope)
         except Exception as error:
-            # Otherwise a mistake in a test would break the connection, and look like a fault of the network.
+            # Keep the error until the cluster closes. Raised here, a mistake in a test would break the connection, and
+            # look like a fault of the network.
             self.error = self.error or error
             return None

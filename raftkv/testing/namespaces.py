@@ -1,6 +1,7 @@
 """Runs each member in its own network namespace, connected by a bridge. iptables drops packets to simulate faults.
 
-All names contain the process ID, so that the next run can find and remove what a killed run has left behind.
+The names of namespaces and interfaces contain the process ID, so that the next run can find and remove what a killed
+run has left behind.
 """
 
 import contextlib
@@ -32,7 +33,7 @@ def _run(*command: str, text: str = "") -> str:
 
 
 def _new_name() -> str:
-    """Return a name for a namespace or an interface, which may have 15 characters."""
+    """Return a name for a namespace or an interface, within Linux's limit of 15 characters."""
     return f"{_TAG}{os.getpid()}-{next(_numbers) % 10_000}"
 
 
@@ -48,14 +49,14 @@ class Namespaces:
         self._bridge = _new_name()
         self._namespaces: dict[str, str] = {}
         self._rules: list[tuple[str, str]] = []
-        """The name of a member or `MEMBERS`, and the chain and conditions of packets to drop there."""
+        """Active DROP rules: where each applies (a member's name or `MEMBERS`), and its chain and conditions."""
         self._lock = threading.Lock()
         try:
             _run("iptables-restore", "--version")
             _remove_leftovers()
             _run("ip", "link", "add", self._bridge, "type", "bridge")
             taken = _run("ip", "-4", "-o", "addr")
-            # At random, because another run may be choosing at the same time.
+            # Choose a free subnet at random, because another run may be choosing at the same time.
             self._net = random.SystemRandom().choice(
                 [f"{_NET}.{n}" for n in range(256) if f" {_NET}.{n}." not in taken]
             )

@@ -27,6 +27,7 @@ class LinkFaults:
         self._rng = rng
 
     def is_cut(self, source: str, target: str) -> bool:
+        """Return whether the direction from `source` to `target` is cut."""
         return any(_contains(links, source, target) for links in self.cuts)
 
     def delay(self, source: str, target: str) -> float:
@@ -62,7 +63,10 @@ class Pipe:
         self._moved = asyncio.Event()
 
     async def pump(self, reader: asyncio.StreamReader, forward: Callable[[bytes], None]) -> None:
-        """Pass all data to `forward`, which uses `send`. Return when the end of the data has passed the link."""
+        """Pass all data of `reader` to `forward`, which must call `send` with what is to be delivered.
+
+        Return after the end of the stream or a simulated loss, once the queue is empty.
+        """
         with contextlib.suppress(OSError):
             while data := await reader.read(_READ_BYTES):
                 if self._faults.loses():
@@ -71,7 +75,7 @@ class Pipe:
                 forward(data)
                 await self._writer.drain()
                 await self._wait_below(_QUEUED_CHUNKS)
-        # The end of a connection is also a packet that can be lost.
+        # Queue an empty chunk in place of the FIN packet, so that cuts and delays also hold back the close.
         self.send(b"")
         await self._wait_below(1)
 

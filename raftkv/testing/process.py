@@ -42,7 +42,18 @@ class MemberProcess:
         tls: ClientTls | None = None,
         peer_tls: bool = False,
     ) -> None:
-        """Describe a member whose data and log are in `directory`. `MemberGroup` explains the other arguments."""
+        """Configure a member without starting it.
+
+        Args:
+            name: the member's `--name`.
+            directory: the parent of its data directory and its log file.
+            address: where it listens, and what it advertises.
+            flags: additional arguments of the program.
+            program: the server to run.
+            environment: additional environment variables.
+            tls: if set, the client URL uses https, and `client` uses these settings.
+            peer_tls: whether the peer URL uses https.
+        """
         self.name = name
         self.directory = directory
         self.endpoint = f"{address.host}:{address.advertised.client}"
@@ -203,7 +214,7 @@ class MemberProcess:
             MemberExited: the member has exited.
             TimeoutError: the member is not ready in time.
         """
-        # A client would wait longer between its attempts to connect.
+        # Poll the port first, which is faster than the client's backoff between attempts to connect.
         self.wait_listening()
         with self.client(direct=True, timeout=5.0, **options) as client:
 
@@ -225,7 +236,10 @@ class MemberProcess:
             self._paused = number == SIGSTOP
 
     def pause(self) -> None:
-        """Stop the process with SIGSTOP, and wait until all its threads have stopped: system calls end first."""
+        """Stop the process with SIGSTOP, and wait until all its threads have stopped.
+
+        A thread may first have to finish a system call.
+        """
         self.signal(SIGSTOP)
         until(lambda: not self.running() or is_stopped(self.pid), f"{self} is paused", pause=0.002)
 
@@ -246,7 +260,7 @@ class MemberProcess:
 
 
 def reported_leader(members: Iterable[MemberProcess], voters: int, **options: Any) -> MemberProcess | None:
-    """Return the one of `members` that a majority of `voters` follows.
+    """Return the member that a majority reports as its leader. `voters` is the number of voters in the cluster.
 
     Only `members` are asked, with the options of `Client`. None: there is no such leader at the moment.
     """

@@ -28,7 +28,7 @@ class Program:
 
     @classmethod
     def python(cls, module: str, **environment: str) -> "Program":
-        """Return a module that runs on this interpreter. The working directory is not searched for it."""
+        """Return a program that runs a module with this interpreter, without searching the working directory."""
         return cls((sys.executable, "-P", "-m", module), environment)
 
 
@@ -58,6 +58,7 @@ def spawn(command: Sequence[str], variables: Mapping[str, str], output: IO[bytes
         started.set_result(process)
         processes.wait_for_child(process.pid)
 
-    # The member may depend on the thread that starts it, and the caller's thread may end at any time.
+    # Start the member from a thread that lives as long as it does. Linux sends the parent-death signal when the
+    # starting thread ends, and the caller's thread may end at any time.
     threading.Thread(target=parent, name="raftkv-member", daemon=True).start()
     return started.result()

@@ -1,6 +1,6 @@
 """TCP proxies on loopback in front of each member's ports. They need no privileges.
 
-The caller is identified by the process that owns the other end of the connection.
+All connections come from loopback, so a proxy finds the calling member by the process that owns the other socket.
 """
 
 import asyncio
@@ -27,7 +27,10 @@ class Proxies:
     """`Links` made of proxies for both ports of each member. All their state belongs to a thread of their own."""
 
     def __init__(self, seed: int, *, taps: bool = True) -> None:
-        """Without `taps`, data passes unread: faults of messages have no effect, and the members may be etcd's."""
+        """Start the thread of the proxies. `seed` determines their random decisions.
+
+        Without `taps`, data passes unread: faults of messages have no effect, and the members may be etcd's.
+        """
         self._taps = taps
         rng = random.Random(seed)
         self._faults = LinkFaults(rng)
@@ -58,7 +61,8 @@ class Proxies:
         async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
                 caller = await self._owner(*_ports(writer)) if peers else None
-                # A member that has already closed its connection is not found, and its data must not bypass a fault.
+                # Drop a peer connection without a known owner. It may be from a member that has already closed it, and
+                # its data must not bypass that member's faults.
                 if caller or not peers:
                     await self._serve(caller, self._members[name], inner, reader, writer)
 
@@ -157,11 +161,11 @@ class Proxies:
         async def close_sockets() -> None:
             for listener in self._listeners:
                 asyncio.get_running_loop().remove_reader(listener)
-            # An accepted connection reaches its handler a few iterations later, and only the handler closes it.
+            # Let accepted connections reach their handlers, which takes a few iterations: only a handler closes them.
             for _ in range(10):
                 await asyncio.sleep(0)
             self._sockets.close()
-            # A closed transport keeps its socket until its data is sent, which a client that does not read prevents.
+            # Abort transports with unsent data. They would keep their sockets open as long as the client does not read.
             for transport in self._transports:
                 if transport.get_write_buffer_size():
                     transport.abort()

@@ -8,7 +8,10 @@ from raftkv.testing.process import MemberProcess
 
 
 class Supervisor:
-    """Supervises a member that has not started yet. `say` receives lines that begin with the member's name."""
+    """Prints the log of one member, and restarts the member `restart_seconds` after it was killed.
+
+    Create it before the member starts. `say` receives lines that begin with the member's name.
+    """
 
     def __init__(self, member: MemberProcess, restart_seconds: float, say: Callable[[str], None]) -> None:
         self._member = member

@@ -28,11 +28,20 @@ _PREFIX = struct.Struct("!xI")
 
 
 class MessageTap:
-    """A connection from `sender` to the peer port of `receiver`. `forth` leads to the receiver, `back` from it."""
+    """Intercepts the Raft messages on one proxied connection between two members."""
 
     def __init__(
         self, sender: MemberProcess, receiver: MemberProcess, router: MessageRouter, forth: Pipe, back: Pipe
     ) -> None:
+        """Tap a connection on which no data has passed yet.
+
+        Args:
+            sender: the member that opened the connection.
+            receiver: the member that accepted it.
+            router: decides what happens to each message.
+            forth: the pipe to the receiver.
+            back: the pipe to the sender.
+        """
         self._envelope = partial(Envelope, sender, receiver)
         self._router = router
         self._forth, self._back = forth, back
@@ -40,14 +49,14 @@ class MessageTap:
         self._opaque = False
         """Whether the connection uses TLS or HTTP/1.1, and so is passed on unread."""
         self._path: str | None = None
-        """The method of the first call, once known. Empty: there is nothing more to read."""
+        """The method of the first call, once known. Empty after a snapshot's first part: the rest passes unread."""
         self._from_sender, self._from_receiver = bytearray(), bytearray()
         self._received, self._unsent = bytearray(), bytearray()
         self._due: list[peer_pb2.Message] = []
         self._owed_bytes = 0
         self._initial_window = _WINDOW_BYTES
         self._credit = {0: _WINDOW_BYTES, _STREAM: 0}
-        """The receiver's window of the connection, and that of the stream without `_initial_window` (bytes)."""
+        """The receiver's windows (bytes) by stream ID; 0 is the connection. The stream's excludes `_initial_window`."""
         self._numbers = itertools.count()
         self._newest = 0
 
@@ -65,7 +74,8 @@ class MessageTap:
             if kind == frames.HEADERS and self._path is None:
                 self._path = dict(Decoder(MAX_HEADER_BYTES).decode(payload))[b":path"].decode()
                 if self._path == MESSAGES:
-                    # Otherwise pings would time out, and the cut of one direction would soon cut the other as well.
+                    # Exempt the way back from cuts. It carries the responses to pings, without which the sender would
+                    # close the connection, so a one-way cut would soon cut both directions.
                     self._back.ignore_cuts()
             elif kind == frames.DATA and self._path == MESSAGES:
                 self._read_messages(payload)
@@ -106,7 +116,7 @@ class MessageTap:
         self._owed_bytes += len(payload)
         if self._owed_bytes >= _FRAME_BYTES:
             updates = (frames.number_frame(frames.WINDOW_UPDATE, stream, self._owed_bytes) for stream in self._credit)
-            # Not through the pipe: its delay would limit the throughput to one small window per round trip.
+            # Bypass the pipe's queue: its delay would limit the throughput to one small window per round trip.
             self._back.write(b"".join(updates))
             self._owed_bytes = 0
         for batch in self._take_requests(payload):

@@ -23,8 +23,14 @@ def until(
 
     A `ClientError` counts as false, so `until(lambda: client.put("k", "v"))` repeats a call until it succeeds.
 
+    Args:
+        condition: the function to poll.
+        what: a description of the condition, for the error message.
+        seconds: the timeout.
+        pause: the time between two calls (seconds).
+
     Raises:
-        TimeoutError: `seconds` have passed. `what` describes the condition in the message.
+        TimeoutError: `seconds` have passed.
     """
     deadline = real_monotonic() + seconds
     while True:
@@ -36,5 +42,5 @@ def until(
             cause = error
         if real_monotonic() >= deadline:
             raise TimeoutError(f"still not true after {seconds:g} s: {what}") from cause
-        # Not `time.sleep`, which tests often replace.
+        # Avoid `time.sleep`, which tests often replace.
         threading.Event().wait(pause)

@@ -37,7 +37,7 @@ def check_watches(history: History, model: Model, *, caught_up: bool) -> None:
 def _expected(watch: WatchRecord, model: Model, first: int, last: int) -> list[kv_pb2.Event]:
     """Return the events that a watcher should receive for some revisions."""
     request = watch.request
-    # Filters have the numbers of the event types that they exclude.
+    # In etcd's API, a filter has the same enum value as the event type that it excludes.
     excluded = set(map(int, request.filters))
     return [
         event if request.prev_kv else kv_pb2.Event(type=event.type, kv=event.kv)
@@ -69,8 +69,11 @@ def _check_segment(number: int, watch: WatchRecord, segment: WatchSegment, model
 def check_leases(history: History, model: Model, committed_at: Sequence[int], *, fastest: float) -> None:
     """Check that no lease expired early or was renewed after its end (I16).
 
-    `committed_at` contains the time (ns) of each entry's commit, or a later one; late times hide violations. `fastest`
-    is the rate of the fastest clock.
+    Args:
+        history: the recorded grants and renewals.
+        model: the replayed log.
+        committed_at: the commit time (ns) of each entry, or an upper bound of it. A loose bound can hide a violation.
+        fastest: the rate of the fastest member's clock, where 1.0 is real time.
 
     Raises:
         Violation: a lease expired early or was renewed after its end.

@@ -10,7 +10,8 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 
 _MARK_TAG = b"\xc1\x3e"
-"""Tag of field 1000, fixed64. No request defines it, so it is kept as an unknown field on the way through the log."""
+"""Protobuf tag (field 1000, fixed64) under which `marked` appends an operation's number to its request. No request
+defines this field, so protobuf preserves it as an unknown field, and it reaches the log."""
 MARK_BYTES = 10
 
 UNKNOWN_CODES = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.UNKNOWN, Code.ABORTED})
@@ -53,12 +54,12 @@ class ClientOperation:
 
     @property
     def ok(self) -> bool:
-        """Whether it succeeded."""
+        """Whether the operation succeeded."""
         return self.response is not None
 
     @property
     def refused(self) -> bool:
-        """Whether it failed without any effect."""
+        """Whether the operation failed without any effect."""
         return self.error is not None and self.error.code not in UNKNOWN_CODES
 
 
@@ -75,7 +76,7 @@ class WatchRecord:
 
 @dataclass(slots=True)
 class WatchSegment:
-    """The responses from revision `start` up to `reached`, in order."""
+    """The responses that a watcher received without a gap, from revision `start` up to `reached`, in order."""
 
     start: int
     reached: int

@@ -61,7 +61,11 @@ def linearizable(accesses: Sequence[Access], max_steps: int = MAX_STEPS) -> bool
 
 
 def _next(accesses: Sequence[Access], done: int, value: bytes | None) -> list[tuple[int, bytes | None]]:
-    """Return the state after each operation that may be next: those that began before any other returned."""
+    """Return the search states that follow from linearizing one more operation.
+
+    `done` is the bit set of the operations linearized so far. An operation may be next if it began before any of the
+    remaining ones returned.
+    """
     found = []
     earliest = FOREVER
     number = (~done & (done + 1)).bit_length() - 1

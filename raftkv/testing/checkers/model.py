@@ -30,7 +30,7 @@ class ProposalOutcome:
 
 @dataclass(slots=True)
 class LeaseState:
-    """A lease that has not ended. `serial` counts all grants up to its own."""
+    """A lease that has not ended. `serial` is the position of its grant among all grants, counting from 1."""
 
     serial: int
     keys: set[bytes] = field(default_factory=set)
@@ -45,7 +45,7 @@ class LeaseEnd:
 
 
 class Model:
-    """The state after the entries applied so far, and all earlier states."""
+    """A reference implementation of the keyspace and leases, which remembers its state at every revision."""
 
     def __init__(self) -> None:
         self.revision = 1
@@ -65,17 +65,18 @@ class Model:
         """Log indexes of the grants of each lease ID."""
         self.ended: dict[int, list[LeaseEnd]] = {}
         self.outcomes: dict[int, ProposalOutcome] = {}
+        """Outcome of each client operation in the log, by the operation's number."""
         self.repeated: list[int] = []
         """Numbers of operations that are in the log more than once."""
         self.full: set[int] = set()
         """Members with an active NOSPACE alarm."""
         self._held: set[int] = set()
-        """Those of `full` whose alarm an operator has raised."""
+        """Members whose NOSPACE alarm an operator has raised. A member cannot clear such an alarm itself."""
         self.corrupt: set[int] = set()
         """Members with an active CORRUPT alarm."""
         self._removed: set[int] = set()
         self._by_member = False
-        """Whether a member made the current proposal itself."""
+        """Whether a member made the current proposal on its own behalf, and not for a client."""
         self._term = 0
         self._uncommitted: list[kv_pb2.Event] = []
         """Events of the next revision."""

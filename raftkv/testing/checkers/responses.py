@@ -115,7 +115,7 @@ def _check_order(history: History, model: Model) -> None:
         if newest is None:
             continue
         outcome = model.outcomes.get(op.number)
-        # A write has a revision of its own.
+        # A write creates a new revision, which must be higher than all that were returned before it began.
         least = _revision(newest) + (outcome is not None and outcome.wrote)
         if _revision(op) < least:
             raise Violation(

@@ -1,5 +1,15 @@
-"""Clients that record their operations during faults, and the checks of what they recorded
-(docs/explanations/guarantees.md)."""
+"""Clients that record their operations during faults, and the checks of what they recorded.
+
+docs/explanations/guarantees.md lists the guarantees that are checked.
+
+In reading order:
+
+    recording         the observations that all clients share
+    recording_client  a client that records each call
+    holders           clients that hold leases and locks, and their checks
+    recorder          runs all clients and watchers
+    verdict           checks the recording against the members' logs
+"""
 
 from raftkv.testing.checkers.violation import Violation
 from raftkv.testing.workload.recorder import Recorder

@@ -1,8 +1,8 @@
-"""Clients that hold leases and locks during the scenarios, and the checks of their histories. They are few and slow.
+"""Clients that hold leases and locks during the scenarios, and the checks of their histories.
 
-A lease holder grants a lease, attaches a key, renews it for a while, reads its remaining time, and revokes it or lets
-it expire. A lock holder acquires the lock with its own lease, which it usually keeps alive, and writes under its
-fencing token: the create revision of the lock's key.
+These clients are few and slow. A lease holder grants a lease, attaches a key, renews it for a while, reads its
+remaining time, and revokes it or lets it expire. A lock holder acquires the lock with its own lease, which it usually
+keeps alive, and writes under its fencing token: the create revision of the lock's key.
 
 Clients cannot know when an entry was committed, but they know an upper bound: the moment at which any client learned of
 it. When a lease ends, its keys are deleted and a watcher is notified immediately, so an early expiry is detected.
@@ -92,6 +92,7 @@ class LeasingClient(RecordingHolder):
 
 
 GONE = -1
+"""The TTL with which a TimeToLive response reports a lease that does not exist."""
 
 
 class LockingClient(RecordingHolder):
@@ -142,8 +143,9 @@ def _fenced(key: bytes, token: int, number: int) -> rpc_pb2.TxnRequest:
 
 
 def known_committed_at(history: History, seen_at: dict[int, int], model: Model) -> list[int]:
-    """Return for each log entry a time (ns) by which it had been committed: a client had learned of it or of a later
-    one.
+    """Return an upper bound of each log entry's commit time (ns).
+
+    The bound is the first time at which a client learned of that entry or of a later one.
 
     Raises:
         Violation: a response contradicts the log.

@@ -2,8 +2,8 @@
 
 All of them use the Python client of this project, on one event loop in a thread. Half of them use one member at a time
 and choose another after an error; the others leave that to the client. Every write contains a number (`marked`), by
-which the checks find it in the log. In addition, each member has a reader that uses no other member, which would detect
-an old leader that still responds.
+which the checks find it in the log. In addition, each member has a reader that uses no other member, to detect stale
+reads from a deposed leader.
 """
 
 import asyncio
@@ -28,10 +28,11 @@ CLIENTS = 6
 PAUSE_SECONDS = 0.08
 """Mean pause between two operations of a client."""
 HOLDERS = 50
-"""Number of the first client that holds leases."""
+"""Client number at which the holders of leases and locks begin."""
 WRITES = LOGGED - {"grant", "revoke"}
 KEYS, REGISTERS = 5, 3
 WATCHED = ((b"\0", b"\0", True), (b"k/", b"k0", False), (b"r/0", b"", True))
+"""Key, range end and `prev_kv` of each watcher."""
 _MIX = (("put", 5), ("get", 4), ("range", 2), ("txn", 3), ("delete", 2), ("register", 8), ("compact", 0.1))
 
 
@@ -98,7 +99,7 @@ class Recorder(Recording):
         """Return whether all watchers have received everything up to a revision, after requesting their progress."""
         for task in self._watching:
             if task.done():
-                # A watcher never ends without an error.
+                # A watcher ends only by failing, so raise its error.
                 task.result()
         self._on_loop(self._ask_progress())
         return all(watcher.received.reached >= revision for watcher in self._watchers)

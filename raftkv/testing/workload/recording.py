@@ -10,7 +10,10 @@ class Recording:
     """The observations of all clients. Only their event loop adds to it."""
 
     def __init__(self, endpoints: str | Sequence[str], seed: str = "") -> None:
-        """`endpoints` may be separated by commas. `seed` determines the random choices of the clients."""
+        """Start an empty recording.
+
+        `endpoints` may be separated by commas. `seed` determines the random choices of the clients.
+        """
         self.endpoints = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
         self.seed = seed
         self.history = History()

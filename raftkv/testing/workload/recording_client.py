@@ -13,12 +13,17 @@ CALL_SECONDS = 1.0
 
 
 class RecordingClient:
-    """A client that uses one member at a time, and another one after an error.
-
-    If it is `pinned`, this class chooses the member. Otherwise, the Python client does.
-    """
+    """A client that records its calls. It uses one member at a time, and chooses again after an error."""
 
     def __init__(self, recording: Recording, number: int, *, member: int | None = None, pinned: bool) -> None:
+        """Create a client of the recording's endpoints.
+
+        Args:
+            recording: where the calls are recorded.
+            number: identifies the client in the history, and seeds its random choices.
+            member: the index of an endpoint that a pinned client keeps, even after errors.
+            pinned: whether this class chooses the member for each call. If False, `AsyncClient` chooses.
+        """
         self.recording = recording
         self.number = number
         self.rng = random.Random(f"{recording.seed}/{number}")
@@ -32,7 +37,14 @@ class RecordingClient:
     async def call(
         self, kind: str, rpc: rpcs.Rpc[rpcs.Q, rpcs.A], request: rpcs.Q, timeout: float = CALL_SECONDS
     ) -> ClientOperation:
-        """Make a call and record it, whatever its outcome."""
+        """Make a call and record it, whatever its outcome.
+
+        Args:
+            kind: the operation's name for the checkers, such as `put` or `range`.
+            rpc: the method to call.
+            request: its request. For a kind in `LOGGED`, a copy with the operation's number is sent.
+            timeout: the time limit of the call (seconds).
+        """
         recording = self.recording
         operation = self._begin(kind, request)
         sent = type(request).FromString(marked(request, operation.number)) if kind in LOGGED else request

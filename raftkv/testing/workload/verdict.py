@@ -27,6 +27,7 @@ from raftkv.testing.workload.recorder import WRITES, Recorder
 _NORMAL = 0
 _EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
 Entry = tuple[int, int, int, bytes]
+"""A log entry: term, index, kind and data."""
 
 
 class CheckedMember(Protocol):
@@ -123,8 +124,15 @@ class Settled:
 
 
 def settle(cluster: CheckedCluster, recorder: Recorder) -> Settled:
-    """Wait until a write succeeds, all leases have ended, all members have applied the same log, and watchers have
-    caught up."""
+    """Wait until the cluster is quiet after the faults, and return its state.
+
+    It is quiet when a write has succeeded, all leases have ended, all members have applied the same log, and the
+    watchers have caught up.
+
+    Raises:
+        Violation: the members differ in their hashes or member lists.
+        TimeoutError: the cluster does not become quiet.
+    """
     endpoints = ",".join(member.endpoint for member in cluster.members)
     with Client(endpoints, timeout=2.0) as client:
         until(lambda: client.put("settled", ""), "a write is accepted after the faults")
@@ -188,7 +196,7 @@ def _compare_members(cluster: CheckedCluster) -> None:
                 raise Violation(f"I22: {member.name} knows the members {known}")
         return all(one == other for one, other in itertools.pairwise(lists.values()))
 
-    # An abandoned update or promotion may take effect between two of the calls.
+    # Retry if the lists differ: an update or promotion that its client gave up may take effect between two calls.
     try:
         until(lists_are_equal, "every member responds with its member list")
     except TimeoutError as error:
@@ -204,7 +212,14 @@ def check(
     summary: WorkloadSummary,
     compacted: Mapping[int, Entry] | None = None,
 ) -> None:
-    """Compare everything with the log. The members must have stopped. `compacted` is as for `common_log`.
+    """Check the recorded responses and the members' final keys against the committed log.
+
+    Args:
+        cluster: the cluster, whose members must have stopped.
+        recorder: the stopped workload.
+        settled: the result of `settle`.
+        summary: receives the numbers of elections and of keys whose linearizability stayed undecided.
+        compacted: committed entries by index that were read earlier, if the members' logs no longer have them.
 
     Raises:
         Violation: the workload recorded a problem, or a response or a member's state contradicts the log.
@@ -247,8 +262,11 @@ def check(
 def common_log(cluster: CheckedCluster, index: int, compacted: Mapping[int, Entry] | None = None) -> list[Entry]:
     """Return all committed entries. Up to `index`, members must have the same ones (I3). Later ones need a majority.
 
-    Members that have replaced their first entries with a snapshot lack these, but at least one member has them, or
-    `compacted` has: committed entries by index, which were read earlier.
+    A member may have replaced its first entries with a snapshot. Each such entry must be in another member's log, or in
+    `compacted`, which holds committed entries that were read earlier, by index.
+
+    Raises:
+        Violation: an entry up to `index` differs between members, or is missing everywhere.
     """
     logs: list[dict[int, Entry]] = []
     for member in cluster.members:
@@ -273,7 +291,14 @@ def log_directory(data: Path) -> Path:
 
 
 def keep(cluster: CheckedCluster, recorder: Recorder, summary: WorkloadSummary, parent: Path) -> Path:
-    """Save the evidence of a violation: the history, the faults and the members' logs. Return their directory."""
+    """Save the evidence of a violation: the history, the faults and the members' logs. Return their directory.
+
+    Args:
+        cluster: the source of the faults, the members' output and their write-ahead logs.
+        recorder: the source of the history.
+        summary: the result, whose scenario names the new directory.
+        parent: where that directory is created.
+    """
     name = summary.scenario.replace(",", "").replace(" ", "-")
     directory = parent / f"{name}-{time.strftime('%Y%m%dT%H%M%S')}"
     directory.mkdir(parents=True)
