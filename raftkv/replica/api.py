@@ -1,4 +1,4 @@
-"""What the services see of a replica.
+"""The interface that the gRPC services use to reach a replica.
 
 No public attribute of these components leads to the Raft node, the log or the Ready loop. `make lint` keeps the
 services from importing `Replica`, its wiring, the Ready loop, the log writer, the applier and the inbox.

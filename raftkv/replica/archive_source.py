@@ -25,7 +25,8 @@ def is_timeline_marker(table: bytes, key: bytes) -> bool:
 class ArchiveSource:
     """The archiver's interface to a replica.
 
-    Nothing here can delay the replica. The methods that wait raise the errors of a request, such as `Stopped`.
+    No method makes the replica wait for the archive. The asynchronous methods raise the errors of a request, such as
+    `Stopped`.
     """
 
     def __init__(
@@ -38,7 +39,16 @@ class ArchiveSource:
         flushed: Callable[[], Awaitable[None]],
         jobs: BackgroundJobs,
     ) -> None:
-        """`state` is only read. `flushed` waits until the store's files hold all that has been applied."""
+        """Wrap the components that the archiver needs.
+
+        Args:
+            node: the Raft node.
+            state: the replicated state, which is only read.
+            propose: replicates an operation through the log.
+            linearizable: waits until a read of the local state is linearizable.
+            flushed: waits until the store's files hold everything that has been applied.
+            jobs: tracks work in threads, so that shutdown can wait for it.
+        """
         self._node = node
         self._state = state
         self._propose = propose
@@ -47,7 +57,7 @@ class ArchiveSource:
         self._jobs = jobs
 
     def subscribe(self, listener: Callable[[EntryChanges], None]) -> None:
-        """Call `listener` after each applied entry. A snapshot shows as a gap in their indexes."""
+        """Call `listener` after each applied entry. Installing a snapshot leaves a gap in the indexes that it sees."""
         self._state.subscribe(listener)
 
     @property
@@ -65,7 +75,10 @@ class ArchiveSource:
         return self._node.role is Role.LEADER and self._node.term == term
 
     async def confirm(self, term: int) -> bool:
-        """Return True only if no later leader than that of `term` had committed anything before this call."""
+        """Confirm with a linearizable read that this member still leads in `term`.
+
+        True proves that no leader of a later term had committed anything before this call.
+        """
         await self._linearizable()
         return self.leads(term)
 

@@ -32,8 +32,9 @@ class Environment:
     call_peer: CallPeer
     """Call a unary method of another member: member ID, path, request, timeout (seconds)."""
     send_snapshot: SendSnapshot
-    """Send a copy of the store with its message, and return when the follower has installed it. The function reads
-    the next bytes of the copy, which begin at an offset, up to a length.
+    """Send a copy of the store with its message, and return when the follower has installed it.
+
+    The third argument reads the next bytes of the copy, given their offset and maximum length.
 
     Raises:
         ConnectionError: the transfer fails.

@@ -30,6 +30,17 @@ class Replica:
         environment: Environment,
         options: ReplicaOptions,
     ) -> None:
+        """Build the components. Nothing runs until `start`.
+
+        Args:
+            node: the Raft node, restarted from `wal` and `store`.
+            wal: the write-ahead log.
+            store: the keys, and the tables of all other replicated state.
+            membership: the members, loaded from `store`.
+            headers: encodes the headers of this member's responses.
+            environment: the network, threads, clock and randomness.
+            options: timeouts and limits.
+        """
         self.components = components = connect(node, wal, store, membership, headers, environment, options)
         """All components, for metrics and for the simulation."""
         self.api = components.api
@@ -65,11 +76,11 @@ class Replica:
         await components.jobs.until_idle()
         components.installer.stop()
         failed = self.fail_stop.failed
-        # A store that differs is kept, and should then hold all that was applied.
+        # Flush a diverged store too: it will be quarantined, and should hold everything that was applied.
         if not failed.done() or isinstance(failed.result(), StateDiffers):
             components.flusher.begin()
             await components.jobs.until_idle()
-        # A flush that waits for the end of an entry never begins.
+        # Release the remaining waiters: a flush that still waits for the end of an entry will never begin.
         components.flusher.stop()
 
     def _abort(self) -> None:

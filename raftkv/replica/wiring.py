@@ -75,8 +75,10 @@ TOKEN_TTL_SECONDS = 300.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Components:
-    """The finished components, for code that starts, stops, measures or simulates a member. No component receives
-    this."""
+    """All components of a replica, for code that starts, stops, measures or simulates a member.
+
+    No component receives this record.
+    """
 
     api: ReplicaApi
     """The components that the services see."""
@@ -578,7 +580,8 @@ def _build_loops(
     ticker = Ticker(
         node,
         runtime.disk,
-        # An outage ends watches with an error after which clients resume them, before `leadership` ends them for good.
+        # `availability` ticks before `leadership`. Both may end watches, but clients resume them only after the error
+        # of an outage.
         (
             inputs.reads,
             requests.availability,

@@ -55,11 +55,25 @@ class Applier:
         wakeup: Wakeup,
         clock: Callable[[], float],
     ) -> None:
-        """`budget` is the number of small operations in one event loop iteration. Nothing is applied while `held_back`.
+        """Create an applier with an empty queue.
 
-        `on_puts` gets the number of puts that were just applied. `on_term` gets the term of the last applied entry.
-        `node`, `watches` and `reads` learn how far entries are applied. `quota` proposes its alarm if they have filled
-        the store. `proposals` only reports to `slow_requests` here, because `state` answers the calls.
+        Args:
+            node: receives the applied index.
+            state: applies each entry, and reports its results to the waiting calls.
+            budget: the number of small operations to apply in one event loop iteration.
+            watches: notifies watchers of the applied entries.
+            reads: receives the applied index, and releases the reads that wait for it.
+            proposals: reports its oldest answered call to `slow_requests`.
+            quota: raises NOSPACE if the entries have filled the store.
+            slow_requests: logs slow writes.
+            run_job: runs the disk reads of an entry in a thread.
+            held_back: returns whether applying must pause, because the flush has fallen behind.
+            start_compaction: starts to remove compacted history, if there is any.
+            on_puts: called with the number of puts that were just applied.
+            on_term: called with the term of the last applied entry.
+            fail_stop: stops the member after an unexpected error.
+            wakeup: wakes the Ready loop.
+            clock: returns monotonic time in seconds.
         """
         self._loop = asyncio.get_running_loop()
         self._node = node
@@ -82,7 +96,7 @@ class Applier:
         """Committed entries that are not applied yet."""
         self._task: Task[None] | None = None
         self._backlog = (0, 0.0)
-        """Index of the last entry that waited to be applied at some time, and that time (seconds)."""
+        """A sample that measures the apply lag: the index of the newest queued entry, and the time (seconds)."""
         self._continuing = False
         """Whether a later event loop iteration will apply more."""
         self._suspended = False
@@ -127,7 +141,10 @@ class Applier:
         self._run_job(job, lambda: self._fail_stop.run(lambda: self._ran(job, failures)))
 
     def _ran(self, job: Job, failures: int) -> None:
-        """Repeat a failed read. An entry cannot be skipped, so its error would stop this member for a repair."""
+        """Continue after a job, or retry it if it is a read whose error may be transient.
+
+        An entry cannot be skipped, so passing the error on would stop this member for a repair.
+        """
         error = job.error if isinstance(job, ColdRead) else None
         if error is not None and error.may_pass and failures < len(REREAD_SECONDS):
             self._loop.call_later(REREAD_SECONDS[failures], self._fail_stop.run, lambda: self._run(job, failures + 1))
@@ -168,7 +185,10 @@ class Applier:
         return None
 
     def _overloaded(self, now: float) -> bool:
-        """Return whether applying falls behind. The other members keep committing, so its own writes would wait."""
+        """Return whether the sampled entry has waited longer than `OVERLOADED_SECONDS` to be applied.
+
+        The other members keep committing, so a growing lag would delay the writes of this member's clients.
+        """
         if self._state.index >= self._backlog[0]:
             self._backlog = (self._committed[-1].index if self._committed else 0, now)
         return now - self._backlog[1] > OVERLOADED_SECONDS

@@ -11,7 +11,7 @@ from raftkv.transport.peer.addresses import AddressBook
 
 
 class ConfChanges:
-    """Keeps this member in line with `membership`, which it only reads."""
+    """Passes each applied membership change on to the Raft node, the network and the waiting call."""
 
     def __init__(
         self,
@@ -21,7 +21,14 @@ class ConfChanges:
         set_addresses: Callable[[AddressBook], None],
         on_removed: Callable[[], None],
     ) -> None:
-        """Start with the current members. `on_removed` is called if this member is no longer one of them."""
+        """Start with the current members.
+
+        Args:
+            node: receives each new configuration.
+            membership: the applied members, which are only read.
+            set_addresses: gives the network the addresses of the other members.
+            on_removed: called if this member has been removed from the cluster.
+        """
         self._node = node
         self._membership = membership
         self._set_addresses = set_addresses
@@ -32,8 +39,10 @@ class ConfChanges:
         self.refresh()
 
     def expect(self, change_id: int) -> asyncio.Future[None]:
-        """Return a future that completes when a change is applied, or raises why it was refused. `forget` must
-        follow."""
+        """Return a future that completes when a change is applied, or raises the error that refused it.
+
+        The caller must call `forget` afterwards.
+        """
         future = self._waiting[change_id] = asyncio.get_running_loop().create_future()
         return future
 

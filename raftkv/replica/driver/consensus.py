@@ -26,7 +26,16 @@ class Consensus:
         fail_stop: FailStop,
         wakeup: Wakeup,
     ) -> None:
-        """`node` and `state` are only read: in a cluster of one, their indexes show that a read need not wait."""
+        """Connect the two queues to the Ready loop.
+
+        Args:
+            node: the Raft node, which is only read. As the only voter, it provides a read index without a round.
+            state: provides the applied index and the cluster version.
+            proposals: the queue of writes.
+            reads: the queue of linearizable reads.
+            fail_stop: shows whether the member has stopped.
+            wakeup: wakes the Ready loop.
+        """
         self._node = node
         self._state = state
         self._proposals = proposals

@@ -17,7 +17,14 @@ class Inbox:
     """Steps the Raft node with the input from other members."""
 
     def __init__(self, node: RaftNode, leadership: Leadership, fail_stop: FailStop, wakeup: Wakeup) -> None:
-        """`leadership` learns which peers are reachable."""
+        """Create the inbox of a node.
+
+        Args:
+            node: the Raft node.
+            leadership: records which peers are reachable.
+            fail_stop: stops the member after an unexpected error.
+            wakeup: wakes the Ready loop.
+        """
         self._node = node
         self._leadership = leadership
         self._fail_stop = fail_stop
@@ -29,7 +36,7 @@ class Inbox:
 
     def _step(self, messages: Sequence[Message]) -> None:
         for message in messages:
-            # `offer_snapshot` processes this message once the store that belongs to it has arrived.
+            # Skip InstallSnapshot: `offer_snapshot` processes it once the snapshot's data has arrived.
             if not isinstance(message, InstallSnapshot):
                 self._leadership.heard_from(message.sender)
                 self._node.step(message)

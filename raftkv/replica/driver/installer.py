@@ -31,9 +31,14 @@ class SnapshotInstaller:
         on_received: Callable[[], None],
         on_restored: Callable[[Backend], None],
     ) -> None:
-        """`offer` passes the message to Raft, after `on_received`, and returns whether the snapshot is needed.
+        """Create the installer of one replica.
 
-        `on_restored` is called in the same event loop iteration in which `state` changes, with its previous backend.
+        Args:
+            state: the replicated state, which a snapshot replaces.
+            writer: records the snapshot in the log.
+            offer: passes the message to Raft, and returns whether the snapshot is needed.
+            on_received: called before `offer`.
+            on_restored: called with the previous backend, in the event loop iteration in which `state` changes.
         """
         self._state = state
         self._writer = writer

@@ -21,8 +21,14 @@ class Leadership:
     def __init__(
         self, node: RaftNode, wake: Callable[[], None], *, timeout_seconds: float, election_ticks: int
     ) -> None:
-        """`node` is read, and asked to transfer leadership. `wake` schedules the Ready loop. `timeout_seconds` is the
-        timeout of a request."""
+        """Start without a known leader.
+
+        Args:
+            node: the Raft node, which is read and asked to transfer leadership.
+            wake: wakes the Ready loop.
+            timeout_seconds: the timeout of a request.
+            election_ticks: the election timeout in ticks.
+        """
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._wake = wake
@@ -43,11 +49,11 @@ class Leadership:
         """Futures that complete when a leader is known; True: they have no time limit."""
 
     async def wait(self, *, patient: bool = True) -> None:
-        """Wait until a leader is known; a caller that is not `patient` gives up when `calls` end.
+        """Wait until a leader is known. Unless `patient`, give up after three election timeouts without one.
 
         Raises:
             NoLeader: there has been no leader for too long.
-            Timeout: there has been none since this member started.
+            Timeout: there has been no leader since this member started.
         """
         if not self._node.leader:
             future = self._loop.create_future()
@@ -87,9 +93,11 @@ class Leadership:
 
         Ticks are counted, not seconds: while a member is suspended, no leader can reach it.
         """
-        # `node.leader` is already cleared in the tick that starts an election; `changed` is called after it.
+        # Test `_led_by` rather than `node.leader`, which is already cleared in the tick that starts an election.
+        # `changed` is only called after that tick.
         if self._led_by:
-            # `changed` is not called if the leader was lost and returned between two runs of the Ready loop.
+            # Wake the waiters here too: `changed` is not called if the leader was lost and returned between two runs of
+            # the Ready loop.
             self._wake_waiters()
             return
         self._leaderless_ticks += 1
@@ -108,8 +116,8 @@ class Leadership:
         return self._leaderless_error() if self._leaderless_ticks >= self._max_leaderless_ticks else None
 
     def _leaderless_error(self) -> errors.EtcdError:
-        # etcd's client gives a watch up after NoLeader, and resumes it after Timeout. A member of etcd does not accept
-        # connections before its first leader, so there the client resumes too.
+        # Return Timeout until the first leader is seen: etcd's client resumes a watch after Timeout, but gives it up
+        # after NoLeader. It also resumes with etcd, whose members accept no connections before their first leader.
         return errors.NoLeader() if self.changes else errors.Timeout()
 
     def timeout_error(self) -> errors.EtcdError:

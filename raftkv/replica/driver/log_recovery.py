@@ -16,7 +16,7 @@ class RecoveryLog:
     """Logs the start and the end of a recovery, and how to end the wait if no leader is elected."""
 
     def __init__(self, node: RaftNode) -> None:
-        """`node` is only read."""
+        """Log a warning if `node` starts in recovery. The node is only read."""
         self._node = node
         self._recovering = node.recovering
         self._leaderless_ticks = 0
@@ -37,7 +37,7 @@ class RecoveryLog:
             )
 
     def tick(self) -> None:
-        """Log a change, or a long wait."""
+        """Log the end of the recovery, or the remedy if there has been no leader for a long time."""
         node = self._node
         if not self._recovering:
             return

@@ -7,8 +7,9 @@ LOG_BYTES = 16 << 20
 KEPT_BYTES = 32 << 20
 """Maximum size of the entries that are kept for followers."""
 KEPT_ALONE_BYTES = 4 << 20
-"""The same in a cluster of one."""
+"""Maximum size of the entries that are kept in a cluster of one."""
 HELD_BYTES = 512 << 20
+"""Growth of the log after which it is compacted even during a snapshot transfer."""
 
 
 class LogRetention:
@@ -20,7 +21,7 @@ class LogRetention:
     """
 
     def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int) -> None:
-        """`node` is only read. `point` explains the two numbers of entries."""
+        """Create the policy for the log of `node`, which is only read. `point` explains the two limits."""
         self._node = node
         self._snapshot_count = snapshot_count
         self._catch_up_entries = catch_up_entries

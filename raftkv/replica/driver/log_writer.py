@@ -1,7 +1,7 @@
-"""Makes what Raft has ready durable, and only then lets it count: group commit of the write-ahead log.
+"""Persists each Ready with group commit, and then advances it.
 
-Everything that arrives during a write becomes the next write, with one fsync. Votes and acknowledgements leave after
-it. The thread sees only the encoded records, which it owns.
+Everything that arrives during a write becomes the next write, with one fsync. Votes and acknowledgements are sent after
+that fsync. The log's thread sees only the encoded records, which it owns.
 """
 
 import logging
@@ -52,8 +52,23 @@ class LogWriter:
         on_synced: Callable[[float], None],
         on_compacted: Callable[[int], None],
     ) -> None:
-        """`wakeup` runs after each write. `on_synced` gets its duration (seconds), and `on_compacted` the last index
-        that was dropped from the log. `reclaim_thread` frees the space of removed segments."""
+        """Create a writer with an empty queue.
+
+        Args:
+            node: the Raft node, which is advanced once a Ready is durable.
+            wal: the write-ahead log.
+            retention: decides when the log is compacted.
+            send: sends Raft messages to other members.
+            jobs: tracks work in threads, so that shutdown can wait for it.
+            thread: writes the log.
+            reclaim_thread: frees the space of removed segments.
+            fail_stop: stops the member after an unexpected error.
+            wakeup: runs the Ready loop after each write.
+            timer: times each write, to detect a stalled disk.
+            clock: returns monotonic time in seconds.
+            on_synced: called with the duration of each write (seconds).
+            on_compacted: called with the last index that was dropped from the log.
+        """
         self._node = node
         self._wal = wal
         self._retention = retention

@@ -58,6 +58,16 @@ class Proposals:
         timeout_seconds: float,
         max_pending_bytes: int = 256 << 20,
     ) -> None:
+        """Create an empty queue.
+
+        Args:
+            loop: provides futures and the time.
+            member_id: this member's ID, whose low 16 bits begin each proposal ID.
+            rng: chooses the first proposal ID.
+            timings: the histograms to update.
+            timeout_seconds: the timeout of a request.
+            max_pending_bytes: the maximum total size of the waiting proposals.
+        """
         self._loop = loop
         self._timings = timings or Timings()
         self.timeout_seconds = timeout_seconds
@@ -118,8 +128,9 @@ class Proposals:
         return bool(self._queued)
 
     def submit_batch(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
-        """Submit queued proposals to the leader of `term`, in batches of at most `max_bytes`, or of one larger
-        proposal.
+        """Submit the queued proposals to the leader of `term`, in batches.
+
+        A batch has at most `max_bytes`, unless it consists of one larger proposal.
 
         If `propose` raises ProposalDropped, the remaining proposals stay queued.
         """
@@ -146,7 +157,7 @@ class Proposals:
         while self._queued:
             call = self._queued[0]
             if call.future.done():
-                # Its time is up, or the client is gone. After a long election this may be most of the queue.
+                # Drop a call that has timed out or was cancelled. After a long election, this may be most of the queue.
                 self._remove(call.proposal.id, answered=False)
             else:
                 size += len(call.proposal.framed)
@@ -161,8 +172,10 @@ class Proposals:
         return self._submitted.popleft()[1] if self._submitted and self._submitted[0][0] == data else None
 
     def term_applied(self, term: int) -> None:
-        """Queue again what was submitted to leaders before `term`: an entry of that term is about to be applied, so it
-        is lost."""
+        """Requeue the proposals that were submitted to leaders before `term`.
+
+        An entry of `term` is about to be applied, which proves that they can no longer be committed.
+        """
         lost = [call for call in self._waiting.values() if 0 < call.term < term]
         for call in lost:
             call.term = 0
@@ -204,8 +217,10 @@ class Proposals:
         return call
 
     def report(self, slow: SlowRequestLog, started: float) -> None:
-        """Pass the oldest call answered since the last report to the slow-request log. `started` is when applying began
-        (loop time, seconds)."""
+        """Pass the oldest call answered since the last report to the slow-request log.
+
+        `started` is when applying began (loop time, seconds).
+        """
         call, self._oldest = self._oldest, None
         if call is not None:
             added = call.deadline - self.timeout_seconds
@@ -223,7 +238,7 @@ class Proposals:
 
     def expire(self, now: float, error: Callable[[], StatusError]) -> None:
         """End every call whose deadline has passed. A proposal that is still queued then is never made."""
-        # A batch that was lost would stay at the front of the cache.
+        # Clear the cache, because `take_decoded` checks only its first batch, and a lost one would stay there.
         self._submitted.clear()
         while self._waiting:
             call = next(iter(self._waiting.values()))

@@ -35,7 +35,7 @@ _CONTEXT = struct.Struct(">QQ")
 
 
 class _Round:
-    """Reads that arrived before the request with this number was sent."""
+    """One ReadIndex round: the reads that arrived before the request with this number was sent."""
 
     __slots__ = ("number", "started_at", "waiters")
 
@@ -63,7 +63,16 @@ class LinearizableReads:
         timeout_seconds: float,
         wake: Callable[[], None],
     ) -> None:
-        """`node` is only asked for its leader and for read indexes. `wake` schedules a call of `start_round`."""
+        """Start without any waiting read.
+
+        Args:
+            node: the Raft node, which is only asked for its leader and for read indexes.
+            rng: chooses the ID that distinguishes this process's rounds from those before a restart.
+            slow: logs reads that have waited too long.
+            timings: the histograms to update.
+            timeout_seconds: the timeout of a request.
+            wake: schedules a call of `start_round`.
+        """
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._slow = slow
@@ -137,7 +146,7 @@ class LinearizableReads:
 
     def applied(self, index: int) -> None:
         """Complete the reads that waited for this index to be applied."""
-        # Their indexes never decrease.
+        # Read indexes never decrease, so `_applying` is sorted.
         while self._applying and self._applying[0][0] <= index:
             self._release(self._applying.pop(0)[1])
 

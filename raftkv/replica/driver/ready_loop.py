@@ -37,7 +37,20 @@ class ReadyLoop:
         is_connected: Callable[[NodeId], bool],
         on_not_leading: Callable[[], None],
     ) -> None:
-        """`state` is only read. `on_not_leading` is called when the leader changes to another member or to none."""
+        """Connect the Raft node to the components around it.
+
+        Args:
+            node: the Raft node.
+            state: the replicated state, which is only read.
+            proposals: the queue of writes.
+            reads: the queue of linearizable reads.
+            writer: persists each Ready.
+            applier: applies committed entries.
+            leadership: records changes of the leader.
+            send: sends Raft messages to other members.
+            is_connected: returns whether messages reach a member.
+            on_not_leading: called when the leader changes to another member or to none.
+        """
         self._node = node
         self._state = state
         self._proposals = proposals
@@ -50,7 +63,7 @@ class ReadyLoop:
         self._on_not_leading = on_not_leading
 
     def run(self) -> None:
-        """Do everything that is possible without waiting."""
+        """Submit the queued proposals and reads, handle every available Ready, and start the next log write."""
         if self._proposals.queued and self._may_submit():
             self._proposals.submit_batch(self._node.term, BATCH_BYTES, lambda batch: self._node.propose([batch]))
         self._reads.start_round()

@@ -71,7 +71,7 @@ class Responder(ResultListener):
         self._timings.lease_ttl.observe(ttl)
 
     def _respond(self, proposal_id: int, header: bytes, body: Body) -> None:
-        """Answer a call. A body that must be read delays no later entry."""
+        """Answer a call. A body that must be read from the store goes to the scheduler, so no later entry waits."""
         if isinstance(body, bytes):
             self._proposals.resolve(proposal_id, [header, body])
         elif (future := self._proposals.take_applied(proposal_id)) is not None:
@@ -83,10 +83,10 @@ class Responder(ResultListener):
         try:
             yield from read(body)
         except StoreReplacedError:
-            # Unlike a read, it cannot start again.
+            # A read would start again on the new store, but a write cannot, so report an unknown outcome.
             raise errors.Timeout from None
         except StoreDamaged as error:
-            # DATA_LOSS would suggest that the write has failed.
+            # Report an unknown outcome: the write has been applied, and DATA_LOSS would suggest that it failed.
             if error.may_pass:
                 raise errors.Timeout from None
             self._on_damage(error)

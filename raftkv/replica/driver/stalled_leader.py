@@ -29,7 +29,7 @@ class StalledLeaderPolicy:
     """
 
     def __init__(self, node: RaftNode) -> None:
-        """`node` is asked to append an empty entry, and to transfer leadership."""
+        """Create the policy for `node`, which it may ask to append an empty entry and to transfer leadership."""
         self._node = node
         self._election_ticks = node.config.election_ticks
         self._probe_index = 0
@@ -39,7 +39,10 @@ class StalledLeaderPolicy:
         self._explained = False
 
     def tick(self, blocked_ticks: int) -> None:
-        """Take the next step if this member leads and a write has been late for `blocked_ticks`."""
+        """Work towards a transfer if this member leads and its disk is stalled: probe the followers, then choose one.
+
+        `blocked_ticks` is the time by which the oldest write in progress is late.
+        """
         node = self._node
         if node.role is not Role.LEADER or blocked_ticks < self._election_ticks:
             self._probe_index, self._attempts, self._pause_ticks = 0, [], 0
@@ -69,7 +72,8 @@ class StalledLeaderPolicy:
 
     def _is_faster(self, follower: Progress, blocked_ticks: int) -> bool:
         """Whether a follower responds, and its disk is not stalled and much faster than ours."""
-        # Its write may have continued since its last response, and may have lasted one tick more than it has counted.
+        # Assume the worst: the follower's write may have continued since its last response, and may have lasted one
+        # tick more than it has counted.
         ticks = follower.disk_ticks + follower.silent_ticks
         return ticks <= self._election_ticks and SPEED_RATIO * (ticks + 1) <= blocked_ticks
 
@@ -99,7 +103,7 @@ class StalledLeaderPolicy:
         return min(ranked)[-1] if ranked else 0
 
     def _explain(self, blocked_ticks: int) -> None:
-        # Not earlier, because followers with somewhat slow disks become fast enough as the stall continues.
+        # Warn only about a long stall: as it continues, followers with somewhat slow disks may still qualify.
         if not self._explained and blocked_ticks >= RELAPSE_ELECTIONS * self._election_ticks:
             self._explained = True
             logger.warning("keeping leadership despite the stalled disk: no quorum of other voters has faster disks")

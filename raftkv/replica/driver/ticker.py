@@ -35,7 +35,21 @@ class Ticker:
         fail_stop: FailStop,
         wakeup: Wakeup,
     ) -> None:
-        """`others` are ticked in order, after `node`. Calls in `proposals` whose time is up get a `timeout_error`."""
+        """Create a ticker that has not started yet.
+
+        Args:
+            node: the Raft node.
+            disk: measures how late the writes of this member are.
+            others: the components to tick after `node`, in order.
+            stalled_leader: transfers leadership if the disk stalls.
+            tick_seconds: the interval between two ticks.
+            rng: chooses the delay of a tick that starts an election.
+            proposals: the waiting writes, whose deadlines each tick checks.
+            timeout_error: returns the error for a write whose deadline has passed.
+            update_addresses: refreshes the addresses of the peers; called while there is no leader.
+            fail_stop: stops the member after an unexpected error.
+            wakeup: wakes the Ready loop.
+        """
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._disk = disk

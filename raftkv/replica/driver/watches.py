@@ -76,7 +76,7 @@ class Watches:
         self._budget = budget
         self._turn = _Turn.IDLE
         self._task: Task[None] | None = None
-        """The task that has the turn. Callbacks check it, because theirs may have been parked or abandoned."""
+        """The task that has the turn. Callbacks check it, because their own task may have been parked or abandoned."""
         self._next_sync = _NextSync.NOT_REQUESTED
         self._parked: Task[None] | None = None
         self._park_at = 0.0

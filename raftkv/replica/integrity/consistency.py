@@ -1,9 +1,9 @@
 """The consistency check: members compare their state at one applied index (docs/decisions/0007 and 0026).
 
-Every member puts a check into the log after its start, and the leader does so periodically. Each member that applies
-the check asks the others for their hashes. If a majority of the voters agrees on another one than its own, it stops
-serving, and is repaired. Without a majority nobody can tell who is right, and the member that began the check raises
-CORRUPT for all that answered. It first gives missing voters time to start.
+Every member proposes a `state_check` entry after its start, and the leader does so periodically. Each member that
+applies the check asks the others for their hashes. A member whose hash differs from that of a majority of the voters
+stops serving, and is repaired. If the hashes differ and none has a majority, the correct state is unknown. The member
+that began the check then raises CORRUPT for all that answered, after giving missing voters time to start.
 """
 
 import asyncio
@@ -71,7 +71,18 @@ class ConsistencyChecker:
         propose: Proposer,
         fail: Callable[[StateDiffers], None],
     ) -> None:
-        """`alarms` is only read. `fail` stops this member."""
+        """Create a checker, which is idle until `run` or `follow` is called.
+
+        Args:
+            node: the Raft node.
+            alarms: the active alarms, which are only read.
+            hashes: proposes state checks, and hashes the state at each.
+            is_damaged: returns whether this member's store has known damage.
+            wait_for_leader: waits until a leader is known.
+            call_peer: calls a unary method of another member.
+            propose: replicates an operation through the log.
+            fail: stops this member if its state differs from that of a majority.
+        """
         self._node = node
         self._alarms = alarms
         self._hashes = hashes

@@ -1,7 +1,7 @@
 """A running member's part in a repair: it leaves when its own store is damaged, and sends its store to others.
 
-The member that has left fetches a store without a replica (`raftkv.server.recovery.repair`). docs/decisions/0026 has
-the rules.
+To *leave* is to stop the replica while remaining a member of the cluster. The member then fetches an intact store from
+another one (`raftkv.server.recovery.repair`). docs/decisions/0026 has the rules.
 """
 
 import asyncio
@@ -38,7 +38,8 @@ FLUSH_ATTEMPTS = 3
 def may_leave(member: NodeId, found: Comparison) -> bool:
     """Return whether the others can do without a damaged member, and can repair it.
 
-    If several are damaged, the one with the lowest ID goes first, so the others do not count on it.
+    If several members are damaged, the one with the lowest ID leaves first. Damaged members with a lower ID than
+    `member` therefore do not count towards the majority.
     """
     agreed = found.majority(without={member, *(other for other in found.damaged if other < member)})
     return any(digest == agreed and other not in found.damaged for other, digest in found.digests.items())
@@ -64,8 +65,23 @@ class Repairs:
         in_thread: Callable[[Callable[[], bytes]], Awaitable[bytes]],
         fail: Callable[[StoreDamaged], None],
     ) -> None:
-        """`state` is only read. `lasting_damage` reads damaged files again. `prepare_to_leave` also drains clients,
-        and `stay` accepts them again. `fail` stops this member."""
+        """Subscribe to the state checks of `state`.
+
+        Args:
+            node: the Raft node.
+            state: the replicated state, which is only read.
+            hashes: proposes state checks, and hashes the state at each.
+            checker: compares hashes with the other members.
+            lasting_damage: reads damaged files again, and returns the error if it persists.
+            flusher: flushes the store at a check, before it is sent.
+            outgoing: sends the store.
+            space_check: checks that another member's store would fit on the disk.
+            prepare_to_leave: drains clients and transfers leadership.
+            stay: accepts clients again after `prepare_to_leave`.
+            transfer_leadership: transfers leadership to one of the given members.
+            in_thread: runs a disk read in a thread.
+            fail: stops this member for its repair.
+        """
         self._node = node
         self._state = state
         self._hashes = hashes
@@ -113,8 +129,9 @@ class Repairs:
                 self._stay()
                 continue
             if any(map(self._outgoing.is_sending, self._node.conf_state.voters)):
-                # The repair may need the voter that waits. An intact member sends its store faster than this one, which
-                # must fetch each damaged value. A damaged one would only hand the leadership back.
+                # A voter is waiting for our snapshot, and the repair may need that voter. Transfer leadership to an
+                # intact member: it sends its store faster, because it need not fetch damaged values. A damaged
+                # successor would only transfer leadership back.
                 await self._transfer_leadership(await self._intact_members())
             pause = backoff.next_delay()
             if pause == backoff.first_seconds and not self._space_check.missing_bytes:
@@ -145,8 +162,9 @@ class Repairs:
         try:
             index, enough = await self._hashes.check(), partial(may_leave, self._node.id)
             self._leaving = enough(await self._checker.compare(index, enough))
-            # Another member may have found damage since it answered, and may have counted on this one. Of two members
-            # that both stop answering and then ask again, at least one misses the other.
+            # Compare again, now that `_leaving` makes this member withhold its hash. Another member may have found
+            # damage since it answered, and may count on this one. If both withhold their hashes and then ask again, at
+            # least one gets no answer from the other, so they cannot both count on each other.
             if self._leaving:
                 self._leaving = enough(await self._checker.compare(index, enough))
         except StatusError as error:
@@ -177,7 +195,11 @@ class Repairs:
         return peer_pb2.StoredValue(value=await self._in_thread(partial(segment.read, row)))
 
     async def hash_at(self, index: int) -> peer_pb2.StateHash:
-        """Return this member's hash at a check, with the errors of `StateHashes.at`, unless it is about to leave."""
+        """Return this member's hash at a check, for another member.
+
+        Raises:
+            StatusError: `StateHashes.at` has no such hash, or this member is about to leave for a repair.
+        """
         answer = await self._checker.answer(index)
         if self._leaving:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is leaving for a repair")
@@ -202,7 +224,7 @@ class Repairs:
             with self._flusher.postponed():
                 metadata = await self._flush_at_check()
                 self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
-                # The transfer takes the last flush in its first step.
+                # Let the transfer start while flushes are postponed: its first step picks the last flush to send.
                 await asyncio.sleep(0)
         found = await self._checker.compare(metadata.index, lambda found: found.majority(without={to}))
         own = await self._checker.answer(metadata.index)

@@ -1,4 +1,4 @@
-"""The background scrub, which finds damage in data that nobody reads, and tells passing errors from damage."""
+"""The background scrub, which finds damage in data that nobody reads, and tells transient errors from damage."""
 
 import asyncio
 import contextlib
@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 FIRST_SECONDS = 10.0
 """Longest time from the start to the first scrub. A member that catches up has better uses for its disk."""
 RESULT_SECONDS = 300.0
-"""Time for which a requested scrub still counts, if it has ended while nobody was waiting for it."""
+"""Time for which `scrub_now` may reuse a scrub that has ended while no caller was waiting."""
 
 
 class Scrubber:
@@ -36,8 +36,7 @@ class Scrubber:
         """The scrub of `scrub_now`, until a caller has seen its end. Its result is the time of that end."""
 
     async def run(self, *, interval_seconds: float, bytes_per_second: float) -> None:
-        """Scrub with `interval_seconds` between the end of one scrub and the next (0: never), until the member
-        stops."""
+        """Scrub until the member stops, pausing `interval_seconds` between two scrubs (0: never scrub)."""
         pause = min(interval_seconds, FIRST_SECONDS)
         while interval_seconds:
             await asyncio.sleep(pause)
@@ -50,7 +49,7 @@ class Scrubber:
     async def scrub_now(self, wait_seconds: float) -> bool:
         """Scrub at full speed, and return whether that ends within `wait_seconds`.
 
-        Otherwise the scrub continues, and the next call waits for the same one.
+        If the wait times out, the scrub continues, and the next call waits for the same scrub.
         """
         clock = asyncio.get_running_loop().time
 
@@ -69,20 +68,21 @@ class Scrubber:
         return task.done()
 
     async def _scrub(self, backend: Backend, bytes_per_second: float) -> None:
-        # One segment at a time, so that a slow scrub keeps no others from being removed.
+        # Scrub one segment at a time, so that a slow scrub does not keep other segments from being removed.
         first, end = 0, backend.history.end
         while backend is self._store.backend and first < end and (scrub := backend.begin_scrub(first)) is not None:
             first = scrub.end
-            # Damage has been logged, and the segment remembers it.
+            # Ignore the result: any damage has been logged, and is recorded in the segment.
             await self._verify(backend, scrub, bytes_per_second)
-        # Only a start reads the manifest. Writing it again is simpler than verifying it.
+        # Rewrite the manifest, which is simpler than verifying it. It is only read when the member starts.
         backend.renew_manifest()
         self.scrubs += 1
 
     async def lasting_damage(self) -> StoreDamaged | None:
         """Read the damaged files again, and return the error of the first one that still fails, if any.
 
-        The others no longer count as damaged. While the disk reports errors, this tries again after `REREAD_SECONDS`.
+        Files that pass no longer count as damaged. An error that may be transient is retried after each pause in
+        `REREAD_SECONDS`.
         """
         damage = await self._verify_damaged()
         for pause in REREAD_SECONDS:

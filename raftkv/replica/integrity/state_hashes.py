@@ -23,10 +23,10 @@ BEHIND_POLL_SECONDS = 0.02
 
 
 class StateHashes:
-    """The last few checks that this member has applied."""
+    """Proposes state checks, and hashes on demand the state at the last `KEPT_CHECKS` that were applied here."""
 
     def __init__(self, state: ReplicatedState, maintenance: Maintenance, propose: Proposer) -> None:
-        """`state` is only read."""
+        """Subscribe to the checks of `state`, which is only read."""
         self._state = state
         self._maintenance = maintenance
         self._propose = propose
@@ -45,7 +45,7 @@ class StateHashes:
         """Put a check into the log, and return its index once it is applied here. Errors are those of `propose`."""
         *_, encoded = await self._propose("state_check", b"", MEMBER)
         index = int.from_bytes(encoded, "big")
-        # The entry may hold further proposals.
+        # Wait for the end of the entry, which may hold further proposals after the check.
         await self._wait_for(index)
         return index
 
@@ -79,7 +79,8 @@ class StateHashes:
     async def _hash(self, tables: Tables, index: int) -> StateHash | None:
         try:
             with closing(await self._maintenance.settled_view()) as view:
-                # Later records are left out, but those that a later compaction has removed are gone.
+                # The view may be newer than the check. The hash can skip later records, but cannot recover those that a
+                # later compaction has removed.
                 if stored_compaction(view) != stored_compaction(tables):
                     return None
                 return await self._maintenance.in_thread(lambda: hash_state(view, index, tables))

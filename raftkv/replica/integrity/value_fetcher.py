@@ -1,7 +1,8 @@
 """Single values that a member fetches from the others, so that it can send a snapshot of a damaged store.
 
-Without this, a voter that needs a snapshot would wait for the leader's repair, and the repair for that voter. A value
-is the same on all members, and the leader still knows its checksum. docs/decisions/0026 has the rules.
+This prevents a deadlock: a voter that needs a snapshot would wait for the leader's repair, while the repair waits for
+that voter. A fetched value can be verified, because it is the same on all members and the leader still knows its
+checksum. docs/decisions/0026 has the rules.
 """
 
 import logging

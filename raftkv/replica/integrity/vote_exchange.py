@@ -23,7 +23,7 @@ POLL_SECONDS = 0.01
 
 
 class VoteExchange:
-    """Answers the calls of members that vote without a replica."""
+    """Exchanges vote requests and responses with members whose replica is stopped for a repair."""
 
     def __init__(self, node: RaftNode, fail_stop: FailStop, wakeup: Wakeup) -> None:
         self._node = node

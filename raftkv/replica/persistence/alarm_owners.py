@@ -1,4 +1,4 @@
-"""Only a voter that follows the log may hold a NOSPACE alarm (docs/decisions/0033).
+"""The rule for NOSPACE alarms: only a voter that keeps up with the log may hold one (docs/decisions/0033).
 
 The alarm stops the puts of the whole cluster until its member clears it, which that member does only after it has
 applied the alarm. So a member that cannot apply entries raises none. If it stops following the log after it has raised
@@ -25,7 +25,7 @@ class AlarmOwners:
     """Decides whether this member may raise NOSPACE, and as the leader, whether the others may keep theirs."""
 
     def __init__(self, node: RaftNode, alarms: Alarms, *, propose: Proposer) -> None:
-        """`node` and `alarms` are only read."""
+        """Start by assuming that this member may need a snapshot. `node` and `alarms` are only read."""
         self._node = node
         self._alarms = alarms
         self._propose = propose

@@ -39,7 +39,14 @@ class CompactionTask:
     def __init__(
         self, store: Store, timings: Timings, *, clock: Callable[[], float], fail: Callable[[BaseException], None]
     ) -> None:
-        """`fail` gets the error of a step, and stops the member."""
+        """Create a task that is idle until `start`.
+
+        Args:
+            store: the store whose compacted history is removed.
+            timings: the histograms to update.
+            clock: returns monotonic time in seconds.
+            fail: stops the member with the error of a step.
+        """
         self._store = store
         self._timings = timings
         self._clock = clock
@@ -58,7 +65,7 @@ class CompactionTask:
             await asyncio.shield(self._task)
 
     def cancel(self) -> None:
-        """Stop; the next start of the member continues."""
+        """Stop removing history. The removal resumes when the member restarts."""
         if self._task is not None:
             self._task.cancel()
 
@@ -92,7 +99,7 @@ class AutoCompactor:
     """Compacts the keyspace periodically while this member leads."""
 
     def __init__(self, node: RaftView, store: Store, propose: Proposer) -> None:
-        """`store` is only read."""
+        """Create a compactor that reads revisions from `store`, and compacts it only through `propose`."""
         self._node = node
         self._store = store
         self._propose = propose

@@ -20,7 +20,9 @@ from raftkv.store.engine import Backend, Flush
 logger = logging.getLogger(__name__)
 
 FLUSH_BYTES = 8 << 20
+"""Size of unflushed records above which a flush is due."""
 FLUSH_SECONDS = 2.0
+"""Time from the start of one flush until the next is due."""
 FULL_SECONDS = 0.5
 """Pause before a flush is repeated on a full disk."""
 MAX_PENDING_BYTES = 64 << 20
@@ -45,7 +47,16 @@ class Flusher:
         fail_stop: FailStop,
         disk: DiskMonitor,
     ) -> None:
-        """`on_flushed` gets the index up to which the store is durable."""
+        """Create an idle flusher.
+
+        Args:
+            state: the replicated state to flush.
+            on_flushed: called with the index up to which the store is durable.
+            jobs: tracks work in threads, so that shutdown can wait for it.
+            thread: writes the files.
+            fail_stop: shows whether the member has stopped.
+            disk: times each flush, to detect a stalled disk.
+        """
         self._state = state
         self._on_flushed = on_flushed
         self._jobs = jobs
@@ -58,7 +69,7 @@ class Flusher:
         self.completed = 0
         """Number of flushes that have ended."""
         self._writing = False
-        """Whether it is in its thread, and has not found the disk full."""
+        """Whether a flush is running in its thread, and has not found the disk full."""
         self._postponed = False
         self._waiters: list[asyncio.Future[None]] = []
         self._began_at = self._loop.time()
@@ -71,7 +82,7 @@ class Flusher:
 
     @contextlib.contextmanager
     def postponed(self) -> Iterator[None]:
-        """Start no flush merely because it is due, so that the caller can begin one after a particular entry."""
+        """Suspend periodic flushes, so that the caller can begin a flush after a particular entry."""
         self._postponed = True
         try:
             yield
@@ -79,9 +90,9 @@ class Flusher:
             self._postponed = False
 
     def falls_behind(self) -> bool:
-        """Return whether entries must wait, because memory would grow without a limit.
+        """Return whether applying must pause for the flush in progress, to bound the memory of unflushed records.
 
-        They never wait for a full disk. The NOSPACE alarm, which stops the growth then, is an entry itself.
+        Applying never pauses for a full disk: the NOSPACE alarm, which stops the growth then, must itself be applied.
         """
         return self._writing and self._state.store.backend.pending_bytes > MAX_PENDING_BYTES
 

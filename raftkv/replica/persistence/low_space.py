@@ -24,8 +24,7 @@ RELIEF_SECONDS = 1.0
 
 
 class LowSpaceHandler:
-    """Frees and reports the space that this member lacks for a snapshot, for a repair, or for the entries of a
-    learner."""
+    """Frees and reports the space that this member lacks for a snapshot, a repair, or a learner's entries."""
 
     def __init__(
         self,
@@ -38,8 +37,18 @@ class LowSpaceHandler:
         confirm: Callable[[], Awaitable[bool]],
         thread: Blocking,
     ) -> None:
-        """`node`, `store` and `quota` are only read, and `disk` passes the state of the disk on to the leader. The
-        others are those of `SpaceCheck`."""
+        """Create the space checks for snapshots and for repairs.
+
+        Args:
+            node: the Raft node, which is only read.
+            store: shows damage and the size of unflushed records.
+            quota: provides the last measurement of the free space.
+            disk: passes the state of the disk on to the leader.
+            volume: the file system that holds the data; None: everything fits.
+            confirm: returns whether a healthy majority holds every committed entry, so that quarantined files may be
+                deleted.
+            thread: measures the free space, and deletes quarantined files.
+        """
         self._node = node
         self._store = store
         self._quota = quota
@@ -85,7 +94,10 @@ class LowSpaceHandler:
         self._relieve()
 
     def _relieve(self) -> None:
-        """Delete quarantined files as soon as an alarm could not be cleared, so that they never cause one."""
+        """Delete quarantined files once the free space is below the threshold for clearing NOSPACE.
+
+        The alarm is only raised at a lower threshold, so the files are deleted before they can cause it.
+        """
         margin, now = int(CLEAR_MARGIN * self._reserve_bytes), self._loop.time()
         idle = self._relief is None or self._relief.done()
         if idle and not self._quota.fits(margin) and now - self._relieved_at >= RELIEF_SECONDS:

@@ -36,7 +36,18 @@ class Maintenance:
         timings: Timings,
         clock: Callable[[], float],
     ) -> None:
-        """`state` is only read."""
+        """Create the maintenance operations of one replica.
+
+        Args:
+            state: the replicated state, which is only read.
+            reclaimer: defragments the store.
+            wait_for_compaction: waits until the current compaction has removed everything.
+            jobs: tracks work in threads, so that shutdown can wait for it.
+            thread: runs the long reads.
+            fail_stop: shows whether the member has stopped.
+            timings: the histograms to update.
+            clock: returns monotonic time in seconds.
+        """
         self._state = state
         self._store = state.store
         self._reclaimer = reclaimer

@@ -21,8 +21,8 @@ other programs."""
 CLEAR_PERCENT = 90
 """Percentage of the quota below which a member clears its alarm."""
 CLEAR_MARGIN = 1.5
-"""Free disk space beyond the reserve that a member needs to clear its alarm, in reserves. It exceeds a segment of the
-log (64 MiB), because free space changes by that much whenever a segment is created or deleted."""
+"""Free disk space beyond the reserve that a member needs to clear its alarm, as a multiple of the reserve. It exceeds a
+segment of the log (64 MiB), because free space changes by that much whenever a segment is created or deleted."""
 MEASURE_SECONDS = 0.5
 """Interval at which the free disk space is measured."""
 
@@ -48,8 +48,20 @@ class Quota:
         thread: Blocking,
         fail_stop: FailStop,
     ) -> None:
-        """`store` and `alarms` are only read. A `max_bytes` of 0 stands for etcd's default. `volume` is measured
-        in the log's `thread`. Unless this member `may_raise` the alarm, it only refuses its own clients."""
+        """Create a quota. The first tick measures the disk.
+
+        Args:
+            node: the Raft node.
+            store: the store whose size is limited.
+            alarms: the active alarms, which are only read.
+            propose: replicates an operation through the log.
+            may_raise: returns whether this member may raise NOSPACE. If not, it only refuses its own clients.
+            max_bytes: the maximum size of the store; 0: etcd's default, below 0: no limit.
+            volume: the file system that holds the data; None: its free space is not watched.
+            jobs: tracks work in threads, so that shutdown can wait for it.
+            thread: the log's thread, which measures `volume`.
+            fail_stop: shows whether the member has stopped.
+        """
         self._node = node
         self._store = store
         self._alarms = alarms
@@ -64,7 +76,7 @@ class Quota:
         self._measured_bytes: int | None = None
         """Result of the last measurement, which any thread may replace."""
         self._admitted_bytes = 0
-        """Cost of the requests that were admitted since then."""
+        """Cost of the requests that were admitted since the last measurement."""
         self._measured_at = float("-inf")
         self._measuring = False
         self._alarm: asyncio.Future[list[bytes]] | None = None
@@ -113,7 +125,8 @@ class Quota:
             return True
         if not (self.bytes < 0 or self._store.backend.size_in_use_bytes + cost_bytes < self.bytes):
             return False
-        # Fast clients write more than the reserve between two measurements, once to the log and once to the store.
+        # Fast clients can write more than the reserve between two measurements, so measure again if the admitted
+        # requests may have filled the disk. Each counts twice: once for the log and once for the store.
         if not self.fits(cost_bytes + 2 * self._admitted_bytes):
             self._measure()
             if not self.fits(cost_bytes):
@@ -151,8 +164,10 @@ class Quota:
         return 0 if self._measured_bytes is None else max(0, needed - self._measured_bytes)
 
     def raise_alarm(self) -> None:
-        """Raise NOSPACE for this member unless it is active: the other members accept puts that must also be stored
-        here."""
+        """Propose NOSPACE for this member, unless the alarm is active or this member may not raise it.
+
+        Refusing its own clients is not enough: the other members accept puts that must also be stored here.
+        """
         if not self._alarms.is_on(NOSPACE, self._node.id) and self._may_raise():
             self._propose_once(lambda: raise_alarm(self._propose, NOSPACE, self._node.id))
 
@@ -162,5 +177,5 @@ class Quota:
             # Refused while too many proposals are waiting: the next put or tick tries again.
             with contextlib.suppress(errors.RequestTooManyRequests):
                 self._alarm = propose()
-                # Ignore its outcome.
+                # Retrieve any error, so that asyncio does not log it.
                 self._alarm.add_done_callback(lambda alarm: alarm.cancelled() or alarm.exception())

@@ -47,7 +47,18 @@ class Reclaimer:
         fail_stop: FailStop,
         timings: Timings,
     ) -> None:
-        """`flusher` commits the rewrites, in `flush_thread`. `fits` returns whether the disk can spare some bytes."""
+        """Create an idle reclaimer.
+
+        Args:
+            store: the store whose segments are rewritten.
+            flusher: commits the rewrites.
+            fits: returns whether the disk can spare a number of bytes.
+            jobs: tracks work in threads, so that shutdown can wait for it.
+            thread: rewrites segments, and removes replaced stores.
+            flush_thread: the thread of `flusher`, for which the removal of a store waits.
+            fail_stop: stops the member after an unexpected error.
+            timings: the histograms to update.
+        """
         self._loop = asyncio.get_running_loop()
         self._store = store
         self._flusher = flusher
@@ -77,7 +88,7 @@ class Reclaimer:
                 await self._rewrite(backend, rewrite)
                 rewrite = backend.begin_rewrite() if self._defragmentation is None else None
         except (StoreDamaged, errors.Stopped, errors.NoSpace):
-            # Each has been logged. A damaged segment is not chosen again.
+            # These errors have already been logged. A damaged segment is not chosen again.
             pass
         except Exception as error:
             if isinstance(error, OSError) and error.errno == errno.ENOSPC:
@@ -101,7 +112,8 @@ class Reclaimer:
         finally:
             if backend is self._store.backend:
                 backend.end_rewrite(rewrite)
-        # Many rewrites fit between two measurements, and the flush that removes their old files needs space itself.
+        # Count the space that recent rewrites use, and free their old files before the disk fills. Many rewrites can
+        # run between two measurements of the disk, and the flush that removes their old files needs space itself.
         flusher = self._flusher
         self._copies = [(flush, size) for flush, size in self._copies if flush > flusher.completed]
         if rewrite.written is not None:

@@ -27,7 +27,7 @@ class StoreCopy:
         self.size_bytes = self._packer.size_bytes
 
     def metadata(self) -> SnapshotMetadata:
-        """Return the position in the log, and the configuration, that it corresponds to. Blocks."""
+        """Return the log position and the Raft configuration of this copy. Blocks."""
         return metadata_of(self._packer.tables())
 
     def read(self, offset: int, length: int) -> bytes:
@@ -50,6 +50,7 @@ class StoreCopy:
         return self._packer.supply(value)
 
     def close(self) -> None:
+        """Release the files of this copy."""
         self._packer.close()
 
 
@@ -77,7 +78,14 @@ class SnapshotReceiver:
     """Writes a snapshot to disk as it arrives. Every method blocks, and they are called one at a time."""
 
     def __init__(self, disk: Disk, directory: str, generation: int, message: InstallSnapshot) -> None:
-        """No other store in the directory may have this `generation`."""
+        """Prepare to receive a snapshot.
+
+        Args:
+            disk: the file system of `directory`.
+            directory: the directory that receives the files.
+            generation: the number of the new store, which no other store in the directory may have.
+            message: the message that announces the snapshot.
+        """
         self.message = message
         self._unpacker = Unpacker(disk, directory, generation)
         self._kept = False

@@ -1,9 +1,9 @@
 """Snapshot transfers: sending the store to followers that need entries the log no longer has, and receiving it.
 
-Raft asks for a snapshot with InstallSnapshot. The leader sends the last flush of its store, with the exact position in
-the log that it corresponds to. At most one transfer to each peer is in progress, and at most one
-snapshot is received at a time. The log is not compacted during a transfer, nor until the follower has fetched the
-entries after it. A receiver refuses a store that does not fit (`space_check`), and the sender tries again later.
+Raft asks for a snapshot with InstallSnapshot. The leader sends the last flush of its store, with its exact position in
+the log. At most one transfer to each peer is in progress, and at most one snapshot is received at a time. Log
+compaction is postponed during a transfer, and until the follower has fetched the entries after it. A receiver refuses a
+store that does not fit (`space_check`), and the sender tries again later.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 RETRY_SECONDS = (1.0, 30.0)
 HOLD_SECONDS = 30.0
-"""Time after which the log is no longer kept for a follower that has its snapshot, but does not get any closer."""
+"""Time for which the log is kept for a follower that has installed its snapshot, but is not catching up."""
 REPAIR_TERM = 0
 """Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
 
@@ -40,7 +40,7 @@ SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaita
 Install = Callable[[InstallSnapshot, LoadedStore], Awaitable[bool]]
 """The type of `SnapshotInstaller.install`."""
 Fail = Callable[[UnsupportedFormat], None]
-"""Stops a member that is too old for a snapshot. It could never catch up."""
+"""Stops a member whose release cannot read the format of a snapshot, and so could never catch up."""
 
 
 class OutgoingSnapshots:
@@ -56,8 +56,16 @@ class OutgoingSnapshots:
         fetch_value: Callable[[DamagedValue], Awaitable[bytes]],
         thread: Blocking,
     ) -> None:
-        """`store` is only read. `match_indexes` is that of the Raft node, and `report` tells it whether a peer has
-        installed its snapshot. `fetch_value` is `ValueFetcher.fetch_value`."""
+        """Start without any transfer.
+
+        Args:
+            store: the store to send, which is only read.
+            match_indexes: returns the match index of each follower.
+            send: transfers one snapshot over the network.
+            report: tells Raft whether a peer has installed its snapshot.
+            fetch_value: fetches another member's copy of a value that is damaged here.
+            thread: reads the files.
+        """
         self._fetch_value = fetch_value
         self._store = store
         self._match_indexes = match_indexes
@@ -78,7 +86,8 @@ class OutgoingSnapshots:
     def holding(self, durable_index: int) -> bool:
         """Return whether the log up to an index must be kept for followers that need it after their snapshot.
 
-        The entries of a long transfer take many appends. Without them, the follower would need another snapshot.
+        After a long transfer, the follower needs many appends to catch up. If those entries were compacted first, it
+        would need another snapshot.
         """
         now, matched = self._loop.time(), self._match_indexes()
         for peer, (fewest, until) in list(self._sent.items()):
@@ -87,7 +96,7 @@ class OutgoingSnapshots:
                 del self._sent[peer]
             elif lacking < fewest:
                 self._sent[peer] = lacking, now + HOLD_SECONDS
-        # A follower that keeps refusing its snapshot must not make the log grow here.
+        # Ignore failed transfers: a follower that keeps refusing its snapshot must not make the log grow here.
         return bool(self._sending.keys() - self._pausing or self._sent)
 
     async def close(self) -> None:
@@ -113,11 +122,11 @@ class OutgoingSnapshots:
     def stop(self) -> None:
         """Cancel all transfers to peers, because this member no longer leads.
 
-        A peer receives one snapshot at a time. Ours would be refused in the end, and until then it keeps out that of
-        the new leader: for as long as our disk is stalled, if that is why we transferred leadership.
+        A peer receives one snapshot at a time, so ours would block the new leader's, only to be refused in the end. If
+        we gave up leadership because our disk is stalled, that would last as long as the stall.
         """
         for task in self._sending.values():
-            # A task that is cancelled before its first step would not clean up.
+            # Defer the cancellation: a task that is cancelled before its first step would not clean up.
             self._loop.call_soon(task.cancel)
 
     async def _transfer(self, message: InstallSnapshot) -> None:
@@ -154,7 +163,7 @@ class OutgoingSnapshots:
             logger.info("sending member %x a snapshot of %d bytes: %s", peer, copy.size_bytes, metadata)
             await self._send(message, copy, partial(self._read, copy))
         finally:
-            # In the same thread as the reads, because one may be in progress.
+            # Close the copy in the thread that reads it, because a read may be in progress.
             self._thread(copy.close, lambda error: None)
 
     async def _read(self, copy: StoreCopy, offset: int, length: int) -> bytes:
@@ -164,7 +173,8 @@ class OutgoingSnapshots:
             except StoreDamaged:
                 if copy.missing is None:
                     raise
-            # Send it at once. The receiver would give up on a sender that is silent while it fetches many values.
+            # Shorten the read, so that the fetched value is sent at once. The receiver would give up on a sender that
+            # is silent while it fetches many values.
             length = min(length, copy.supply(await self._fetch_value(copy.missing)))
 
 
@@ -192,7 +202,15 @@ class IncomingSnapshots:
         thread: Blocking,
         fail: Fail,
     ) -> None:
-        """`accept` says where a store is written, or raises StatusError if it is not wanted."""
+        """Start without any transfer.
+
+        Args:
+            accept: returns the receiver that writes a snapshot, or raises StatusError if it is not wanted.
+            install: installs a complete snapshot, and returns False if it is not needed.
+            space_check: checks that a snapshot fits on the disk.
+            thread: writes the files.
+            fail: stops the member if it cannot read the format of a snapshot.
+        """
         self._accept = accept
         self._install = install
         self._space_check = space_check
@@ -226,8 +244,10 @@ class IncomingSnapshots:
         )
 
     async def close(self) -> None:
-        """Wait until no transfer changes the store's directory any more. Unless the peer port has been stopped, another
-        one may begin afterwards."""
+        """Wait until no transfer is changing the store's directory.
+
+        Another transfer may begin afterwards, unless the peer port has been stopped.
+        """
         await self._idle.wait()
 
 
@@ -245,7 +265,17 @@ class IncomingSnapshot:
         fail: Fail,
         on_end: Callable[[], None],
     ) -> None:
-        """`on_end` is called once the snapshot has been installed or discarded."""
+        """Record the start of the transfer.
+
+        Args:
+            receiver: writes the snapshot to disk.
+            times: the metrics of the transfers from this sender.
+            install: installs a complete snapshot, and returns False if it is not needed.
+            space_check: checks that the snapshot fits on the disk.
+            thread: runs the methods of `receiver`.
+            fail: stops the member if it cannot read the format of the snapshot.
+            on_end: called once the snapshot has been installed or discarded.
+        """
         self._receiver = receiver
         self._times = times
         self._space_check = space_check
@@ -289,7 +319,7 @@ class IncomingSnapshot:
             StatusError: the snapshot cannot be used.
         """
         self._ending = self._loop.create_task(self._complete())
-        # It has been logged, and the caller may be gone.
+        # Retrieve any error, or asyncio would report it if the caller is gone. Disk errors are already logged.
         self._ending.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
         await asyncio.shield(self._ending)
 

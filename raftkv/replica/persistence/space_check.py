@@ -15,8 +15,8 @@ from raftkv.replica.runtime.protocols import Volume
 logger = logging.getLogger(__name__)
 
 HEADROOM = 0.5
-"""Free space beyond the reserve that must remain after a store has arrived, in reserves. Otherwise the next few writes
-would raise NOSPACE."""
+"""Free space beyond the reserve that must remain after a store has arrived, as a multiple of the reserve. It keeps the
+next few writes from raising NOSPACE."""
 
 
 def shortage_text(purpose: str, missing_bytes: int) -> str:
@@ -41,8 +41,16 @@ class SpaceCheck:
         thread: Blocking,
         headroom: float = HEADROOM,
     ) -> None:
-        """`purpose` completes "no room for". `confirm` returns whether a healthy majority holds every committed entry.
-        `headroom` is like `HEADROOM`. Without a `volume`, everything fits."""
+        """Create the check for one purpose.
+
+        Args:
+            purpose: the words after "no room for" in messages, such as "a snapshot".
+            volume: the file system that holds the data; None: everything fits.
+            confirm: returns whether a healthy majority holds every committed entry, so that quarantined files may be
+                deleted.
+            thread: runs the methods of `volume`.
+            headroom: the space that must remain beyond the reserve, as a multiple of the reserve.
+        """
         self._purpose = purpose
         self._volume = volume
         self._confirm = confirm
@@ -61,7 +69,7 @@ class SpaceCheck:
         self.missing_bytes = earlier.missing_bytes
 
     def forget(self) -> None:
-        """Record that the store is no longer needed."""
+        """Stop reporting a lack of space, because this member no longer needs to receive a store."""
         self.missing_bytes = 0
 
     async def make(self, size_bytes: int) -> bool:
@@ -85,7 +93,10 @@ class SpaceCheck:
             raise OSError(errno.ENOSPC, "the disk is nearly full")
 
     async def _free(self, volume: Volume, wanted_bytes: int, *, in_part: bool) -> int:
-        """Return the bytes that are still missing. Files are deleted only if that is enough, or `in_part`."""
+        """Try to get `wanted_bytes` of free space, and return the bytes that are still missing.
+
+        Quarantined files are deleted only if that frees enough, or if `in_part` is set.
+        """
         missing = max(0, wanted_bytes - await in_thread(self._thread, volume.free_bytes))
         try:
             quarantined = await in_thread(self._thread, volume.quarantined_bytes) if missing else 0

@@ -39,7 +39,16 @@ class Authenticator:
         threads: Blocking,
         bcrypt_cost: int,
     ) -> None:
-        """`store` is only read. `threads` hash and compare passwords."""
+        """Create the authenticator of one replica.
+
+        Args:
+            store: the users and roles, which are only read.
+            tokens: issues and checks tokens.
+            propose: replicates an operation through the log.
+            linearizable: waits until a read of the local state is linearizable.
+            threads: hash and compare passwords.
+            bcrypt_cost: the cost factor of new password hashes.
+        """
         self._store = store
         self._tokens = tokens
         self._propose = propose
@@ -51,8 +60,7 @@ class Authenticator:
     # Callers
 
     async def identify(self, metadata: Mapping[str, str | bytes], certificate_user: str = "") -> Caller | None:
-        """Identify the caller by the token in the metadata, otherwise by the client certificate. None: neither is
-        given.
+        """Identify the caller by the token in the metadata, or else by the client certificate; None without either.
 
         Raises:
             InvalidAuthToken: the token is unknown or has expired.
@@ -70,7 +78,7 @@ class Authenticator:
             return await self._identify_jwt(self._tokens, token)
         user = self._tokens.user(token)
         if user is None and self._tokens.index(token):
-            # Another member created it, and the entry may not have been applied here yet.
+            # Another member may have issued the token, in an entry that is not applied here yet.
             await self._linearizable()
             user = self._tokens.user(token)
         if user is None:

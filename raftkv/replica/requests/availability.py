@@ -1,4 +1,4 @@
-"""Whether this member has been unable to serve for so long that its clients should go to the others.
+"""Detects outages: times when this member cannot serve, and should drain its clients to the other members.
 
 Time is counted in ticks, so a member that was suspended does not conclude that it was cut off. docs/decisions/0030 has
 the reasons for each rule.
@@ -30,7 +30,7 @@ class Availability:
     """Detects the beginning and the end of an outage of this member."""
 
     def __init__(self, node: RaftNode, disk: DiskMonitor, applied: Callable[[], int]) -> None:
-        """`applied` returns the index of the last applied entry."""
+        """Start without an outage. `applied` returns the index of the last applied entry."""
         self._node = node
         self._disk = disk
         self._applied = applied
@@ -78,10 +78,10 @@ class Availability:
         cut_off, left_behind = self._is_cut_off(), self._is_left_behind()
         self._term = node.term
         outage = Outage.CUT_OFF if cut_off else Outage.STALLED if left_behind else None
-        # This needs no delay: the member applies nothing until somebody frees space.
+        # A lack of space is an outage at once, because the member applies nothing until somebody frees space.
         if outage is None and self._disk.shortage:
             outage = Outage.NO_ROOM
-        # If the others cannot form a quorum, they are no better off.
+        # Keep the clients if the other voters cannot form a quorum alone, because they could not serve them either.
         if outage is not None and not node.conf_state.has_quorum({*node.conf_state.voters} - {node.id}):
             outage = None
         self._set(outage)
@@ -112,7 +112,8 @@ class Availability:
             self._term_before_write = self._term
         if not self._disk.problem:
             return False
-        # A new leader sends its commit index only after our first acknowledgement, which waits for the disk.
+        # An election during our stalled write also proves progress. The commit index cannot show it: a new leader sends
+        # that only after our first acknowledgement, which waits for the disk.
         elected_without_us = bool(node.leader) and node.term > self._term_before_write and write_ticks >= self._limit
         still_behind = self.outage is Outage.STALLED and applied < node.log.commit
         return self._awaited_ticks >= self._limit or elected_without_us or still_behind

@@ -40,7 +40,17 @@ class KeyReader:
         slow_requests: SlowRequestLog,
         clock: Callable[[], float],
     ) -> None:
-        """`state` is only read. `consensus` makes reads linearizable; nothing is proposed."""
+        """Create the reader of one replica.
+
+        Args:
+            state: the replicated state, which is only read.
+            consensus: makes reads linearizable.
+            status: encodes response headers.
+            scheduler: spreads large reads over event loop iterations.
+            timings: the histograms to update.
+            slow_requests: logs slow ranges.
+            clock: returns monotonic time in seconds.
+        """
         self._store = state.store
         self._auth = state.auth
         self._authorizer = state.authorizer
@@ -81,7 +91,10 @@ class KeyReader:
     def _after_miss(
         self, future: asyncio.Future[Response], request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
     ) -> None:
-        """Try once more before using a thread. The miss has started a read, and a fast disk has completed it by now."""
+        """Retry a get that missed the cache, and use a thread only if it misses again.
+
+        The first miss has started a disk read, which a fast disk has completed by now.
+        """
         if future.done():
             return
         try:

@@ -38,13 +38,14 @@ PEER_TIME_TO_LIVE = "/raftkvpb.Peer/LeaseTimeToLive"
 EXPIRY_BATCH_KEYS = 500
 """Number of keys and leases that one entry may expire on a member without writes: a few milliseconds to apply."""
 MAX_EXPIRY_BATCH_KEYS = 10_000
-"""The same while clients write. Each put or grant since the previous entry adds two, so that leases expire faster than
-clients create them."""
+"""Limit to which `EXPIRY_BATCH_KEYS` grows while clients write. Each put or grant since the previous entry adds two, so
+that leases expire faster than clients create them."""
 BATCH_PAUSE_SECONDS = 0.005
 LEASES_TAKEN_UP = 500
-"""Number of leases that a new leader schedules at a time, also a few milliseconds."""
+"""Number of lease timers that a new leader starts at a time: a few milliseconds of work."""
 RENEWALS_PER_BATCH = 1000
 MAX_BATCHES = 8
+"""Maximum number of batches of renewals in flight."""
 RETRY_SECONDS = 0.05
 
 
@@ -72,7 +73,22 @@ class LeaseManager:
         election_seconds: float,
         timeout_seconds: float,
     ) -> None:
-        """`lessor` observes `store`, which is only read here. `counts` shows how fast clients write."""
+        """Create the lease manager of one replica.
+
+        Args:
+            node: the Raft node.
+            store: the replicated leases, which are only read.
+            lessor: observes `store`, and tracks the deadlines of its leases.
+            propose: replicates an operation through the log.
+            linearizable: waits until a read of the local state is linearizable.
+            call_peer: calls a unary method of another member.
+            scheduler: encodes the keys of a large lease over several event loop iterations.
+            between_entries: calls a function once no entry is partly applied.
+            counts: shows how fast clients write.
+            rng: chooses lease IDs.
+            election_seconds: the election timeout.
+            timeout_seconds: the timeout of a request.
+        """
         self._node = node
         self._store = store
         self._lessor = lessor
@@ -102,8 +118,10 @@ class LeaseManager:
     # Called by the applier, the ticker and the replica
 
     def observe(self, applied_term: int) -> None:
-        """Become primary once an entry of our own term is applied while we lead; stop being primary otherwise. Redirect
-        calls that wait for a previous leader."""
+        """Promote or demote the lessor, and redirect the calls that wait for a previous leader.
+
+        The lessor is primary while this member leads and has applied an entry of its own term.
+        """
         node = self._node
         if self._attempts and node.leader:
             self._redirect()
@@ -148,8 +166,7 @@ class LeaseManager:
         return self._lessor.soonest_first(self._store.leases)
 
     def renew(self, lease_id: int) -> "asyncio.Future[int]":
-        """Renew a lease at the leader, whichever member that is. The future returns its TTL (seconds), 0 if it does not
-        exist.
+        """Renew a lease at the leader. The future returns its TTL (seconds), or 0 if it does not exist.
 
         The future raises `NoLeader`, `Timeout` or `Stopped` if the renewal cannot be confirmed.
         """
@@ -161,7 +178,11 @@ class LeaseManager:
         return future
 
     async def time_to_live(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> bytes:
-        """Ask the leader for the remaining time of a lease. Return a LeaseTimeToLiveResponse without its header."""
+        """Ask the leader for the remaining time of a lease. Return a LeaseTimeToLiveResponse without its header.
+
+        Raises:
+            NoLeader, Timeout: no leader has answered in time.
+        """
         return await self._at_leader(
             lambda: self.time_to_live_here(request), PEER_TIME_TO_LIVE, request.SerializeToString()
         )
@@ -175,7 +196,7 @@ class LeaseManager:
             NotLeader: this member does not lead, or lost leadership before the renewal was confirmed.
         """
         term = await self._primary_term()
-        # According to the log, these leases have less time left.
+        # Reset the checkpoints of renewed leases, or the next leader would use the shorter time in the log.
         checkpointed = [(lease_id, 0) for lease_id in lease_ids if self._lessor.renew(lease_id)]
         resets = [self._propose_checkpoints(checkpointed)] if checkpointed else []
         await asyncio.gather(self._linearizable(), *resets)
@@ -297,7 +318,7 @@ class LeaseManager:
                 self._attempts.pop(attempt, None)
 
     def _redirect(self) -> None:
-        """End the calls to previous leaders. One that is stalled or dead does not respond, while the lease runs out."""
+        """End the calls to previous leaders, so that no lease runs out while waiting for a stalled or dead one."""
         for attempt in [attempt for attempt, leader in self._attempts.items() if leader != self._node.leader]:
             del self._attempts[attempt]
             attempt.reschedule(self._loop.time())
@@ -341,7 +362,7 @@ class LeaseManager:
         settled.set_result(None)
 
     async def _checkpoint(self, marks: list[tuple[int, int]]) -> bool:
-        """Log the remaining time of leases (seconds), and return whether that succeeded."""
+        """Replicate the remaining time of leases (seconds), and return whether that succeeded."""
         lease_ids = [lease_id for lease_id, _ in marks]
         try:
             proposed = self._propose_checkpoints(marks)
@@ -357,7 +378,7 @@ class LeaseManager:
         return True
 
     def _propose_checkpoints(self, marks: Iterable[tuple[int, int]]) -> "asyncio.Future[list[bytes]]":
-        """Log the remaining seconds of leases; 0: their full TTL."""
+        """Propose checkpoints, given as pairs of lease ID and remaining seconds; 0: the full TTL."""
         checkpoints = [rpc_pb2.LeaseCheckpoint(ID=lease_id, remaining_TTL=left) for lease_id, left in marks]
         message = log_pb2.LeaseCheckpoints(term=self._lessor.term, grants=self._store.grants, checkpoints=checkpoints)
         return self._propose("lease_checkpoints", message.SerializeToString())

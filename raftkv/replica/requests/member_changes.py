@@ -1,5 +1,4 @@
-"""Membership changes: the leader checks each change and takes it through the log, one at a time (dissertation section
-4.1).
+"""Membership changes, which the leader checks and replicates one at a time (dissertation section 4.1).
 
 Other members forward changes to the leader, because only the leader knows which members are reachable and how far
 learners have caught up. The checks ensure that a majority of working members remains; the errors are etcd's.
@@ -39,7 +38,7 @@ READY_SHARE = 0.9
 PROMOTE_SECONDS = 1.0
 """Interval at which learners are considered for automatic promotion."""
 PROMOTE_LAG = 100
-"""Maximum number of entries such a learner may lack."""
+"""Maximum number of entries that a learner may lack to be promoted automatically."""
 _CANNOT_GROW = (
     "raftkv: the only voter cannot send its damaged store to a second one, so the cluster would lose its quorum. First "
     "remove the damage, as the member's log describes"
@@ -74,9 +73,24 @@ class MemberChanges:
         strict: bool,
         max_learners: int,
     ) -> None:
-        """`membership` is only read. `transfer_leadership` transfers leadership, and `wake` schedules the Ready loop.
-        `is_damaged` returns whether this member's store is, and `scrub` is `Scrubber.scrub_now`. With `strict`, changes
-        that could cost the quorum are refused."""
+        """Start without a change in progress.
+
+        Args:
+            node: the Raft node.
+            membership: the applied members, which are only read.
+            conf_changes: reports when a proposed change has been applied.
+            linearizable: waits until a read of the local state is linearizable.
+            transfer_leadership: transfers leadership before this member is removed or moved.
+            wake: wakes the Ready loop.
+            call_peer: calls a unary method of another member.
+            is_connected: returns whether messages reach a member.
+            is_damaged: returns whether this member's store has known damage.
+            scrub: verifies the store, and returns whether that has ended within the given seconds.
+            rng: chooses the IDs of members and of changes.
+            timeout_seconds: the timeout of a request.
+            strict: whether to refuse changes that could cost the quorum.
+            max_learners: the maximum number of learners.
+        """
         self._node = node
         self._membership = membership
         self._conf_changes = conf_changes
@@ -100,8 +114,9 @@ class MemberChanges:
     # Requests
 
     async def change(self, wanted: peer_pb2.MemberChange) -> peer_pb2.MemberChanged:
-        """Change the members through the leader. The change has been applied here when this returns, unless it cuts
-        this member off.
+        """Change the members through the leader.
+
+        On return, the change has been applied here, unless it removes this member or replaces all its peer URLs.
 
         Raises:
             EtcdError: the change is refused.
@@ -190,7 +205,7 @@ class MemberChanges:
         --max-learners does not apply: the learner takes a place that exists.
 
         Raises:
-            Refused: a rule in `replacement` forbids it.
+            ReplacementRefused: a rule in `replacement` forbids it.
             NotLeader: this member does not lead.
             Timeout: the outcome is unknown.
         """
@@ -216,12 +231,15 @@ class MemberChanges:
     # Through the log
 
     async def _decided(self, wanted: peer_pb2.MemberChange) -> log_pb2.ConfChange:
-        """Check a change and return what to propose. It must be proposed in the same event loop iteration, while the
-        members are still those that it was checked against."""
+        """Check a change, and return the `ConfChange` for it.
+
+        The caller must propose it in the same event loop iteration, before the members can change again.
+        """
         await self._wait_for_earlier_changes()
         adds_voter = wanted.HasField("add") and not wanted.add.isLearner
         if self._strict and adds_voter and len(self._node.conf_state.voters) == 1:
-            # Damage that only the snapshot for the second voter finds would end the quorum.
+            # Scrub first. If damage only showed while the snapshot is sent, the second voter could not catch up, and
+            # the cluster would lose its quorum.
             if not await self._scrub(SCRUB_WAIT_SECONDS):
                 raise StatusError(Code.UNAVAILABLE, _STILL_SCRUBBING)
             await self._wait_for_earlier_changes()
@@ -275,7 +293,7 @@ class MemberChanges:
             after = len(voters) + (0 if request.isLearner else 1)
             if not request.isLearner and after == 2 and self._is_damaged():
                 raise StatusError(Code.FAILED_PRECONDITION, _CANNOT_GROW)
-            # No majority can be demanded for a second member, because otherwise no cluster could grow.
+            # Skip both checks for the second voter: a majority of two includes the new member, which has not started.
             if not request.isLearner and after > 2:
                 self._check_started(voters, after)
             if after != 2:
@@ -348,8 +366,10 @@ class MemberChanges:
     # Automatic promotion
 
     async def promote_learners(self, *, every: bool) -> None:
-        """Promote learners that have caught up, whenever this member leads: `every` one, or only those that have
-        replaced a voter. Runs until cancelled."""
+        """Promote learners that have caught up, whenever this member leads. Runs until cancelled.
+
+        Unless `every` is set, only learners that have replaced a voter are promoted.
+        """
         while True:
             await asyncio.sleep(PROMOTE_SECONDS)
             if self._node.role is not Role.LEADER:

@@ -15,12 +15,12 @@ from raftkv.replica.state.membership import Membership
 SILENT_ELECTIONS = 3
 """Election timeouts for which the old member must have been silent."""
 PROMPT_ATTEMPTS = 3
-"""Number of replacements in a row, without a promotion, after which each further one doubles that time."""
+"""Number of replacements in a row, without a promotion, after which each further one doubles the required silence."""
 MAX_DOUBLINGS = 8
 
 
 class ReplacementRefused(Exception):
-    """The member is not replaced now. The message is the reason, and `outcome` tells the caller how to go on."""
+    """The leader's refusal to replace a member. The message is the reason, and `outcome` says how to go on."""
 
     def __init__(self, outcome: "RejoinResponse.Outcome", reason: str) -> None:
         super().__init__(reason)
@@ -56,7 +56,7 @@ def _place(membership: Membership, request: RejoinRequest) -> NodeId:
         missing = f"the cluster has no member {request.name} at {','.join(request.peer_urls)}"
     if found is None:
         raise ReplacementRefused(RejoinResponse.NOT_A_MEMBER, missing)
-    # A member may lose its data before it has published its name.
+    # Accept an empty name, because a member may lose its data before it has published its name.
     if found.name not in ("", request.name):
         raise ReplacementRefused(
             RejoinResponse.NOT_A_MEMBER, f"member {found.ID:x} is named {found.name}, not {request.name}"
@@ -79,8 +79,10 @@ def _check_silent(node: RaftNode, old: NodeId, attempts: int) -> None:
 
 
 def _check_majority(node: RaftNode, old: NodeId) -> None:
-    """Check that the entry can be committed at once. Otherwise it would stay in the log, and might remove the member
-    long after its data has been restored."""
+    """Check that enough healthy voters remain to commit the replacement at once.
+
+    An uncommitted entry would stay in the log, and might remove the member long after its data has been restored.
+    """
     voters = node.conf_state.voters
     healthy = [voter for voter in voters if voter != old and _healthy(node, voter)]
     if not node.conf_state.has_quorum(healthy):

@@ -20,6 +20,16 @@ class MemberStatus:
         disk: DiskMonitor,
         fail_stop: FailStop,
     ) -> None:
+        """Create a view of the given components.
+
+        Args:
+            node: the Raft node.
+            store: provides the current revision.
+            headers: encodes the headers of this member's responses.
+            conf_changes: shows whether this member is a learner.
+            disk: shows whether the disk is stalled or lacks space.
+            fail_stop: shows whether this member has failed.
+        """
         self._node = node
         self._store = store
         self._headers = headers

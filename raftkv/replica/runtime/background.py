@@ -53,7 +53,7 @@ class WorkerThread:
             except RuntimeError:
                 # The event loop is closed.
                 return
-            # Otherwise an idle thread would keep the files of its last job open, and their space in use.
+            # Drop the references, or an idle thread would keep the files of its last job open, and their space in use.
             del item, work, done, error
 
 

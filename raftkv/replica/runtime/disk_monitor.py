@@ -75,7 +75,7 @@ class DiskMonitor:
         """Why the disk has no room to catch up with the leader; empty if it has."""
 
     def report(self, *, full: bool, damaged: bool, shortage: str) -> None:
-        """Record what does not follow from the times of writes."""
+        """Record the other problems of the disk: whether it is full, holds damaged files, or lacks room to catch up."""
         self._full, self._damaged, self.shortage = full, damaged, shortage
 
     def flush_began(self, size_bytes: int) -> None:

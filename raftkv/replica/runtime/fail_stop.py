@@ -1,4 +1,4 @@
-"""Whether a member still runs. It stops for good at its first unexpected error (fail-stop)."""
+"""Fail-stop: a member stops for good at its first unexpected error."""
 
 import asyncio
 import logging

@@ -17,7 +17,7 @@ CallPeer = Callable[[NodeId, str, bytes, float], Awaitable[bytes]]
 
 
 class Proposer(Protocol):
-    """`Consensus.propose`."""
+    """The signature of `Consensus.propose`."""
 
     def __call__(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
         """Replicate an operation. The future returns the chunks of its response once it is applied here."""
@@ -61,8 +61,10 @@ class Volume(Protocol):
         """Return the size of the quarantined files that `delete_quarantined` may delete."""
 
     def delete_quarantined(self, wanted_bytes: int) -> None:
-        """Delete quarantined files until this much space is free. A healthy majority must hold every committed
-        entry."""
+        """Delete quarantined files until `wanted_bytes` are free.
+
+        The caller must have confirmed that a healthy majority holds every committed entry.
+        """
 
 
 class Ticked(Protocol):

@@ -20,7 +20,8 @@ READ_BUDGET = 2_000
 """Cost of the steps in one event loop iteration, once for new reads and once for continued ones: one or two
 milliseconds each."""
 PUTS_PER_BUDGET = 32
-"""Number of puts that give continued reads one more budget. They take at least as long as it does."""
+"""Number of applied puts that earn unfinished reads one extra budget. Applying them takes at least as long as spending
+that budget."""
 MAX_EXTRA_BUDGETS = 4
 MAX_LARGE_READS = 2
 """Maximum number of large responses assembled concurrently. They do not count as in flight until they are complete."""
@@ -56,12 +57,12 @@ class ReadScheduler:
     """
 
     def __init__(self, budget: int = READ_BUDGET, run_job: RunJob = _at_once) -> None:
-        """By default, jobs block the event loop."""
+        """Spend `budget` per event loop iteration. `run_job` runs disk reads; the default blocks the event loop."""
         self._run_job = run_job
         self._reading: dict[_Read, None] = {}
-        """The reads whose jobs the threads have."""
+        """The reads whose jobs have been passed to the threads."""
         self._queued: OrderedDict[_Read, Job] = OrderedDict()
-        """The other reads that need the disk. They are dropped as soon as they are cancelled."""
+        """The reads whose jobs wait for a place in `_reading`. They are dropped as soon as they are cancelled."""
         self._budget = budget
         self._left_for_new = budget
         self._puts = 0

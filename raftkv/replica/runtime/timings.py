@@ -24,8 +24,11 @@ class SlowRequestLog:
     """Logs requests that exceed a threshold. A slow batch is one line, for its oldest request."""
 
     def __init__(self, clock: Callable[[], float], threshold_seconds: float) -> None:
-        """`clock` uses the time scale of `loop.time()`, which may not advance within an event loop iteration
-        (uvloop)."""
+        """Create a log that times requests with `clock`.
+
+        `clock` has the time scale of `loop.time()`, but must advance within an event loop iteration, which uvloop's
+        time does not.
+        """
         self.clock = clock
         self.threshold_seconds = threshold_seconds
         self.applies = 0
@@ -37,7 +40,14 @@ class SlowRequestLog:
         self._last_fsync_seconds = seconds
 
     def applied(self, framed: bytes, *, added: float, submitted: float, started: float) -> None:
-        """Check a batch that has just been applied, by its oldest proposal (a `raftkvpb.Batch` of one)."""
+        """Log a batch that has just been applied, if its oldest proposal was slow. Times are loop times (seconds).
+
+        Args:
+            framed: that proposal, encoded as a `raftkvpb.Batch` of one.
+            added: when it was queued.
+            submitted: when it was submitted to the leader.
+            started: when applying began.
+        """
         now = self.clock()
         if now - added <= self.threshold_seconds:
             return
@@ -55,13 +65,13 @@ class SlowRequestLog:
         )
 
     def confirmed(self, reads: int, added: float) -> None:
-        """Check the waiting time of the oldest of some reads that may now be served."""
+        """Log a group of linearizable reads if the oldest, which arrived at `added` (loop time), waited too long."""
         took = self.clock() - added
         if took > self.threshold_seconds:
             self._log("linearizable reads waited too long", took, {"reads": reads})
 
     def ranged(self, request: rpc_pb2.RangeRequest, took: float, chunks: Iterable[bytes]) -> None:
-        """Check the time it took to read a range (seconds)."""
+        """Log a range if reading it `took` too long (seconds)."""
         if took > self.threshold_seconds:
             size = len(chunks) if isinstance(chunks, ChunkedMessage) else sum(map(len, chunks))
             self._log("a range took too long", took, {"key": _key(request.key), "bytes": size})
@@ -125,7 +135,8 @@ class Timings:
         self.ranges = {True: operation(), False: operation()}
         """Time to read a range, by success."""
         self.requests: defaultdict[tuple[str, bool], Histogram] = defaultdict(Histogram)
-        """Time from a request to its result, by operation. As in etcd, an operation that the log refused succeeded."""
+        """Time from a request to its result, by operation and success. As in etcd, an operation that was committed but
+        refused when applied counts as a success."""
         self.defragment = Histogram(doubling(0.1, 13))
         self.backup = Histogram(doubling(0.01, 17))
         self.hash = Histogram(doubling(0.01, 15))

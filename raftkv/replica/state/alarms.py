@@ -28,8 +28,8 @@ _AUTOMATIC = b"automatic_alarms"
 GET, ACTIVATE, DEACTIVATE = (rpc_pb2.AlarmRequest.GET, rpc_pb2.AlarmRequest.ACTIVATE, rpc_pb2.AlarmRequest.DEACTIVATE)
 NONE, NOSPACE, CORRUPT = rpc_pb2.NONE, rpc_pb2.NOSPACE, rpc_pb2.CORRUPT
 
-# Leases still expire. Their remaining time is known to all members, and a refused expiry would be proposed again and
-# again.
+# The operations that CORRUPT refuses. Lease expiry is not among them: the remaining time of a lease is known to all
+# members, and a refused expiry would be proposed again and again.
 _WRITES = ("put", "delete_range", "txn", "compaction", "lease_grant", "lease_revoke")
 
 
@@ -120,7 +120,7 @@ class Alarms:
     def apply_proposal(self, proposal: log_pb2.Proposal, removed: Container[int]) -> bytes:
         """Apply a proposal, given the IDs of the `removed` members. Return the encoded response without its header."""
         request = proposal.alarm
-        # The member that receives a request fills in the caller, so a client cannot set this field.
+        # `caller.member` can be trusted: the member that receives a request fills it in, not the client.
         if proposal.caller.member and request.alarm == NOSPACE:
             alarms = [] if request.memberID in removed else self._apply_automatic(request)
         else:

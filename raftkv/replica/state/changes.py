@@ -10,7 +10,7 @@ from raftkv.store.engine import AUTH, LEASES, META, Journal, Tables, View
 from raftkv.store.mvcc.records import stored_revision
 
 HASH_VERSION = 1
-"""Only hashes of the same version can be compared."""
+"""Version of the algorithm of `hash_state`. Only hashes of the same version can be compared."""
 _LENGTHS = struct.Struct(">III")
 
 
@@ -22,9 +22,9 @@ class EntryChanges(NamedTuple):
     revision: int
     """The revision after the entry. One entry may hold many revisions."""
     journal: Journal
-    """Its versions and deletions of keys, and its changes of leases, users, members, alarms and other metadata. The
-    three numbers above are not among them. Compare the metadata of two members only after `replicated_meta`, and note
-    that a change of local parts alone appears on one member only."""
+    """The entry's writes: versions and deletions of keys, and changes of leases, users, members, alarms and other
+    metadata. The index, term and revision are not included. Some metadata is local to a member, so compare it only
+    after `replicated_meta`. A write that changes only local parts appears in that member's journal alone."""
 
 
 class StateHash(NamedTuple):

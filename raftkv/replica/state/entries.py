@@ -21,7 +21,14 @@ _PROPOSAL_TAG: Final = field_tag(log_pb2.Batch, "proposals")
 
 
 def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Caller | None = None) -> bytes:
-    """Frame a client's request as one element of `raftkvpb.Batch.proposals`."""
+    """Frame a client's request as one element of `raftkvpb.Batch.proposals`.
+
+    Args:
+        proposal_id: the 64-bit ID by which the proposing member finds the waiting call.
+        operation: the name of a field of `raftkvpb.Proposal`.
+        request: the encoded message for that field.
+        caller: the authenticated user, if any.
+    """
     head = _ID.pack(_ID_TAG, proposal_id) + _TAGS[operation] + varint(len(request))
     if caller is not None:
         who = log_pb2.Caller(user=caller.user, revision=caller.revision, member=caller.member).SerializeToString()
@@ -36,6 +43,14 @@ class Proposal:
     __slots__ = ("compare_and_put", "framed", "id", "message", "operation", "request")
 
     def __init__(self, id: int, operation: str, message: log_pb2.Proposal, framed: bytes = b"") -> None:
+        """Extract the request from a decoded proposal.
+
+        Args:
+            id: the ID of the proposal.
+            operation: the name of the field of `message` that holds the request.
+            message: the decoded proposal.
+            framed: the result of `encode_proposal`, if this member made the proposal.
+        """
         self.id = id
         self.operation = operation
         """Name of the field of `message` that holds the request."""
@@ -56,7 +71,7 @@ def decode_proposals(data: bytes) -> list[Proposal]:
         UnknownEntry: this version does not know one of the proposals.
     """
     proposals = []
-    # Iterating over a repeated field ends with an IndexError, which costs more than a copy.
+    # Copy the repeated field first: iterating over it ends with an IndexError, which costs more than the copy.
     for message in log_pb2.Batch.FromString(data).proposals[:]:
         operation = message.WhichOneof("operation")
         if operation is None:

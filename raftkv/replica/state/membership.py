@@ -60,7 +60,7 @@ def replicated_meta(key: bytes, value: bytes) -> bytes:
         ).SerializeToString()
     if key != _HISTORY:
         return value
-    # The other fields depend on when this member joined, and on the start of its log.
+    # Drop `introduced` and `points`, which depend on when this member joined and on the start of its log.
     history = log_pb2.MemberHistory.FromString(value)
     history.ClearField("introduced")
     history.ClearField("points")
@@ -164,14 +164,13 @@ class Membership:
     @property
     def peers(self) -> dict[NodeId, Sequence[str]]:
         """Peer URLs of each member, by ID."""
-        # The introduction is newer than the part of the log that has been applied.
+        # The members received on joining take precedence: they are newer than the applied part of the log.
         known = [*self._members.values(), *self._introduced]
         return {member.ID: member.peerURLs for member in known if member.ID not in self.removed}
 
     @property
     def latest_voters(self) -> set[NodeId]:
-        """The voters at the time when this member joined, until it has applied that much of the log; then the current
-        ones."""
+        """The newest known voters: those received on joining until the log has caught up, and then the applied ones."""
         return {member.ID for member in self._introduced or self._members.values() if not member.isLearner}
 
     def address_book(self, own: NodeId, unapplied: Iterable[Entry]) -> AddressBook:
@@ -216,7 +215,7 @@ class Membership:
         return member in self.removed
 
     def lineage(self, member: NodeId) -> log_pb2.Lineage:
-        """Return how a member has come from replacements; empty if it has replaced nobody."""
+        """Return the record of the members that `member` has replaced; empty if it has replaced none."""
         return self.lineages.get(member) or log_pb2.Lineage()
 
     def check_urls(self, urls: Iterable[str], owner: NodeId = 0) -> None:
@@ -241,7 +240,7 @@ class Membership:
             self._save()
 
     def compact(self, index: int) -> None:
-        """Drop the configurations that ended before the log begins, after `index`."""
+        """Drop the configurations that were superseded by `index`, up to which the log has been compacted."""
         while len(self.points) > 1 and self.points[1][0] <= index:
             del self.points[0]
 

@@ -56,12 +56,21 @@ def set_applied_position(store: Store, index: int, term: int) -> None:
 
 
 def end_timeline(store: Store) -> None:
-    """Let the archive treat what follows as another history, because the original cluster may have gone further."""
+    """Delete the timeline marker, so that the archiver begins a new timeline.
+
+    This is needed when a new cluster starts from this store, because the original cluster may have gone further.
+    """
     store.backend.delete(META, TIMELINE_MARKER)
 
 
 def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.LogIn, index: int) -> str:
-    """Create the token of the login in the entry at `index`, and add it to `tokens` if this member uses simple ones.
+    """Apply a login, and return its token.
+
+    Args:
+        store: the users and roles.
+        tokens: receives the token; None if this member does not use simple tokens.
+        request: the login, whose password has already been checked.
+        index: the index of the entry, which becomes part of the token.
 
     Raises:
         AuthNotEnabled: authentication is disabled.
@@ -230,7 +239,7 @@ class ReplicatedState:
         self.leases.replace(leases)
         self.membership.load()
         self._load()
-        # A check in the abandoned entry is not at this index.
+        # Cancel any state check of the abandoned entry: its listeners would see the state at another index.
         self._after_entry = [then for then in self._after_entry if then not in self._check_listeners]
         self._end_entry()
 
@@ -287,7 +296,7 @@ class ReplicatedState:
                 if body is None:
                     body = yield from self._operations[name](proposal)
             except StoreDamaged:
-                # The other members succeed, so this must not become the result.
+                # Stop instead of refusing the operation: it succeeds on the other members, so the states would diverge.
                 raise
             except StatusError as error:
                 results.failed(proposal, error.with_traceback(None))
@@ -312,7 +321,7 @@ class ReplicatedState:
         self.membership.versions.confirm(confirmation, self._applying.term)
 
     def _check_state(self, request: log_pb2.StateCheck) -> bytes:
-        """Return the index of the entry in progress."""
+        """Schedule the check listeners for the end of the entry in progress, and return its encoded index."""
         self._after_entry += self._check_listeners
         return (self.index + 1).to_bytes(8, "big")
 

@@ -1,8 +1,7 @@
 """The releases that the members have published, and the cluster version in force (docs/decisions/0032).
 
-The cluster version rises in two rounds. First every member publishes a higher one. Then every member
-confirms it, because one that has published it may have been rolled back since. Everything here is a function of the
-log.
+The cluster version rises in two rounds. First every member publishes a higher one. Then every member confirms it,
+because a member may have been rolled back since it published. Everything here is a function of the log.
 """
 
 import logging
@@ -29,7 +28,7 @@ class Versions:
     """
 
     def __init__(self, store: Store) -> None:
-        """`load` reads the metadata of the store, and changes are saved there."""
+        """Start empty. `load` reads the metadata of `store`, and changes are saved there."""
         self._store = store
         self._members: frozenset[NodeId] = frozenset()
         self._published: dict[NodeId, log_pb2.MemberVersion] = {}
@@ -90,7 +89,7 @@ class Versions:
         member, version, number = attributes.member_id, attributes.version, attributes.cluster_version
         self._published.pop(member, None)
         if version or number:
-            # A new message, so that fields of later releases never become part of the state.
+            # Copy only the known fields, so that fields of later releases never become part of the state.
             self._published[member] = log_pb2.MemberVersion(member=member, version=version, cluster_version=number)
         self._start_again()
 
@@ -103,7 +102,7 @@ class Versions:
         member, number = confirmation.member_id, confirmation.cluster_version
         if member not in self._members or number != self.offered or number <= self.in_force:
             return
-        # A majority may have been rolled back since an earlier term.
+        # Discard the confirmations of earlier terms, because a majority may have been rolled back since.
         confirmed = {member, *(self._confirmed if term == self._term else ())}
         if confirmed != self._members:
             self._confirmed, self._term = confirmed, term
