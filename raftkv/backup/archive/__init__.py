@@ -1,5 +1,7 @@
-"""Continuous backup: an archive of base backups and log segments, for point-in-time recovery
-(docs/guides/backup.md).
+"""Continuous backup: an archive of base backups and log segments, for point-in-time recovery.
+
+A *timeline* is one history of a cluster: a restore or a rollback begins a new one. A *span* is a part of a timeline
+that can be restored without a gap. docs/guides/backup.md is the operator's guide.
 
 Writing, in every member, through `raftkv.replica.archive_source`:
     archiver     keeps applied changes, and uploads them while this member leads
@@ -20,6 +22,7 @@ The archive:
     blocks       what an object holds
     block_codec  checksums, compression and encryption
     bucket       where objects are kept: `directory` or `s3`, as `urls` chooses
+    errors       `ArchiveError` and `ObjectMissing`
 """
 
 from raftkv.backup.archive.archiver import Archiver

@@ -1,7 +1,7 @@
 """The archiver: every member keeps a backlog of applied changes, and the leader uploads it (docs/decisions/0031).
 
 Safety does not depend on there being one uploader. Only committed entries are archived, so objects of one timeline can
-overlap, but never disagree. Timeline markers in the log tell the other members what they may forget.
+overlap, but never disagree. Timeline markers in the log tell the other members how far to trim their backlogs.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 CLOSE_SECONDS = 2.0
 """Longest wait for the last upload when the member stops."""
 HELP_SECONDS = 1.0
-"""Time that the others get to upload what a new leader lacks, before it looks for a gap."""
+"""Time that a new leader gives the followers to upload the changes that it lacks, before it looks for a gap."""
 LATE_SECONDS, WARNING_SECONDS = 10.0, 60.0
 """Age of the backup at which the leader warns, and the pause between two warnings."""
 HASH_PAUSE = 1000
@@ -52,6 +52,15 @@ class Archiver:
     def __init__(
         self, source: ArchiveSource, bucket: Bucket, encoder: BlockEncoder, options: ArchiveOptions, ports: ArchivePorts
     ) -> None:
+        """Create an archiver, which is idle until `start`.
+
+        Args:
+            source: the replica to back up.
+            bucket: the storage of the archive.
+            encoder: compresses and encrypts blocks.
+            options: limits and intervals.
+            ports: threads, clock and randomness.
+        """
         self.status = ArchiveStatus()
         self._source = source
         self._bucket = bucket
@@ -66,17 +75,17 @@ class Archiver:
         self._term = 0
         """Term of the last applied entry."""
         self._timeline = ""
-        """The timeline that this member has last led."""
+        """The timeline to which this member last archived as the leader."""
         self._maintenance: ArchiveMaintenance | None = None
-        """Set while it leads."""
+        """The maintenance of the archive; None unless this member leads."""
         self._leading: asyncio.Task[None] | None = None
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._hashes: list[StateHash] = []
-        """Recorded, but not uploaded yet."""
+        """State hashes that have been computed, but not uploaded yet."""
         self._hashed = (-1, 0)
         """`_writes` and the number of base backups at the last hash."""
         self._hash_at = 0.0
-        """Loop time before which writes make no hash due."""
+        """Earliest loop time (seconds) at which writes cause another state hash."""
         self._writes = 0
         """Number of uploads with a write."""
         self._unmarked_bytes = 0
@@ -154,7 +163,7 @@ class Archiver:
             self._spawn(self._try_put(marker.timeline, wanted))
 
     async def _try_put(self, timeline: str, entries: Sequence[Applied]) -> None:
-        # After a failure, the leader finds the gap.
+        # A failure can be ignored: the leader then finds the gap, and takes a base backup.
         with contextlib.suppress(ArchiveError):
             await self._put(timeline, entries, ())
 
@@ -215,7 +224,8 @@ class Archiver:
             if not Catalog(listing).timeline(marker.timeline).changes:
                 marker.lacks_until = self._backlog.start if self._backlog.start > marker.index else 0
                 return marker
-            # Only this leader or a later one can have archived entries from `first` on.
+            # The archive already has entries from `first` on, which this member has not uploaded. Either a later leader
+            # has, or, if this member still leads, they belong to another history.
             if not await self._source.confirm(term):
                 return None
             logger.warning(
@@ -259,7 +269,8 @@ class Archiver:
         options, marked_at, marked = self._options, self._loop.time(), (self._writes, maintenance.exposed_since_us)
         while True:
             await asyncio.sleep(options.upload_seconds)
-            # Hashes are uploaded with the next entry, which an idle cluster lacks.
+            # A pending hash also calls for a marker: it is uploaded with the next entry, and an idle cluster has no
+            # other entries.
             changed = bool(self._hashes) or marked != (self._writes, maintenance.exposed_since_us)
             due = self._loop.time() - marked_at >= (options.marker_seconds if changed else options.idle_seconds)
             if self._source.leads(term) and (due or self._unmarked_bytes > options.backlog_bytes // 8):
@@ -280,7 +291,8 @@ class Archiver:
     def _record_hash(self) -> None:
         """Hash the state after each base backup, and from time to time while there are writes.
 
-        The entry announces the hash, so it must not have been uploaded yet. The hash follows when it is ready.
+        The last applied entry is flagged as `hashed`, so it must not have been uploaded yet. The hash itself is
+        uploaded once it has been computed.
         """
         last, started = self._backlog.last, self._loop.time()
         writes, base_backups = self._hashed

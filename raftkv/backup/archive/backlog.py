@@ -18,21 +18,21 @@ ENTRY_BYTES, CHANGE_BYTES = 640, 100
 
 @dataclass(slots=True)
 class Applied:
-    """One entry."""
+    """An applied entry in the backlog."""
 
     changes: EntryChanges
     time_us: int
     applied_at: float
-    """Loop time (seconds). Unlike `time_us`, it does not depend on the clock of an earlier leader."""
+    """When the entry was applied (loop time, seconds). Unlike `time_us`, this is independent of earlier leaders."""
     size_bytes: int
     is_write: bool
-    """Whether it has changed more than the marker."""
+    """Whether the entry has changed anything besides the timeline marker."""
     hashed: bool = False
-    """Whether the hash of the state after it is recorded."""
+    """Whether the archiver records a hash of the state after this entry."""
 
     @property
     def point(self) -> RestorePoint:
-        """The state after it."""
+        """The restore point just after this entry."""
         return RestorePoint(self.changes.applied_index, self.changes.revision, self.time_us)
 
 
@@ -62,7 +62,8 @@ class Backlog:
         for table, key, value, _place in tables:
             size += CHANGE_BYTES + len(key) + len(value or b"")
             is_write = is_write or not is_timeline_marker(table, key)
-        # The deletion of a million keys must not cause a gap. Its journal shares the keys with the store.
+        # Cap the counted size, so that deleting a million keys does not overflow the backlog and cause a gap. The
+        # journal of such an entry shares its keys with the store.
         size = min(size, self._max_bytes // 2)
         self._entries.append(Applied(changes, time_us, applied_at, size, is_write))
         self.size_bytes += size
@@ -76,7 +77,10 @@ class Backlog:
             self.start += 1
 
     def after(self, index: int, max_bytes: int) -> list[Applied]:
-        """Return the first entries after an index, until they exceed `max_bytes`. The very first may be gone."""
+        """Return the oldest entries after `index`, until their size reaches `max_bytes`.
+
+        The result begins later than `index + 1` if that entry has been dropped.
+        """
         found = []
         for entry in islice(self._entries, max(0, index - self.start), None):
             found.append(entry)

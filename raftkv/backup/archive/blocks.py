@@ -24,7 +24,14 @@ _ENTRY = field_tag(archive_pb2.ArchivedChanges, "entries")
 def encode_changes(
     timeline: str, entries: Sequence[Applied], hashes: Sequence[StateHash], block_bytes: int
 ) -> Iterator[bytes]:
-    """Yield the blocks for some entries. The last one has the hashes."""
+    """Yield the blocks of a log segment.
+
+    Args:
+        timeline: the ID of the timeline.
+        entries: consecutive applied entries.
+        hashes: the state hashes to include in the last block.
+        block_bytes: the uncompressed size after which a new block begins.
+    """
     head = archive_pb2.ArchivedChanges(timeline=timeline)
     parts: list[bytes] = []
     size = 0
@@ -73,14 +80,27 @@ def decode_changes(segment: ArchiveSegment, blocks: Iterable[bytes]) -> Iterator
 
 
 def encode_chunks(base: BaseBackup, offset: int, data: bytes, block_bytes: int) -> Iterator[bytes]:
-    """Yield the blocks for the bytes of a packed store that begin at an offset."""
+    """Yield the blocks for one part of a base backup.
+
+    Args:
+        base: the base backup.
+        offset: the position of `data` in the packed store (bytes).
+        data: the contents of the part.
+        block_bytes: the maximum bytes of `data` in one block.
+    """
     for start in range(0, len(data), block_bytes):
         chunk = archive_pb2.ArchivedChunk(base=base.stem, offset=offset + start, data=data[start : start + block_bytes])
         yield chunk.SerializeToString()
 
 
 def decode_chunk(base: BaseBackup, name: str, offset: int, encoded: bytes) -> bytes:
-    """Return the bytes in a block of the object `name`, which must begin at an offset of the packed store.
+    """Return the bytes of the packed store that one block holds.
+
+    Args:
+        base: the base backup to which the block must belong.
+        name: the name of the object, for error messages.
+        offset: the position in the packed store at which the block must begin (bytes).
+        encoded: the decrypted and decompressed block.
 
     Raises:
         ArchiveError: the block belongs elsewhere.

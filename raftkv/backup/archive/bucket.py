@@ -1,4 +1,4 @@
-"""What an archive needs from the place that stores it."""
+"""The interface to the storage that holds an archive."""
 
 from collections.abc import Sequence
 from typing import Protocol

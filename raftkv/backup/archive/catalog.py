@@ -26,16 +26,17 @@ class Timeline:
 
     id: str
     base_backups: list[BaseBackup] = field(default_factory=list)
-    """The complete ones."""
+    """The base backups of which all parts exist."""
     partial: dict[BaseBackup, list[str]] = field(default_factory=dict)
-    """The others, each with the names of the parts that exist."""
+    """The incomplete base backups, each with the names of the parts that exist."""
     changes: list[ArchiveSegment] = field(default_factory=list)
-    """They may overlap: two leaders, or two attempts, may have uploaded the same entries."""
+    """The log segments. They may overlap: two leaders, or two attempts, may have uploaded the same entries."""
     verified: list[ArchiveSegment] = field(default_factory=list)
+    """The records of successful verifications."""
 
     @property
     def end(self) -> RestorePoint:
-        """The last point of which there is a trace, whether or not it can be restored."""
+        """The newest point that a base backup or a log segment names, whether or not it can be restored."""
         points = [base.point for base in (*self.base_backups, *self.partial)] + [one.last for one in self.changes]
         return max(points, default=RestorePoint(0, 0, 0))
 
@@ -65,7 +66,7 @@ class Catalog:
     """One listing of an archive."""
 
     def __init__(self, listing: Mapping[str, int]) -> None:
-        """`listing` has the size of each object (bytes), by name."""
+        """Group objects by timeline. `listing` has the size of each object (bytes), by name."""
         self.size_bytes = sum(listing.values())
         self.foreign: list[str] = []
         """Names that raftkv does not write. It leaves these objects alone."""
@@ -110,7 +111,7 @@ class Catalog:
 
     @property
     def incomplete(self) -> list[str]:
-        """A sentence about each thing that is there, but cannot be restored."""
+        """Notes for the operator about incomplete base backups, and about changes that no base backup leads to."""
         notes = []
         for timeline in self.timelines.values():
             notes += [

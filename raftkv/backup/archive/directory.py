@@ -54,7 +54,8 @@ class DirectoryBucket:
 
     def list(self, after: str = "") -> dict[str, int]:
         sizes, changed = self._list(after)
-        # A merge deletes its parts after it has stored the whole, so a second listing has that.
+        # List again if a file has vanished. A merge stores its result before it deletes its inputs, so the second
+        # listing includes the result.
         return self._list(after)[0] if changed else sizes
 
     def _list(self, after: str) -> tuple[dict[str, int], bool]:
@@ -68,7 +69,7 @@ class DirectoryBucket:
             for name in sorted(names):
                 path = self._path / name
                 if name.startswith(_UNFINISHED):
-                    # A reader may lack the permission.
+                    # Ignore errors, because a process that only reads the archive may not be allowed to delete.
                     with contextlib.suppress(OSError):
                         if time.time() - os.stat(path).st_mtime > _ABANDONED_SECONDS:
                             os.remove(path)

@@ -35,20 +35,20 @@ class Exported(NamedTuple):
 
     timeline: str
     point: RestorePoint
-    """What the target has resolved to."""
+    """The restore point that was exported."""
     keys: int
     size_bytes: int
     entries: int
     """Number of entries that were replayed after the base backup."""
     revisions: int
-    """The same for revisions."""
+    """Number of revisions that were replayed after the base backup."""
     replay_seconds: float
     """Time for unpacking the base backup and replaying."""
     bump_revision: int
     """The `--bump-revision` that raises the revision to the current Unix time in microseconds. No client has seen such
     a revision, even after earlier restores, because no cluster writes a million revisions a second."""
     notes: list[str]
-    """What an operator should know."""
+    """Remarks and warnings for the operator."""
 
 
 @contextlib.contextmanager
@@ -68,14 +68,21 @@ def scratch_directory(parent: str | None) -> Iterator[str]:
     except StoreDamaged as error:
         raise ArchiveError(f"the restored store is damaged: {error.problem}") from error
     except (DecodeError, struct.error) as error:
-        # A replay copies leases, users and members without decoding them. Only hashing and exporting do.
+        # Invalid leases, users and members only show during hashing or exporting: a replay does not decode them.
         raise ArchiveError(_INVALID_METADATA) from error
 
 
 def export(
     bucket: Bucket, decoder: BlockDecoder, target: Target, path: str, *, progress: Progress = no_progress
 ) -> Exported:
-    """Write a snapshot file, replacing any that is there. Blocks, and needs room for a store beside the file.
+    """Export a restore point as a snapshot file. Blocks, and needs room for a store beside the file.
+
+    Args:
+        bucket: the storage of the archive.
+        decoder: decompresses and decrypts blocks.
+        target: the requested restore point.
+        path: the file to write, which is replaced if it exists.
+        progress: called with the current stage, its processed bytes and its total bytes.
 
     Raises:
         ArchiveError: the target cannot be restored, or the file cannot be written. No file is left then.
@@ -93,7 +100,7 @@ def export(
     point, notes = replay.point, replay.notes
     if others := [one for one in catalog.timelines if one != replay.timeline and target.timeline is None]:
         notes.append(f"this is timeline {replay.timeline}; the archive also has {', '.join(others)} (--timeline)")
-    # The clock of this machine may be behind.
+    # Bump at least to the newest time and past the newest revision in the archive: this machine's clock may be behind.
     seen = max(max(one.end.revision + 1, one.end.time_us) for one in catalog.timelines.values())
     return Exported(
         timeline=replay.timeline,

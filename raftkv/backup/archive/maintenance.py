@@ -1,7 +1,7 @@
 """Archive maintenance on the leader: base backups, merging and retention.
 
-It trusts the listing, not its memory. Whenever no base backup leads to the newest changes, it takes one. That covers
-the first start, a backlog that has overflowed, a new URL, and objects that somebody has deleted.
+Each round works from a fresh listing of the archive, and takes a base backup if none leads to the newest changes. That
+covers the first start, a backlog that has overflowed, a new URL, and objects that somebody has deleted.
 """
 
 import asyncio
@@ -34,11 +34,11 @@ T = TypeVar("T")
 PART_ATTEMPTS = 3
 """Attempts to upload a part. Then the base backup is given up, because it keeps the store from freeing space."""
 MERGES_PER_ROUND = 16
-"""Bounds the time for which merging delays a base backup."""
+"""Maximum number of merges in one round, which bounds the time for which merging delays a base backup."""
 
 
 class ArchiveMaintenance:
-    """Looks after one timeline during one term."""
+    """Takes base backups, merges log segments and deletes expired objects, for one timeline during one term."""
 
     def __init__(
         self,
@@ -51,7 +51,17 @@ class ArchiveMaintenance:
         *,
         uploaded: Callable[[], int],
     ) -> None:
-        """`uploaded` returns the index of the newest change in the archive."""
+        """Take the timeline and the term from the current marker of `source`.
+
+        Args:
+            source: the replica to back up.
+            bucket: the storage of the archive.
+            encoder: compresses and encrypts blocks.
+            options: limits and intervals.
+            ports: threads, clock and randomness.
+            status: counts events, and retries failed work.
+            uploaded: returns the index of the newest change in the archive.
+        """
         self._source = source
         self._bucket = bucket
         self._encoder = encoder
@@ -62,13 +72,14 @@ class ArchiveMaintenance:
         marker = source.marker
         self._timeline, self._term = marker.timeline, marker.term
         self.exposed_since_us = marker.exposed_since_us
-        """Since when changes cannot be restored, although they are uploaded; 0: they can."""
+        """Time since which even uploaded changes cannot be restored, because no base backup leads to them (Unix
+        microseconds); 0: there is no such gap."""
         self._wanted = asyncio.Event()
         self._attempted: BaseBackup | None = None
         """The base backup in progress, or one that has failed."""
 
     def lost_changes(self, since_us: int) -> None:
-        """Look at the archive soon, because changes from that time on never got there."""
+        """Record a gap in the uploads from `since_us` (Unix microseconds), and start the next round early."""
         self._expose(since_us)
         self._wanted.set()
 
@@ -96,7 +107,7 @@ class ArchiveMaintenance:
 
     async def _round(self) -> bool:
         """Take a base backup if one is needed, or else merge. Return whether one was taken."""
-        # A base backup of a stale state would claim that nothing has happened since.
+        # A former leader's state may be stale, and a base backup would present it as the state at the current time.
         if not self._source.leads(self._term):
             raise errors.NotLeader
         uploaded = self._uploaded()
@@ -111,7 +122,7 @@ class ArchiveMaintenance:
         needs_base_backup = not covered or retention.base_backup_is_due(timeline, now_us, self._options)
         # Delete before uploading, because the archive may be full.
         obsolete = retention.expired(timeline, now_us, self._options) + leftovers
-        # Nothing depends on a base backup that has failed, unless it has become complete after all.
+        # Delete the parts of a failed base backup, unless the listing shows that it is complete after all.
         if self._attempted is not None and all(one.stem != self._attempted.stem for one in timeline.base_backups):
             obsolete += self._attempted.names
         try:

@@ -1,4 +1,4 @@
-"""The names of an archive's objects. They say all that planning needs, so it works without the private key.
+"""The names of an archive's objects. They suffice to plan restores and retention, without the private key.
 
     TIMELINE-base-INDEX-rREVISION-tTIME-PARTofPARTS    a part of a base backup
     TIMELINE-changes-INDEX-rREVISION-tTIME-fromFIRST   a log segment: the effects of the entries from FIRST to INDEX
@@ -13,7 +13,7 @@ from random import Random
 from typing import NamedTuple
 
 MICROSECONDS = 1_000_000
-"""In a second."""
+"""Microseconds per second."""
 MAX_TIME_US = 10**17 - 1
 """Latest time that a name can have (Unix microseconds)."""
 CHANGES, VERIFIED = "changes", "verified"
@@ -42,7 +42,7 @@ class RestorePoint(NamedTuple):
     index: int  # type: ignore[assignment]
     revision: int
     time_us: int
-    """Unix microseconds. The entry was committed by then."""
+    """A time by which the entry was committed (Unix microseconds)."""
 
     def __str__(self) -> str:
         return f"revision {self.revision} at {format_time(self.time_us)}"
@@ -78,12 +78,12 @@ class BaseBackup(NamedTuple):
 
     @property
     def stem(self) -> str:
-        """The common beginning of their names."""
+        """The common prefix of the names of all parts."""
         return _stem(self.timeline, "base", self.point)
 
     @property
     def names(self) -> list[str]:
-        """Their names, in order."""
+        """The object names of all parts, in order."""
         return [f"{self.stem}-{part}of{self.parts}" for part in range(1, self.parts + 1)]
 
 
@@ -101,5 +101,5 @@ def parse(name: str, size_bytes: int) -> ArchiveSegment | BaseBackup | None:
 
 
 def changes_from(timeline: str, index: int) -> str:
-    """Return a name just before those of a timeline's changes that end at or after an index."""
+    """Return the `after` for `Bucket.list` that skips a timeline's log segments that end before `index`."""
     return f"{timeline}-{CHANGES}-{index:020d}"

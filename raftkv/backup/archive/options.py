@@ -1,4 +1,4 @@
-"""What an archiver is given: its limits, and its ports to the outside world."""
+"""The inputs of an archiver: limits, intervals, threads, clock and randomness."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -13,11 +13,11 @@ class ArchiveOptions:
 
     retention_seconds: float
     upload_seconds: float = 0.5
-    """Pause between two uploads of changes. It adds to what the loss of all members can cost."""
+    """Interval between two uploads of changes. Writes that wait for it are lost if all members are lost."""
     marker_seconds: float = 2.0
     """Pause between two timeline markers while there are writes."""
     idle_seconds: float = 30.0
-    """The same without writes. These markers tell an idle cluster from a backup that has stopped."""
+    """Pause between two timeline markers without writes. They tell an idle cluster from a backup that has stopped."""
     hash_seconds: float = 10.0
     """Shortest pause between two recorded hashes."""
     maintenance_seconds: float = 60.0
@@ -25,11 +25,13 @@ class ArchiveOptions:
     base_backup_seconds: float = 24 * 3600.0
     """Longest time between two base backups. It is at most half of the retention."""
     base_backup_after_bytes: int = 256 << 20
-    """Fewer changes than this never make a base backup due."""
+    """Minimum size of the changes since the last base backup before their size makes another one due."""
     backlog_bytes: int = 64 << 20
     """Memory for changes that are not archived yet."""
     object_bytes: int = 16 << 20
+    """Target size of an object in the archive."""
     block_bytes: int = 1 << 20
+    """Target size of a block, before compression."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

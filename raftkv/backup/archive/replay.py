@@ -1,6 +1,6 @@
-"""Rebuilding the state at a restore point from an archive: unpack a base backup, and repeat the changes after it.
+"""Rebuilding the state at a restore point from an archive: unpack a base backup, and replay the changes after it.
 
-This is offline and has no clock, so no lease expires on the way. Compactions are repeated too, so it needs about as
+A replay is offline and has no clock, so no lease expires on the way. Compactions are replayed too, so it needs about as
 much space as a member did. All functions block.
 """
 
@@ -32,7 +32,7 @@ from raftkv.system.disk import Disk
 Progress = Callable[[str, int, int], None]
 """Called with the name of a stage, the bytes that it has processed so far, and their total."""
 LISTINGS = 5
-"""Number of times that the archive is listed again, because a running cluster has merged objects meanwhile."""
+"""Maximum attempts of a replay, each with a new listing, because a running cluster may merge objects meanwhile."""
 _NO_END = 1 << 63
 
 
@@ -58,6 +58,14 @@ class Replay:
     ) -> None:
         """Unpack a base backup into an empty directory.
 
+        Args:
+            bucket: the storage of the archive.
+            decoder: decompresses and decrypts blocks.
+            base: the base backup to start from.
+            disk: the file system of `directory`.
+            directory: the empty directory for the store.
+            progress: called with the current stage, its processed bytes and its total bytes.
+
         Raises:
             Unusable: a part cannot be used. The directory is empty again.
             ArchiveError, OSError: the archive or the disk fails, or the base backup is too new for this release.
@@ -68,16 +76,16 @@ class Replay:
         self.timeline = base.timeline
         self.base = base
         self.point = base.point
-        """What the store holds."""
+        """The restore point that the store has reached."""
         self.entries = self.objects = self.hashes = 0
-        """Number of entries repeated, of objects read, and of recorded hashes that have matched."""
+        """Number of entries replayed, of objects read, and of recorded hashes that have matched."""
         self.notes: list[str] = []
-        """What an operator should know."""
+        """Remarks and warnings for the operator."""
         self.store = self._unpack(base, Unpacker(disk, directory, 1))
         self._importer = Importer(self.store.backend, self.store.index)
         self._term = applied_position(self.store.backend)[1]
         self._digests: dict[int, bytes] = {}
-        """Of the entries that another object also has."""
+        """Digests of the entries that several objects hold, by index, to detect objects that disagree."""
         self._own_hashes: dict[int, StateHash] = {}
 
     def close(self) -> None:
@@ -133,9 +141,13 @@ class Replay:
     # Choosing objects
 
     def advance(self, timeline: Timeline, target: Target, end: int, *, strict: bool = False) -> None:
-        """Repeat the changes up to a target, or up to the index `end`. After a target, it cannot advance further.
+        """Replay changes up to `target` or `end`, whichever comes first.
 
-        `strict` also compares the recorded hashes, and lets no object stand in for another.
+        Args:
+            timeline: the objects to choose from.
+            target: the requested restore point. Once it is reached, the replay cannot advance further.
+            end: the index of the last entry to replay.
+            strict: whether to compare the recorded hashes too, and to let no object stand in for an unusable one.
 
         Raises:
             Unusable: an object is needed, and cannot be used. `point` is the last one before it.
@@ -161,7 +173,8 @@ class Replay:
         beyond = next((one.last.index for one in wanted if target.offset(one.last) > 0), end)
         done, whole = 0, sum(one.size_bytes for one in wanted if one.first <= beyond)
         ready: list[tuple[int, ArchiveSegment]] = []
-        # Objects in which the entry after this index is too late. Another member may have applied it in time.
+        # Objects whose next entry is later than the target time, each with the index reached. They are tried again if
+        # another object gets further, because its uploader may have applied that entry in time.
         late: dict[ArchiveSegment, int] = {}
         problem: Unusable | None = None
         while target.time_us != self.point.time_us:
@@ -174,7 +187,7 @@ class Replay:
                 if late or self.point.index >= end:
                     break
                 raise problem or Unusable(f"the changes after entry {self.point.index} are missing")
-            # The shortest first: of two leaders, the earlier one has the more exact times.
+            # Read the object that ends first: of two leaders, the earlier one has the more exact times.
             changes = heapq.heappop(ready)[1]
             shared_from = min([one.first for _, one in ready] + [waiting[0].first if waiting else _NO_END])
             self._progress("replaying changes", min(done, whole), whole)
@@ -192,7 +205,7 @@ class Replay:
         self._progress("replaying changes", whole, whole)
 
     def _read(self, changes: ArchiveSegment, target: Target, end: int, shared_from: int, strict: bool) -> bool:
-        """Repeat the new entries of an object, and compare the others. Return whether the target is reached."""
+        """Replay an object's new entries, and compare those that overlap. Return whether the target is reached."""
         blocks = decode_changes(changes, self._blocks(changes.name))
         while True:
             try:
@@ -215,7 +228,7 @@ class Replay:
                 self._check_hash(recorded)
 
     def _compare(self, changes: ArchiveSegment, entry: archive_pb2.ArchivedEntry) -> None:
-        # Times, and parts of the metadata, depend on the member.
+        # Leave out times and metadata, which can differ between the members that uploaded the entry.
         items = [item for item in entry.items if item.table != META]
         common = archive_pb2.ArchivedEntry(term=entry.term, kvs=entry.kvs, items=items)
         digest = hashlib.sha256(common.SerializeToString()).digest()
@@ -236,10 +249,10 @@ class Replay:
             )
         self.hashes += 1
 
-    # Repeating an entry
+    # Replaying an entry
 
     def _repeat(self, entry: archive_pb2.ArchivedEntry, target: Target) -> bool:
-        """Repeat an entry, or its part before the target. Return whether it was all of it."""
+        """Replay an entry, or its part up to the target. Return whether the whole entry was replayed."""
         if target.time_us is not None and entry.time_us > target.time_us:
             return False
         if problem := _too_new(entry):
@@ -285,7 +298,7 @@ class Replay:
             else:
                 self.store.backend.put(item.table, item.key, item.value)
         except (KeyError, struct.error, errors.Compacted, errors.FutureRev) as error:
-            # No other object can stand in, because a part of the entry is already in the store.
+            # This error is not `Unusable`: a part of the entry is already stored, so no other object can stand in.
             raise ArchiveError(
                 f"entry {entry.index} has an unknown table or an impossible compaction, so this cluster did not "
                 f"write it; {nearest(self.base.point)}"
@@ -323,6 +336,15 @@ def restore(
 ) -> Replay:
     """Rebuild the state of a target in an empty directory. The caller closes the result, and removes the directory.
 
+    Args:
+        bucket: the storage of the archive.
+        decoder: decompresses and decrypts blocks.
+        target: the requested restore point.
+        disk: the file system of `directory`.
+        directory: the empty directory for the store.
+        progress: called with the current stage, its processed bytes and its total bytes.
+        catalog: a listing of the archive; None: list it now.
+
     Raises:
         ArchiveError: the target cannot be restored. The message names the nearest restore point.
         OSError: the disk fails.
@@ -354,9 +376,17 @@ def restore(
 def other_base_backup(
     bucket: Bucket, decoder: BlockDecoder, timeline: Timeline, span: Span, target: Target, named: str | None = None
 ) -> str:
-    """Return the end of the error's message when a span has no usable base backup before a target.
+    """Return a suggestion to end an error message with, when a span has no usable base backup before a target.
 
     A base backup is read before it is suggested, because a wrong key, for example, decrypts none of them.
+
+    Args:
+        bucket: the storage of the archive.
+        decoder: decompresses and decrypts blocks.
+        timeline: the timeline to search for another base backup.
+        span: the span that holds the target.
+        target: the requested restore point.
+        named: the ID to suggest as `--timeline`; None: omit that flag.
     """
     earlier = [one for one in timeline.spans() if one.last.index < span.first.index]
     choices = [(one.last, timeline.base_backups_of(one)[-1]) for one in earlier]

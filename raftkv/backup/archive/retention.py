@@ -13,7 +13,7 @@ from raftkv.backup.archive.options import ArchiveOptions
 CHANGES_PER_BASE_BACKUP = 4
 """Size of the changes, relative to the last base backup, after which the next is due. This bounds a restore's work."""
 MERGED = 4
-"""Minimum number of objects that become one."""
+"""Minimum number of log segments in one merge."""
 SMALL_BYTES = 64 << 10
 """Size of an object that is always worth merging."""
 
@@ -52,7 +52,8 @@ def expired(timeline: Timeline, now_us: int, options: ArchiveOptions) -> list[st
 def merged(timeline: Timeline) -> list[str]:
     """Return the names of objects that an interrupted merge has left, in the order in which to delete them.
 
-    Its result ends at exactly the same entry as its last part, which is deleted last.
+    Such a merge is recognised by its last input, which ends at exactly the same entry as the merged object. That input
+    is therefore deleted last.
     """
     by_end = {changes.last.index: changes for changes in sorted(timeline.changes, key=lambda one: one.first)}
     names: list[str] = []

@@ -55,7 +55,7 @@ class S3Bucket:
 
     def put(self, name: str, data: bytes) -> None:
         with self._explained(f"write {name} to"):
-            # The parts of an interrupted multipart upload would take space forever, and no listing shows them.
+            # Avoid multipart uploads: the parts of an interrupted one would take space forever, unseen in listings.
             self._store.put(name, data, use_multipart=False)
 
     def get(self, name: str) -> bytes:
@@ -87,7 +87,7 @@ class S3Bucket:
         except ArchiveError:
             raise
         except Exception as error:
-            # Without a cause, because a traceback would show the unfiltered text.
+            # Suppress the original error: a traceback would show its text, which may contain credentials.
             raise ArchiveError(f"cannot {action} the archive {self.url} {self._explain(str(error))}") from None
 
     def _explain(self, text: str) -> str:

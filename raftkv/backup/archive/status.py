@@ -1,4 +1,4 @@
-"""What an archiver reports, and how it waits for an archive that fails."""
+"""The counters of an archiver, and its retries after failures."""
 
 import asyncio
 import logging
@@ -24,7 +24,7 @@ class ArchiveStatus:
     problem: str = ""
     """The last error, until the same work has succeeded."""
     gaps: int = 0
-    """Number of times that no base backup led to the present any longer."""
+    """Number of gaps found: times when no base backup led to the newest changes."""
     base_backups: int = 0
     verified_us: int = 0
     """When `verify` last succeeded on this timeline, as far as this member has seen; 0: never."""

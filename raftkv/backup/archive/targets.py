@@ -16,7 +16,7 @@ class Target:
     time_us: int | None = None
     """The state after all entries that the archiving leader had applied by then (Unix microseconds)."""
     timeline: str | None = None
-    """Needed only if several timelines have such a restore point."""
+    """ID of the timeline, which is needed only if several timelines have such a restore point."""
 
     def __str__(self) -> str:
         if self.revision is not None:

@@ -22,7 +22,7 @@ def open_bucket(url: str) -> Bucket:
         return DirectoryBucket(path)
     if found := _S3.fullmatch(url):
         return S3Bucket(found[1], found[2].removeprefix("/"))
-    # A secret may contain slashes, so parsing the URL would not tell where it ends.
+    # Do not quote a URL that may hold credentials. A secret may contain slashes, so it cannot be cut out reliably.
     if re.search(r"[@?#]|://.*:(?!\d{1,5}(/|$))", url):
         raise ArchiveError(
             f"the URL of an archive must not contain credentials or parameters: {_FORMS}, "

@@ -1,4 +1,4 @@
-"""Proving that an archive can be restored, by doing it."""
+"""Verifies an archive by restoring it, and comparing the result with the hashes that the cluster recorded."""
 
 import contextlib
 import os
@@ -27,7 +27,7 @@ class Verified(NamedTuple):
     hashes: int
     """Number of the cluster's hashes that the restored state has matched."""
     notes: list[str]
-    """What an operator should know."""
+    """Remarks and warnings for the operator."""
 
 
 def verify(
@@ -38,9 +38,16 @@ def verify(
     directory: str | None = None,
     progress: Progress = no_progress,
 ) -> Verified:
-    """Restore every span of one timeline, or of all, in a temporary directory within `directory`. Blocks.
+    """Verify an archive by restoring every span in a temporary directory. Blocks.
 
     A success is recorded in the archive, if that can be written. The retention then keeps the newest verified objects.
+
+    Args:
+        bucket: the storage of the archive.
+        decoder: decompresses and decrypts blocks.
+        timeline: the ID of the timeline to verify; None: all.
+        directory: the parent of the temporary directory; None: the system's default.
+        progress: called with the current stage, its processed bytes and its total bytes.
 
     Raises:
         ArchiveError: something cannot be restored, or differs from what the cluster had.
@@ -83,6 +90,15 @@ def verify_span(
 
     Return the number of objects that were read, and of recorded hashes that have matched.
 
+    Args:
+        bucket: the storage of the archive.
+        decoder: decompresses and decrypts blocks.
+        timeline: the timeline of the span.
+        span: the span to verify.
+        disk: the file system of `directory`.
+        directory: an empty directory for the restored stores.
+        progress: called with the current stage, its processed bytes and its total bytes.
+
     Raises:
         ArchiveError: an object cannot be used, or a state differs.
         OSError: the disk fails.
@@ -108,7 +124,7 @@ def verify_span(
             except Unusable as error:
                 raise ArchiveError(f"{error}; {nearest(replay.point)}") from error
             reached = replay.point, replay.hash()
-            # A hash stands for the checksums of the values, not for the values.
+            # Read every value to verify it: the state hash covers only the checksums of the values.
             for _ in replay.store.view().records():
                 pass
             objects, hashes = objects + replay.objects, hashes + replay.hashes

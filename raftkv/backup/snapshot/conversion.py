@@ -20,7 +20,13 @@ _TELL_RECORDS = 1000
 
 
 def convert(file: EtcdFile, backend: Backend, span: Interval = ALL_KEYS, progress: Progress = no_progress) -> None:
-    """Write the contents of a file to an empty store, durably; only keys in `span`.
+    """Write the contents of a snapshot to an empty store, durably.
+
+    Args:
+        file: the open snapshot.
+        backend: the backend of the empty store.
+        span: the range of keys to import.
+        progress: called with the bytes processed so far, and their total.
 
     Raises:
         OfflineError: the file is damaged. The store is incomplete then.
@@ -52,8 +58,9 @@ def convert(file: EtcdFile, backend: Backend, span: Interval = ALL_KEYS, progres
 
 
 def range_of_file(file: EtcdFile, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-    """Answer a range request from a file, reading it once and keeping only keys in the requested range in memory. The
-    header only contains the revision.
+    """Answer a range request from a snapshot file. The response header contains only the revision.
+
+    The file is read once, and only the keys in the requested range are kept in memory.
 
     Raises:
         OfflineError: the file is damaged, or the revision is compacted or in the future.

@@ -86,14 +86,14 @@ class EtcdFile:
         """Oldest revision with a history; -1: nothing was compacted."""
         self._version = meta.get(b"storageVersion", b"").decode("ascii", "replace")
         self.leases = [_lease(key, value) for key, value in self._small(_LEASE).items()]
-        """Ordered by ID, positive ones first."""
+        """The leases, ordered by ID with positive IDs first."""
         self.members = [_member(name) for name in self._small(b"members")]
         """IDs of the members of the cluster that was backed up."""
         auth = self._small(b"auth")
         self.auth_enabled = auth.get(b"authEnabled") == b"\1"
         self.auth_revision = int.from_bytes(auth.get(b"authRevision", b"\1")[:8], "big")
         self.users = [_named(auth_pb2.User, name, value) for name, value in self._small(b"authUsers").items()]
-        """With their password hashes."""
+        """The users, with their password hashes."""
         self.roles = [_named(auth_pb2.Role, name, value) for name, value in self._small(b"authRoles").items()]
 
     def _small(self, name: bytes) -> dict[bytes, bytes]:
@@ -138,7 +138,7 @@ class EtcdFile:
     def summary(self) -> Summary:
         """Return what `etcdutl snapshot status` prints. The hash is a CRC-32C over all buckets.
 
-        As there, the empty record of a bumped revision counts as a key.
+        As in etcdutl, the empty record of a bumped revision counts as a key.
         """
         crc = revision = 0
         keys: set[bytes] = set()

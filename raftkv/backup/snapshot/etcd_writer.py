@@ -1,8 +1,7 @@
 """Writes a store in the database format of etcd 3.7: keys, history, leases, users, roles, members and alarms.
 
-The result is what `etcdctl snapshot save` gets from etcd, except for the SHA-256 at its end.
-`raftkv.backup.snapshot.etcd_file` describes the buckets for keys, leases and authentication, and reads them. The others
-are:
+The result is what `etcdctl snapshot save` gets from etcd, except for the SHA-256 at its end. `etcd_file` describes and
+reads the buckets for keys, leases and authentication. The other buckets are:
 
     alarm            etcdserverpb.AlarmMember, as a key without a value
     cluster          clusterVersion -> text
@@ -34,7 +33,8 @@ from raftkv.system import files
 
 Items = Iterator[tuple[bytes, bytes]]
 STORAGE_VERSION = b"3.6.0"
-"""The schema has not changed since. etcd 3.6 refuses files of later versions, and later versions upgrade this one."""
+"""The storage version that files declare. etcd's schema has not changed since 3.6. etcd 3.6 refuses files of later
+versions, while later versions upgrade this one."""
 
 
 def etcd_database(view: View) -> tuple[int, Iterator[bytes]]:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 DIGEST_BYTES = 32
 READ_BYTES = 1 << 20
 _PAGE_BYTES = 512
-"""The pages of a database are a multiple of this. The remainder of the file is the digest."""
+"""Size of which every database is a multiple. A remainder of `DIGEST_BYTES` shows that a file ends with a digest."""
 
 
 Progress = Callable[[int, int], None]

@@ -3,6 +3,11 @@
 A file may be damaged or malicious, so the reader checks everything before using it, and raises `DamagedFile` if
 anything is malformed. Only the meta pages have a checksum. Whether keys and values are unchanged can only be verified
 with a hash of the whole file.
+
+The modules:
+    pages     the binary format
+    database  reads a file
+    writer    encodes a file
 """
 
 from raftkv.backup.snapshot.bbolt.database import BoltBucket, Database

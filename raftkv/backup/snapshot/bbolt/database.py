@@ -96,7 +96,14 @@ class BoltBucket:
     """Keys with values, and nested buckets, in ascending order."""
 
     def __init__(self, database: Database, root: int, inline: bytes | None, where: str) -> None:
-        """Created by `Database` and by `buckets`. `inline` is the bucket's page if it is stored inline."""
+        """Refer to a bucket without reading it. Only `Database` and `buckets` call this.
+
+        Args:
+            database: the open file.
+            root: the ID of the bucket's root page; 0 for an inline bucket.
+            inline: the only page of an inline bucket, otherwise None.
+            where: the description of the bucket in error messages.
+        """
         self._database = database
         self._root = root
         self._inline = inline

@@ -87,7 +87,11 @@ def encode_meta(page_id: int, meta: Meta, *, free_list: int) -> bytes:
 
 
 def branch(page: bytes, count: int, where: str) -> Iterator[tuple[bytes, int]]:
-    """Iterate over the first key and the page of each child of a branch page."""
+    """Iterate over the first key and the page of each child of a branch page.
+
+    Raises:
+        DamagedFile: an element is out of bounds. The message calls the page `where`.
+    """
     free = _elements_end(page, count, BRANCH_ELEMENT.size, where)
     for place in range(HEADER.size, HEADER.size + count * BRANCH_ELEMENT.size, BRANCH_ELEMENT.size):
         pos, key_size, child = BRANCH_ELEMENT.unpack_from(page, place)
@@ -96,7 +100,11 @@ def branch(page: bytes, count: int, where: str) -> Iterator[tuple[bytes, int]]:
 
 
 def leaf(page: bytes, count: int, where: str) -> Iterator[Element]:
-    """Iterate over the elements of a leaf page."""
+    """Iterate over the elements of a leaf page.
+
+    Raises:
+        DamagedFile: an element is out of bounds, or of an unknown kind. The message calls the page `where`.
+    """
     free = _elements_end(page, count, LEAF_ELEMENT.size, where)
     for place in range(HEADER.size, HEADER.size + count * LEAF_ELEMENT.size, LEAF_ELEMENT.size):
         flags, pos, key_size, value_size = LEAF_ELEMENT.unpack_from(page, place)
@@ -114,8 +122,10 @@ def _elements_end(page: bytes, count: int, size: int, where: str) -> int:
 
 
 def _within(page: bytes, start: int, size: int, free: int, where: str) -> int:
-    """Return the end of an element's data. It must follow the data of the previous element, so no byte is read
-    twice."""
+    """Check the bounds of an element's data, and return its end.
+
+    The data must not begin before `free`, the end of the previous element, so that no byte is read twice.
+    """
     if start < free or start + size > len(page):
         raise DamagedFile(f"{where} has an element with invalid bounds")
     return start + size

@@ -15,8 +15,8 @@ from raftkv.backup.snapshot.bbolt import pages
 PAGE_BYTES = 4096
 LEAF_ITEMS = 8
 LEAF_BYTES = 32 << 10
-"""A leaf grows into overflow pages until it reaches one of these. With one value of a few kilobytes in each leaf, a
-third of the file would be padding."""
+"""Limits of a leaf, which grows into overflow pages until it reaches either one. If each leaf held only one value of a
+few kilobytes, a third of the file would be padding."""
 _FREE_LIST_PAGE = 2
 _ROOM = PAGE_BYTES - pages.HEADER.size
 _ELEMENT_BYTES = pages.LEAF_ELEMENT.size
@@ -29,7 +29,7 @@ _Child = tuple[bytes, int]
 
 
 class Layout(NamedTuple):
-    """What the meta pages say."""
+    """The root page and the number of pages of a file, which its meta pages record."""
 
     root: int
     page_count: int
@@ -99,7 +99,7 @@ class _Trees:
             children.append((first_key, self._next_page))
             sizes[depth] += _ELEMENT_BYTES + len(first_key)
             yield self._page(kind, count, parts)
-            # As in bbolt, each page has at least two children: two stay for the next one.
+            # Carry two children over to the next branch page, because each must have at least two, as in bbolt.
             if sizes[depth] > _ROOM and len(children) >= 4:
                 full, levels[depth] = children[:-2], children[-2:]
                 sizes[depth] = sum(_ELEMENT_BYTES + len(key) for key, _ in levels[depth])
@@ -122,7 +122,10 @@ class _Trees:
 
 
 def _leaves(items: Iterable[tuple[bytes, Sized]], flags: int) -> Iterator[tuple[list[int], list[Any]]]:
-    """Yield the four numbers, and the key and value, of each element of each leaf. There is at least one leaf."""
+    """Divide items into at least one leaf, and yield two flat lists for each.
+
+    The first has the four header fields of each element, and the second its key and value.
+    """
     numbers: list[int] = []
     data: list[Any] = []
     used, distance, last = 0, 0, b""
@@ -143,7 +146,7 @@ def _leaves(items: Iterable[tuple[bytes, Sized]], flags: int) -> Iterator[tuple[
 
 
 def _leaf(numbers: list[int], data: list[Any]) -> list[Any]:
-    # `pos`, the distance from an element to its key, still lacks the size of all elements.
+    # Complete `pos`, the distance from an element to its key, by adding the size of all element headers.
     for place in range(1, len(numbers), 4):
         numbers[place] += len(data) // 2 * _ELEMENT_BYTES
     return [struct.pack(f"<{len(numbers)}I", *numbers), *data]
