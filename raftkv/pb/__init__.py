@@ -6,6 +6,6 @@ In reading order:
     rpc_pb2, kv_pb2, auth_pb2   etcd's API
     v3lock_pb2, v3election_pb2  etcd's lock and election services
     log_pb2, peer_pb2           the contents of log entries, and the messages between members
-    storage_pb2, archive_pb2    records in the store and in the backup archive
+    storage_pb2, archive_pb2    the file formats of the store and of the backup archive
     health_pb2, reflection_pb2  gRPC's standard services
 """

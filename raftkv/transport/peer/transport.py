@@ -11,9 +11,9 @@ forwarded writes, unless the peer has opened its own stream meanwhile. A loss is
 again only after messages have flowed.
 
 A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
-one (which gets no response) with the new commit index. The next entry carries that index as well, so during such a
-series the silent append waits up to `COMMIT_DELAY_SECONDS` for it. It does not wait if the follower forwards writes,
-and any other message to the follower ends the wait.
+one (answered only if it is rejected) with the new commit index. The next entry carries that index as well, so during
+such a series the silent append waits up to `COMMIT_DELAY_SECONDS` for it. It does not wait if the follower forwards
+writes, and any other message to the follower ends the wait.
 
 A peer counts as down when its own stream has ended and the attempt to open ours has failed. Its last messages have been
 delivered by then. Any failure counts, because a proxy accepts the connection to a dead process and then closes it.
