@@ -1,4 +1,13 @@
-"""Consensus without I/O: messages and ticks in, a `Ready` out. Start with `raftkv.raft.node`.
+"""Raft consensus without I/O: a node takes messages and ticks, and returns its output as a `Ready`.
+
+Modules, in reading order:
+- `messages`, `ready`, `config`: the inputs, outputs and settings of a node.
+- `node`: `RaftNode`, with terms, elections and the follower's side of replication.
+- `log`: the entries in memory.
+- `leader`: replication, commitment and leadership transfer.
+- `progress`, `read_only`: the leader's state for each follower, and for pending linearizable reads.
+- `configuration`: voters, learners and quorums.
+- `succession`: fast elections after the leader's process has died.
 
 Example:
     The loop that drives a node, for three nodes in one process. A real driver also calls `tick()` at a fixed

@@ -45,10 +45,10 @@ class RaftConfig:
 
 @dataclass(frozen=True, slots=True)
 class DiskStatus:
-    """The condition of the node's disk. It affects who leads and who gets entries, and never what is safe."""
+    """The condition of the node's disk. It affects who leads and who gets entries, but safety never depends on it."""
 
     ticks: int = 0
-    """Ticks that have passed during the current write or the last one, whichever is more."""
+    """Duration in ticks of the write in progress or of the previous write, whichever is longer."""
     stalled: bool = False
     stalled_recently: bool = False
     full: bool = False

@@ -44,7 +44,7 @@ class ConfState:
         return count * 2 > len(self.voters)
 
     def committed_index(self, match: Callable[[NodeId], int]) -> int:
-        """Return the highest index that a majority of the voters has reached, given that of each voter."""
+        """Return the highest index that a majority of the voters holds. `match` returns a voter's match index."""
         reached = sorted(map(match, self.voters))
         return reached[(len(reached) - 1) // 2]
 
@@ -89,7 +89,7 @@ class ConfigurationHistory:
         self.restore(conf_state, index)
 
     def restore(self, conf_state: ConfState, index: int) -> None:
-        """Start at a snapshot point."""
+        """Discard the history, and start again with the configuration of the snapshot at `index`."""
         self._history = [(index, conf_state)]
         self.current = conf_state
 

@@ -34,7 +34,7 @@ from .ready import Outbox, ReadState
 
 
 class Leader:
-    """Leadership during one term.
+    """The state and logic that a node needs only while it leads, for one term.
 
     Invariants:
     1. The log is only appended to. Only entries of this term are committed by counting copies.
@@ -44,6 +44,15 @@ class Leader:
     """
 
     def __init__(self, config: RaftConfig, term: int, log: RaftLog, members: ConfigurationHistory, out: Outbox) -> None:
+        """Start leading: append the term's empty entry and send it to the followers.
+
+        Args:
+            config: the node's settings.
+            term: the term that the node has won.
+            log: the node's log, shared with the node.
+            members: the node's configurations, shared with the node.
+            out: collects messages and read states for the next Ready.
+        """
         self._config = config
         self._id = config.id
         self._term = term
@@ -151,7 +160,7 @@ class Leader:
         return {peer: progress.match for peer, progress in self._progress.items()}
 
     def followers(self) -> dict[NodeId, Progress]:
-        """Return the state of every other member."""
+        """Return the replication progress of every other member."""
         return {peer: self._progress[peer] for peer in self._peers()}
 
     def unreachable(self, peer: NodeId) -> None:
@@ -163,7 +172,7 @@ class Leader:
             progress.become_probe()
 
     def snapshot_reported(self, peer: NodeId, *, ok: bool) -> None:
-        """Leave the snapshot state. Replication continues with the peer's next response."""
+        """Record the outcome of a snapshot transfer. Replication continues with the peer's next response."""
         progress = self._progress.get(peer)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             progress.become_probe(after_snapshot=ok)
@@ -206,8 +215,10 @@ class Leader:
         return self._members.current.has_quorum(heard)
 
     def transfer(self, to: NodeId) -> None:
-        """Bring a voter up to date and let it start an election. No proposals are accepted until then, or until an
-        election timeout has passed (section 3.10)."""
+        """Transfer leadership: bring a voter up to date, then tell it to start an election (section 3.10).
+
+        Proposals are refused until we step down, or abandon the transfer after an election timeout.
+        """
         if to == self._id or to not in self._members.current.voters:
             return
         self._transferee = to
@@ -233,7 +244,7 @@ class Leader:
         index."""
         progress = self._progress[peer]
         if progress.disk_full and peer in self._members.current.learners:
-            # No commit depends on a learner, so it can wait for space.
+            # Send nothing to a learner whose disk is nearly full. No commit depends on it, so it can wait for space.
             return
         while not progress.paused():
             if not self._append_from(peer, progress, self._log.last_index + 1) or progress.next > self._log.last_index:
@@ -264,7 +275,7 @@ class Leader:
 
     def _send_heartbeats(self, peers: Iterable[NodeId], context: bytes) -> None:
         for peer in peers:
-            # The follower's log may differ from ours after the last entry that is known to match.
+            # Cap the commit index at the match index: beyond it, the follower's log may differ from ours.
             progress = self._progress[peer]
             commit = min(progress.match, self._log.commit)
             term = self._log.term(commit) or 0
@@ -273,7 +284,11 @@ class Leader:
             )
 
     def _responder(self, peer: NodeId, losses: int) -> Progress | None:
-        """Return the state of a follower that has responded; None if it is no member, or has lost entries since."""
+        """Return the progress of a follower that has responded, or None if the response must be ignored.
+
+        A response is ignored if its sender is not a member, or sent it before its latest loss of entries
+        (`HardState.losses`). A response that reports a new loss voids the follower's earlier acknowledgements.
+        """
         progress = self._progress.get(peer)
         if progress is None or losses < progress.losses:
             return None
@@ -305,7 +320,8 @@ class Leader:
         recovers = progress.match < progress.recovery_index <= message.index
         progress.accepted(message.index)
         if recovers:
-            # Tell it at once: if leadership is being transferred to it, it may need its own vote.
+            # Tell the follower at once that it has recovered. If leadership is being transferred to it, it may need its
+            # own vote, which does not count towards a majority while it is recovering.
             self._send_heartbeats((message.sender,), b"")
         has_snapshot = progress.state is ProgressState.SNAPSHOT and progress.match >= log.snapshot_index
         if progress.state is ProgressState.PROBE or has_snapshot:
@@ -331,7 +347,7 @@ class Leader:
         if progress.match < self._log.last_index:
             all_sent = progress.full() or progress.next > self._log.last_index
             if progress.state is ProgressState.REPLICATE and all_sent:
-                # Appends or their responses may have been lost. An empty append after them finds out.
+                # Appends or their responses may have been lost. The response to an empty append will show that.
                 self._append_from(message.sender, progress, progress.next, ask=True)
             else:
                 self._send_append(message.sender)
@@ -395,7 +411,7 @@ class Leader:
         """Send the requester an index at which its read is linearizable, once a quorum has confirmed our leadership."""
         commit = self._log.commit
         if self._log.term(commit) != self._term:
-            # A new leader does not know what is committed before an entry of its own term is.
+            # Defer the read: a new leader knows the commit index only after committing an entry of its own term.
             self._early_reads.append((context, requester))
             return
         read = Read(context, requester, commit)
@@ -422,8 +438,7 @@ class Leader:
             self._confirmers = tuple(peer for peer in self._peers() if peer in voters)
 
     def sole_read_index(self) -> int | None:
-        """Return the index at which a read is linearizable right now if we are a quorum by ourselves, otherwise
-        None."""
+        """Return the current read index if we are the only voter and have committed in this term, otherwise None."""
         commit = self._log.commit
         if self._log.term(commit) != self._term or not self._members.current.has_quorum((self._id,)):
             return None

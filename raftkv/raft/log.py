@@ -32,6 +32,18 @@ class RaftLog:
     def __init__(
         self, entries: Sequence[Entry], *, snapshot_index: int, snapshot_term: int, commit: int, applied: int
     ) -> None:
+        """Rebuild the log from durable state.
+
+        Args:
+            entries: the durable entries after the snapshot point, without gaps.
+            snapshot_index: index of the last compacted entry; 0: none.
+            snapshot_term: term of that entry.
+            commit: the commit index.
+            applied: index of the last entry that the state machine has applied.
+
+        Raises:
+            InvariantViolation: the entries have a gap or a decreasing term, or the indexes are out of order.
+        """
         self.snapshot_index = snapshot_index
         self.snapshot_term = snapshot_term
         self._entries = list(entries)
@@ -56,10 +68,12 @@ class RaftLog:
 
     @property
     def last_index(self) -> int:
+        """Index of the last entry, or of the snapshot point if there are no entries."""
         return self.snapshot_index + len(self._entries)
 
     @property
     def last_term(self) -> int:
+        """Term of the entry at `last_index`."""
         return self._entries[-1].term if self._entries else self.snapshot_term
 
     def term(self, index: int) -> int | None:
@@ -84,7 +98,7 @@ class RaftLog:
         return entries
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a candidate whose log ends like this may become our leader (section 3.6.1)."""
+        """Whether a candidate's log with this last entry is at least as up to date as ours (section 3.6.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def append(self, entries: Sequence[Entry]) -> None:
@@ -96,6 +110,10 @@ class RaftLog:
 
         Existing equal entries stay: only a conflict truncates the log. A message that was overtaken by a longer one
         must not shorten it.
+
+        Raises:
+            ConflictingHistories: an entry conflicts with one that is committed here.
+            InvariantViolation: the entries would leave a gap.
         """
         for position, entry in enumerate(entries):
             if entry.index <= self.last_index:
@@ -116,7 +134,7 @@ class RaftLog:
         self._cut_writes(index - 1)
 
     def _cut_writes(self, standing: int) -> None:
-        """Record that the next write replaces the entries after `standing` in writes that are still in progress."""
+        """Limit what the writes in progress make durable to index `standing`, because later entries were replaced."""
         self._writes = deque(min(last, standing) for last in self._writes)
 
     def take_to_persist(self) -> list[Entry]:
@@ -130,8 +148,8 @@ class RaftLog:
     def persisted(self) -> None:
         """Record that the oldest write in progress is durable.
 
-        Entries that have been replaced since do not count, even if the same entry has returned: the write in between
-        will remove it first.
+        Entries that were truncated during the write do not count as durable. That holds even if the same entry was
+        appended again later, because a write that is queued in between will first remove it from the disk.
         """
         self.durable = max(self.durable, self._writes.popleft())
 
@@ -152,6 +170,11 @@ class RaftLog:
         return entries
 
     def applied_to(self, index: int) -> None:
+        """Record that the state machine has applied all entries up to `index`.
+
+        Raises:
+            InvariantViolation: the index moves backwards, or `take_to_apply` has not returned that entry.
+        """
         if index <= self.snapshot_index:
             # A snapshot has replaced the entries that were being applied.
             return
@@ -160,6 +183,11 @@ class RaftLog:
         self.applied = index
 
     def commit_to(self, index: int) -> None:
+        """Raise the commit index to `index`. A lower index is ignored.
+
+        Raises:
+            LostEntries: the log ends before `index`.
+        """
         if index <= self.commit:
             return
         if index > self.last_index:
@@ -171,8 +199,9 @@ class RaftLog:
     def commit_acknowledged(self, index: int, term: int) -> None:
         """Commit up to an entry that the leader knows we have acknowledged.
 
-        Raft alone needs no `term` here. But an older copy of this log may hold an entry that has since been replaced.
-        If the term is unknown (0), nothing is committed, and only the length of the log is checked.
+        Standard Raft does not check the entry's `term` here. We do, because a node that was started from an outdated
+        copy of its log may hold an entry that has since been replaced. If the term is unknown (0), nothing is
+        committed, and only the length of the log is checked.
 
         Raises:
             LostEntries: the log ends before this entry, or holds another one.
@@ -187,10 +216,10 @@ class RaftLog:
             raise LostEntries(f"it has acknowledged entry {index} of term {term}, but holds one of term {held}")
 
     def newest_not_after(self, index: int, term: int) -> tuple[int, int]:
-        """Return the newest (index, term) up to `index` whose term is at most `term`: the last point where two logs may
-        match.
+        """Return the index and term of the newest entry that exceeds neither `index` nor `term`.
 
-        Up to the snapshot point, return that point.
+        This is the last point at which our log can match a log that contains (`index`, `term`). If no entry qualifies,
+        return the snapshot point.
         """
         prefix = max(0, min(index, self.last_index) - self.snapshot_index)
         count = bisect_right(self._entries, term, hi=prefix, key=_TERM)
@@ -199,8 +228,10 @@ class RaftLog:
         return self.snapshot_index + count, self._entries[count - 1].term
 
     def retained_from(self, index: int, *, max_entries: int, max_bytes: int) -> int:
-        """Return the index to compact to, so that at most `max_entries` entries with `max_bytes` of data up to `index`
-        stay."""
+        """Return the index to compact to in order to keep a bounded number of entries that end at `index`.
+
+        At most `max_entries` such entries are kept, with at most `max_bytes` of data.
+        """
         size = 0
         lowest = max(self.snapshot_index, index - max_entries)
         while index > lowest:
@@ -211,7 +242,11 @@ class RaftLog:
         return index
 
     def compact(self, index: int) -> None:
-        """Drop the entries up to `index`, which must have been applied."""
+        """Drop the entries up to `index`, which must have been applied.
+
+        Raises:
+            InvariantViolation: the entry at `index` has not been applied.
+        """
         if index > self.applied:
             raise InvariantViolation(f"compact to {index} beyond applied {self.applied}")
         if index <= self.snapshot_index:

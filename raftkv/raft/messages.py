@@ -12,8 +12,10 @@ from .configuration import NOBODY, ConfState, NodeId
 
 
 class ProposalDropped(Exception):
-    """There is no leader, leadership is being transferred, or there is too much uncommitted data. Nothing was proposed:
-    try again later."""
+    """The node refused a proposal or a read. Nothing was proposed, so it is safe to try again later.
+
+    The usual causes are a missing leader, a leadership transfer, and too much uncommitted data.
+    """
 
 
 class InvariantViolation(Exception):
@@ -54,8 +56,9 @@ class HardState:
     voted_for: NodeId = NOBODY
     commit: int = 0
     losses: int = 0
-    """Number of times that the end of the log was dropped although it may have been acknowledged. A node never changes
-    it: the log counts it when it is opened."""
+    """Number of times that the end of the log was dropped although it may have been acknowledged. The write-ahead log
+    increments it at startup; the Raft core only reads it.
+    """
     recovering: bool = False
     """Whether the log may still lack entries that the node has acknowledged (docs/decisions/0027)."""
 
@@ -90,7 +93,7 @@ class RequestVote:
 
 @dataclass(slots=True)
 class RequestVoteResponse:
-    """Grant or refuse a vote. The vote of a `recovering` member counts only if all voters grant theirs."""
+    """Grant or refuse a vote. The vote of a `recovering` member counts only in a unanimous election."""
 
     sender: NodeId
     to: NodeId
@@ -120,8 +123,11 @@ class AppendEntries:
 
 @dataclass(slots=True)
 class AppendEntriesResponse:
-    """Accepted: `index` is the last entry that matches the leader's log. Rejected: `index` is the refused
-    prev_log_index, and the hint is the newest entry that may match. `losses` is that of the sender's `HardState`."""
+    """Accept or reject an `AppendEntries`.
+
+    On acceptance, `index` is the last entry that matches the leader's log. On rejection, it is the refused
+    `prev_log_index`, and the hint is the newest entry that may match. `losses` is the sender's `HardState.losses`.
+    """
 
     sender: NodeId
     to: NodeId
@@ -135,11 +141,12 @@ class AppendEntriesResponse:
 
 @dataclass(slots=True)
 class Heartbeat:
-    """Prevent elections. `context` identifies the round of reads that the response confirms (section 6.4).
+    """Assert leadership. `context` identifies the round of reads that the response confirms (section 6.4).
 
-    `commit` and `recovered` rest on acknowledgements that the follower sent with this number of `losses`. `recovered`
-    says that it has since acknowledged all that it may have lost. `commit_term` is the term of the entry at `commit`,
-    or 0 if the leader has compacted it.
+    `losses` is the follower's `HardState.losses` as the leader knows it. `commit` and `recovered` are derived from the
+    follower's acknowledgements, so they are valid only if that count is still current. `recovered` means that the
+    follower again holds every entry that it may have lost. `commit_term` is the term of the entry at `commit`, or 0 if
+    the leader has compacted it.
     """
 
     sender: NodeId
@@ -169,7 +176,7 @@ class HeartbeatResponse:
 
 @dataclass(slots=True)
 class InstallSnapshot:
-    """The log no longer contains the entries that the follower needs. The snapshot itself is transferred separately."""
+    """Offer a snapshot to a follower that needs compacted entries. The snapshot's data is transferred separately."""
 
     sender: NodeId
     to: NodeId
@@ -209,6 +216,8 @@ class ReadIndex:
 
 @dataclass(slots=True)
 class ReadIndexResponse:
+    """The leader's answer to `ReadIndex`: the read is linearizable once `index` has been applied."""
+
     sender: NodeId
     to: NodeId
     term: int

@@ -58,7 +58,10 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 def _guarded(method: Method) -> Method:
-    """Disable the node after any error except a refusal: whatever it did next could make the damage durable."""
+    """Wrap a method so that any error except `ProposalDropped` disables the node for good.
+
+    The node's state may be inconsistent after such an error, and continuing could make the damage durable.
+    """
 
     @wraps(method)
     def guarded(self: "RaftNode", *args: Any, **options: Any) -> Any:
@@ -104,10 +107,22 @@ class RaftNode:
         applied: int = 0,
         added_voter: Callable[[bytes], NodeId] = _nobody,
     ) -> None:
-        """Restart from durable state. A state machine ahead of `hard_state.commit` proves that more was committed.
+        """Start as a follower, from durable state.
 
-        `added_voter` returns the member that the data of a configuration change makes a voter, or `NOBODY`. Every
-        driver that changes the members must provide it, because elections depend on it (`electorate`).
+        Args:
+            config: the node's settings.
+            conf_state: the configuration to start with, which is recorded as that of `snapshot_index`.
+            hard_state: the persisted term, vote and commit index.
+            entries: the persisted entries after `snapshot_index`.
+            snapshot_index: index of the last compacted entry; 0: none.
+            snapshot_term: term of that entry.
+            applied: index of the last applied entry. It overrides a lower `hard_state.commit`, because only committed
+                entries are applied.
+            added_voter: returns the member that the data of a configuration change makes a voter, or `NOBODY`. A driver
+                that changes the members must provide it, because elections depend on it (`electorate`).
+
+        Raises:
+            InvariantViolation: the entries, indexes and terms are inconsistent.
         """
         self.config = config
         self.id = config.id
@@ -185,8 +200,9 @@ class RaftNode:
 
     @_guarded
     def propose(self, data: Sequence[bytes]) -> None:
-        """Append each item as one entry, or forward them to the leader, which accepts them in the current term or
-        never.
+        """Append each item as one entry, or forward the items to the leader.
+
+        Forwarded items are accepted only in the current term: a later leader drops them.
 
         Raises:
             ProposalDropped: no leader is known, leadership is being transferred, or `max_uncommitted_bytes` is
@@ -222,8 +238,8 @@ class RaftNode:
             return
         if self.id not in conf_state.voters:
             if self._leading is not None:
-                # We may shut down after this change. Without knowing that it is committed, the others would wait for
-                # our vote.
+                # Send the commit index before stepping down, because we may shut down next. Members that do not know
+                # that our removal is committed would wait for our vote.
                 self._leading.beat()
             self._become_follower(self.term, NOBODY)
         elif self._leading is not None:
@@ -252,8 +268,7 @@ class RaftNode:
 
     @_guarded
     def transfer_leader(self, to: NodeId) -> None:
-        """Transfer leadership to a voter once its log is complete. Abandoned after an election timeout (section
-        3.10)."""
+        """Transfer leadership to a voter once it has caught up. Give up after an election timeout (section 3.10)."""
         if self._leading is not None:
             self._leading.transfer(to)
 
@@ -271,8 +286,9 @@ class RaftNode:
     def extend_log(self, message: AppendEntries) -> None:
         """As a pre-candidate, append entries from a voter that cannot lead, and campaign again (docs/decisions/0026).
 
-        The message has no authority, so it must continue our log exactly, replaces nothing, and is not acknowledged. We
-        then hold a longer prefix of some leader's log, just as if that leader's last appends had reached us.
+        The sender is not a leader, so the entries must continue our log exactly, replace nothing, and are not
+        acknowledged. We then hold a longer prefix of some leader's log, just as if that leader's last appends had
+        reached us.
         """
         log, entries = self.log, message.entries
         continues = (message.prev_log_index, message.prev_log_term) == (log.last_index, log.last_term)
@@ -280,7 +296,7 @@ class RaftNode:
             return
         self._become_follower(max(self.term, entries[-1].term), NOBODY)
         log.merge(entries)
-        # As with any append, we must learn which configuration the entries were proposed under.
+        # Adopt the commit index, as with any append: it tells us which configuration the entries were proposed under.
         log.commit_to(min(message.commit, log.last_index))
         self.campaign()
 
@@ -346,8 +362,11 @@ class RaftNode:
         )
 
     def _has_new_state(self) -> bool:
-        """Whether a new term or vote must be written, the end of a recovery, or a commit index that a leader waits for
-        (`Leader._maybe_commit`)."""
+        """Whether the hard state must be persisted even without new entries.
+
+        That is the case for a new term or vote, the end of a recovery, and a commit index that the leader needs to be
+        durable (`Leader._maybe_commit`).
+        """
         log, handed = self.log, self._handed_state
         awaited = log.decided != log.commit and log.decided != handed.commit
         voted = self.term != handed.term or self.voted_for != handed.voted_for
@@ -364,10 +383,10 @@ class RaftNode:
 
     @_guarded
     def take_messages(self) -> list[Message]:
-        """Return the messages of a Ready that contains nothing else and need not be advanced.
+        """Take the pending messages without building a Ready, if there is no other output. No `advance` is needed.
 
-        Most messages are of this kind: heartbeats and their responses, on which linearizable reads wait. If the list is
-        empty, there may still be a Ready. docs/decisions/0019 has the gain.
+        This fast path serves most messages: heartbeats and their responses, on which linearizable reads wait. If the
+        list is empty, there may still be a Ready. See docs/decisions/0019 for the measured gain.
         """
         if not self._out.messages or self._has_more_than_messages():
             return []
@@ -386,8 +405,8 @@ class RaftNode:
         entries = log.take_to_persist()
         hard_state = None
         if entries or self._snapshot is not None or self._has_new_state():
-            # The commit index may be lost in a crash, but not before later entries. A member that holds an entry
-            # proposed under a new configuration must not forget, over a restart, that this configuration is in force.
+            # Persist the commit index whenever entries are persisted. A member that holds an entry proposed under a new
+            # configuration must not forget, over a restart, that this configuration is in force.
             state = self._hard_state()
             if state != self._handed_state:
                 hard_state = self._handed_state = state
@@ -409,7 +428,11 @@ class RaftNode:
 
     @_guarded
     def advance(self, ready: Ready) -> None:
-        """Record that a Ready is durable. From now on our own vote and our own copies of its entries count."""
+        """Record that a Ready is durable. From now on our own vote and our own copies of its entries count.
+
+        Raises:
+            InvariantViolation: this is not the oldest Ready that has yet to be advanced.
+        """
         if not self._outstanding or self._outstanding[0] is not ready:
             raise InvariantViolation("Readys must be advanced in the order they were handed out")
         self._outstanding.popleft()
@@ -417,7 +440,7 @@ class RaftNode:
         if state is not None:
             if self._leading is not None and state.commit > self.log.commit:
                 self._leading.commit_recorded(state.commit)
-            # What we decided as the leader stays committed even if we have become a follower since.
+            # A commit index that we persisted as the leader is valid even if we have stepped down since.
             self.log.commit_to(state.commit)
             self._durable_vote = (state.term, state.voted_for)
             if self.role is Role.CANDIDATE and self._durable_vote == (self.term, self.id):
@@ -437,8 +460,8 @@ class RaftNode:
     def electorate(self) -> tuple[NodeId, ...]:
         """Return the members that take part in our elections: the voters, and any that an unapplied entry adds.
 
-        That entry may be committed although nobody who answers remembers it. Later entries may then have been committed
-        with the new voter, which may hold their last copy.
+        An unapplied entry that adds a voter may be committed although no reachable member remembers that. Later entries
+        may then have been committed with the new voter's help, and it may hold their last copy.
         """
         log, voters = self.log, self.conf_state.voters
         unapplied = log.slice(log.applied + 1, log.last_index + 1)
@@ -462,7 +485,7 @@ class RaftNode:
 
     @property
     def vote_is_durable(self) -> bool:
-        """Whether the current term and vote may be revealed."""
+        """Whether the current term and vote are on disk, so that messages may reveal them."""
         return self._durable_vote == (self.term, self.voted_for)
 
     def vote_request(self, peer: NodeId) -> RequestVote | None:
@@ -498,11 +521,12 @@ class RaftNode:
         silent = {peer: progress.silent_ticks for peer, progress in self._leading.followers().items()}
         ranked = sorted([silent.get(voter, 0) for voter in self.conf_state.voters])
         ticks = ranked[len(ranked) // 2] if ranked else 0
-        # A leader steps down after two election timeouts of silence. With more, it is new and has had no response yet.
+        # A leader steps down within two election timeouts of silence. A higher count therefore comes from the initial
+        # `Progress.silent_ticks` of a new leader, which has had no response yet.
         return ticks if ticks <= 2 * self.config.election_ticks else 0
 
     def followers(self) -> dict[NodeId, Progress]:
-        """Return the state of every other member, which must not be changed; empty unless we lead."""
+        """Return the replication progress of every other member, for reading only; empty unless we lead."""
         return {} if self._leading is None else self._leading.followers()
 
     def snapshot_point(self, index: int, *, max_entries: int, max_bytes: int) -> SnapshotMetadata:
@@ -523,8 +547,7 @@ class RaftNode:
         self.leader = leader
 
     def _become_pre_candidate(self) -> None:
-        """Ask whether we could win an election, without changing term or vote and without disturbing others (section
-        9.6)."""
+        """Ask for pre-votes, which show whether we could win without changing any term or vote (section 9.6)."""
         self._votes = {}
         self.leader = NOBODY
         self.role = Role.PRE_CANDIDATE
@@ -547,7 +570,7 @@ class RaftNode:
         self._enter_term(self.term)
         self.role = Role.LEADER
         self.leader = self.id
-        # The election has shown that no member has a committed entry that we lack.
+        # Winning ends a recovery: the election has shown that no member has a committed entry that we lack.
         self.recovering = False
         self._leading = Leader(self.config, self.term, self.log, self._members, self._out)
 
@@ -573,19 +596,19 @@ class RaftNode:
         """Return the current election timeout in ticks, which a slow disk lengthens.
 
         Members with faster disks then campaign first. If all disks are slow, an election has time for its two writes:
-        the candidate's vote, and then those of the voters. One tick does not count, because it may fall into any write.
-        A vote takes three syncs, so the limit is higher while an election in which we have voted is undecided.
+        the candidate's vote, and then those of the voters. The first tick of a write is ignored, because even a fast
+        write can span a tick. The extension is capped. Persisting a vote takes three syncs, so the cap is higher while
+        an election in which we have voted is undecided.
         """
         voting = self.leader == NOBODY and self.voted_for != NOBODY and self.role is not Role.PRE_CANDIDATE
         limit = (12 if voting else 3) * self.config.election_ticks
         return self._randomized_timeout + min(2 * max(0, self.disk.ticks - 1), limit)
 
     def _promotable(self) -> bool:
-        """Whether we may start an election: we take part in it, with no snapshot to install and no configuration to
-        apply.
+        """Whether we may campaign: we are in the `electorate`, and no snapshot or committed configuration is pending.
 
-        A member need not know that its promotion is committed. If an election needs its vote and its log is the most
-        recent, nobody else can win.
+        A learner may campaign as soon as its log holds its promotion, without knowing that it is committed. If an
+        election needs its vote and its log is the most recent, no other member can win.
         """
         if self.installing or self.id not in self.electorate():
             return False
@@ -626,11 +649,11 @@ class RaftNode:
             elif self._succession is None or not self._succession.awaits(self.conf_state.voters, votes):
                 self._become_candidate(transfer=False)
         elif not self._elects({peer for peer in self.electorate() if votes.get(peer, True)}):
-            # Too many have refused.
+            # We cannot win even if all outstanding votes are granted.
             self._become_follower(self.term, NOBODY)
 
     def _elects(self, granting: set[NodeId]) -> bool:
-        """Whether the votes of these members elect us.
+        """Whether these votes elect us: either a majority without recovering voters, or the whole electorate.
 
         A recovering voter may grant its vote although we lack an entry that it has helped to commit. Any other member
         of the electorate may be the last one that holds that entry, so all of them must agree.
@@ -641,16 +664,19 @@ class RaftNode:
     def _tick_succession(self, succession: Succession) -> None:
         succession.ticks += 1
         if succession.ticks >= self.config.election_ticks:
-            # The first in order may be unable to win, and must not block the others any longer.
+            # Return to ordinary elections: the preferred successor may be unable to win, and must not block the rest.
             self._succession = None
         if self.role is Role.PRE_CANDIDATE:
             self._count_vote(self.id, granted=True, recovering=self.recovering)
         if self.role is Role.PRE_CANDIDATE:
-            # Voters ignore the request until they notice the death themselves.
+            # Repeat the requests: voters ignore them until they notice the leader's death themselves.
             self._request_votes(self.term + 1, pre_vote=True, transfer=False)
 
     def _gives_way(self, rival: RequestVote) -> bool:
-        """Return whether the order of succession allows a pre-vote, and end our own campaign if it does."""
+        """Return whether the order of succession lets us grant a rival's pre-vote.
+
+        If the rival comes before us in that order, we also end our own campaign.
+        """
         succession = self._succession
         if succession is None or rival.term != self.term + 1:
             return True
@@ -711,8 +737,8 @@ class RaftNode:
         self._learn_of_conf_change(message)
         free = self.voted_for == message.sender or (self.voted_for == NOBODY and self.leader == NOBODY)
         may_vote = free or (message.pre_vote and message.term > self.term)
-        # A learner that does not hold its promotion has helped to commit nothing. It cannot campaign either, so its
-        # refusal could block an election for ever.
+        # A learner whose log lacks its promotion votes without comparing logs. That is safe, because it has helped to
+        # commit nothing. It cannot campaign either, so its refusal could block an election forever.
         indifferent = self.id in self.conf_state.learners and self.id not in self.electorate()
         granted = may_vote and (indifferent or self.log.is_up_to_date(message.last_log_index, message.last_log_term))
         if message.pre_vote and not self._gives_way(message):
@@ -735,7 +761,8 @@ class RaftNode:
         self._count_vote(message.sender, granted=message.granted, recovering=message.recovering)
 
     def _handle_timeout_now(self, message: TimeoutNow) -> None:
-        # With a stalled disk, the vote requests would leave when the stall ends, and depose the leader at that time.
+        # Ignore the transfer while our disk is stalled. The vote requests would be sent only after the stall, and would
+        # depose the member that leads by then.
         if self.role is Role.FOLLOWER and self._promotable() and not self.disk.stalled:
             self._become_candidate(transfer=True)
 
@@ -754,12 +781,13 @@ class RaftNode:
         self._follow(message.sender)
         log, prev = self.log, message.prev_log_index
         if prev < log.commit:
-            # Every leader's log contains our committed entries, so an append that ends before them adds nothing.
+            # The append starts within our committed entries, which every leader has. Answer with our commit index, so
+            # that the leader continues from there.
             last_new = log.commit
         elif log.term(prev) == message.prev_log_term:
             log.merge(message.entries)
             last_new = prev + len(message.entries)
-            # Our log may still differ from the leader's after the last entry that this message matches.
+            # Commit no further than this message reaches: beyond it, our log may still differ from the leader's.
             log.commit_to(min(message.commit, last_new))
         else:
             hint_index, hint_term = log.newest_not_after(prev, message.prev_log_term)
@@ -778,7 +806,8 @@ class RaftNode:
         self._follow(message.sender)
         if message.losses > self.losses:
             raise LostEntries(f"it has reported {message.losses} losses of entries, but remembers {self.losses}")
-        # Otherwise the leader relies on entries that we may have lost, or that replaced those which we now hold again.
+        # Trust the commit index only if the leader knows of our latest loss of entries. Otherwise it relies on
+        # acknowledgements of entries that we may have lost. Our log may even hold older entries in their place.
         if message.losses == self.losses:
             self.log.commit_acknowledged(message.commit, message.commit_term)
             if message.recovered:
@@ -806,7 +835,7 @@ class RaftNode:
         if log.term(metadata.index) == metadata.term:
             log.commit_to(metadata.index)
         elif metadata.index > log.commit:
-            # The configuration may not contain us if we were added after the snapshot. The later entry will tell us.
+            # Accept the snapshot even if its configuration lacks us: a later entry may be the one that adds us.
             log.restore(metadata.index, metadata.term)
             self._members.restore(metadata.conf_state, metadata.index)
             self._snapshot = metadata

@@ -13,10 +13,12 @@ from enum import Enum
 from typing import Final
 
 NEVER: Final = 1 << 30
-"""More ticks than any timeout."""
+"""Initial `silent_ticks` of a follower that has not responded yet: more ticks than any timeout."""
 
 
 class ProgressState(Enum):
+    """The way in which the leader currently replicates to a follower; see the module's diagram."""
+
     PROBE = "probe"
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"
@@ -32,6 +34,14 @@ class Progress:
     """
 
     def __init__(self, next_index: int, max_messages: int, max_bytes: int, active: bool = False) -> None:
+        """Start in PROBE, with no entry known to match.
+
+        Args:
+            next_index: index of the first entry to send.
+            max_messages: maximum number of appends in flight.
+            max_bytes: bytes of entry data in flight at which sending pauses.
+            active: whether to treat the follower as having responded recently.
+        """
         self.state = ProgressState.PROBE
         self.match = 0
         self.next = next_index
@@ -45,7 +55,7 @@ class Progress:
         """Ticks since the follower last responded to a heartbeat."""
         self.disk_ticks = 0
         self.stalled_recently = self.disk_full = self.damaged = False
-        """The follower's `DiskStatus` according to that response."""
+        """The follower's `DiskStatus` according to its last heartbeat response."""
         self.probe_sent = False
         """In PROBE: whether an append is in flight."""
         self._snapshot_index = 0
@@ -57,7 +67,7 @@ class Progress:
 
     @property
     def observed_silence(self) -> int:
-        """Ticks for which this leader has waited in vain: since the last response, or since it began to wait."""
+        """Ticks since the follower's last heartbeat response or, without one, since this leader began to track it."""
         return self.silent_ticks % NEVER
 
     def needs_snapshot(self, snapshot_index: int) -> bool:
@@ -65,7 +75,7 @@ class Progress:
         return self.next <= snapshot_index
 
     def paused(self) -> bool:
-        """Whether nothing may be sent now."""
+        """Whether sending must wait for a probe's response, a snapshot, or room in the flow-control window."""
         if self.state is ProgressState.PROBE:
             return self.probe_sent
         if self.state is ProgressState.SNAPSHOT:
@@ -73,7 +83,7 @@ class Progress:
         return self.full()
 
     def full(self) -> bool:
-        """Whether the maximum is in flight."""
+        """Whether the appends in flight have reached their limit in number or in bytes."""
         return len(self._inflight) >= self._window or self._inflight_bytes >= self._max_bytes
 
     def sent(self, last_index: int, size: int) -> None:
@@ -98,7 +108,7 @@ class Progress:
             self._inflight_bytes -= inflight.popleft()[1]
 
     def rejected(self, index: int, hint: int) -> bool:
-        """Record that the follower rejected the append after `index`. Return whether the response was up to date."""
+        """Record that the follower rejected the append after `index`. Return False if the rejection is stale."""
         if self.state is ProgressState.REPLICATE:
             if index <= self.match:
                 return False
@@ -128,10 +138,12 @@ class Progress:
         self._reset(ProgressState.PROBE)
 
     def become_replicate(self) -> None:
+        """Start streaming the entries after `match`."""
         self.next = self.match + 1
         self._reset(ProgressState.REPLICATE)
 
     def become_snapshot(self, index: int) -> None:
+        """Pause appends while the follower receives the snapshot that ends at `index`."""
         self._snapshot_index = index
         self._reset(ProgressState.SNAPSHOT)
 

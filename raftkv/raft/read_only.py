@@ -40,8 +40,10 @@ class ReadRounds:
         self._open: Round | None = None
 
     def add(self, read: Read, leader: NodeId) -> bytes | None:
-        """Add a read. Return the name of the new round to announce, or None if the read joined one that is still to be
-        announced."""
+        """Add a read to the round whose heartbeats are still unsent, or start a new round.
+
+        Return the name of a new round, which the caller must send as the context of heartbeats; otherwise None.
+        """
         if self._open is not None:
             self._open.reads.append(read)
             return None

@@ -20,7 +20,7 @@ class Ready:
     """Work that has accumulated since the last Ready."""
 
     hard_state: HardState | None
-    """To make durable, like `entries` and `snapshot`; None: unchanged."""
+    """Hard state to persist together with `entries` and `snapshot`; None: unchanged."""
     entries: Sequence[Entry]
     snapshot: SnapshotMetadata | None
     messages: Sequence[Message]

@@ -13,7 +13,7 @@ from .log import RaftLog
 from .messages import RequestVote
 
 PRE_VOTE_TIMEOUT_TICKS: Final = 2
-"""Ticks after which a pre-candidate stops waiting for silent voters. The first one may come at any moment."""
+"""Ticks after which a pre-candidate stops waiting for silent voters. Two, because the first tick may come at once."""
 
 
 class Succession:
@@ -28,14 +28,15 @@ class Succession:
         """Ticks since the death was reported."""
 
     def precedes(self, rival: RequestVote) -> bool:
-        """Whether this member comes before the sender of a request."""
+        """Whether this member comes before the sender of a vote request in the order of succession."""
         own = (self._log.last_term, self._log.last_index, -self._own)
         return own > (rival.last_log_term, rival.last_log_index, -rival.sender)
 
     def awaits(self, voters: Iterable[NodeId], votes: Mapping[NodeId, bool]) -> bool:
         """Whether a pre-candidate must wait although a quorum has granted its pre-vote.
 
-        Of five members, the second in order gets a quorum too. Only the first gets the pre-votes of all survivors.
+        It waits for the pre-votes of all surviving voters, for up to `PRE_VOTE_TIMEOUT_TICKS`. A quorum does not single
+        out one successor: in a cluster of five, the second in order gets a quorum too.
         """
         return self.ticks < PRE_VOTE_TIMEOUT_TICKS and not all(
             votes.get(voter) for voter in voters if voter != self._dead
