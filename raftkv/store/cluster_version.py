@@ -10,7 +10,7 @@ replicated state (`raftkv.replica.state.versions`), and rises only when all memb
 from typing import Final
 
 BASE_VERSION: Final = 1
-"""Cluster version of every new cluster. Messages and stores leave it out."""
+"""Cluster version of every new cluster. It is implied when a message or a store names no version."""
 SUPPORTED_VERSION = 1
 """Highest cluster version of this release, which also supports all lower ones."""
 
@@ -28,7 +28,7 @@ META_KEY: Final = b"cluster_version"
 
 
 def encode(number: int) -> bytes:
-    """Return the value of `META_KEY`."""
+    """Encode a cluster version as the value of `META_KEY`."""
     return number.to_bytes(4, "big")
 
 
@@ -38,7 +38,10 @@ def decode(value: bytes | None) -> int:
 
 
 def too_new(what: str, number: int) -> str | None:
-    """Return cause and remedy if this release cannot use `what`, which has this cluster version; otherwise None."""
+    """Return an error message if this release does not support cluster version `number`, otherwise None.
+
+    `what` names the thing that has this version, such as a file. The message includes the remedy.
+    """
     if number <= SUPPORTED_VERSION:
         return None
     return (

@@ -24,7 +24,7 @@ Task = Generator[int | Job, None, T]
 """A cooperative task. It yields the cost of each step, or a job, and returns a `T`. Close it if it does not finish."""
 
 LARGE: Final = -1
-"""Yielded instead of a cost before a large result is collected. Only a few such results may be in progress."""
+"""Marker that a task yields before it collects a large result, so that its caller can limit how many do so at once."""
 BATCH_ITEMS: Final = 256
 """Maximum number of keys, or similar items, per step."""
 OPERATION_COST: Final = 8
@@ -50,7 +50,8 @@ def finish(task: Task[T]) -> T:
 def advance(task: Task[object], budget: int) -> tuple[int | None, Job | None]:
     """Run a task until it ends, needs a job, or has spent the budget.
 
-    Return the remaining budget if it has ended, and otherwise None. The second result is the job, if there is one.
+    Return (remaining budget, None) if the task has ended, (None, job) if it needs a job, and (None, None) if the budget
+    is spent.
     """
     for step in task:
         if not isinstance(step, int):
@@ -103,7 +104,10 @@ class Ranking(Generic[T]):
 
 
 def in_order(items: Collection[bytes], max_items: int) -> Iterator[tuple[list[bytes], int]]:
-    """Sort items in steps. Yield the next batch of the result, which is empty at first, and the cost of the step."""
+    """Sort items in steps. Yield a batch of the result and the cost of each step.
+
+    A batch has at most `max_items` items. The batches are empty until all items have been sorted.
+    """
     if len(items) <= max_items:
         yield sorted(items), len(items)
         return

@@ -24,7 +24,7 @@ _INTERNAL = frozenset({"member_attributes", "lease_expiry", "lease_checkpoints",
 """Operations that clients cannot request directly. `log_in` is proposed after the password has been checked."""
 _FOR_ROOT = frozenset({"alarm", "compaction", "state_check", "timeline_marker", "cluster_version_confirmation"})
 _KEYS_PER_UNIT = 8
-"""Number of a lease's keys that cost one unit to check."""
+"""Number of a lease's keys that are checked per unit of cost (`raftkv.store.cooperative`)."""
 
 
 class Authorizer:
@@ -65,6 +65,7 @@ class Authorizer:
             raise errors.PermissionDenied
 
     def check_range(self, caller: Caller, request: rpc_pb2.RangeRequest) -> None:
+        """Check that the caller may read the requested range."""
         self._auth.check_read(caller, interval(request.key, request.range_end))
 
     def check_txn(self, caller: Caller, request: rpc_pb2.TxnRequest) -> Task[None]:
@@ -76,12 +77,13 @@ class Authorizer:
         finish(self._lease(self._auth.permissions(caller), lease_id))
 
     def check_keys_read(self, caller: Caller, keys: Iterable[bytes]) -> None:
+        """Check that the caller may read each of these keys."""
         permissions = self._auth.permissions(caller)
         for key in keys:
             _read(permissions, key)
 
     def _txn(self, permissions: Permissions, request: rpc_pb2.TxnRequest, leases: set[int]) -> Task[None]:
-        """`leases` are those that have been checked."""
+        """Check the compares and both branches. `leases` collects lease IDs, so that each is checked only once."""
         for compare in request.compare:
             _read(permissions, compare.key, compare.range_end)
             yield OPERATION_COST

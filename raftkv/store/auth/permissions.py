@@ -16,8 +16,10 @@ READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, au
 
 
 class Caller(NamedTuple):
-    """An authenticated user and the auth revision at which it was authenticated, or (`member`) a raftkv member
-    itself."""
+    """The identity behind a request: a user, and the auth revision at which it was authenticated.
+
+    If `member` is set, the request comes from a raftkv member itself.
+    """
 
     user: str = ""
     revision: int = 0
@@ -96,9 +98,11 @@ class Permissions:
         self.write = RangeSet(span for kind, span in granted if kind in (WRITE, READWRITE))
 
     def may_read(self, span: Interval) -> bool:
+        """Return whether the user may read every key of an interval."""
         return self.root or self.read.covers(span)
 
     def may_write(self, span: Interval) -> bool:
+        """Return whether the user may write every key of an interval."""
         return self.root or self.write.covers(span)
 
 

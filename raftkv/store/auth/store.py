@@ -29,7 +29,15 @@ _NUMBER = struct.Struct(">Q")
 def import_auth(
     backend: Backend, *, enabled: bool, revision: int, users: Iterable[auth_pb2.User], roles: Iterable[auth_pb2.Role]
 ) -> None:
-    """Write imported users and roles to a new backend before it is opened. Names are UTF-8."""
+    """Write imported users and roles to a new backend before it is opened. Names are UTF-8.
+
+    Args:
+        backend: the backend to fill.
+        enabled: whether authentication is enabled.
+        revision: the auth revision, which is also recorded as the last change of each user.
+        users: the users, with their password hashes and role names.
+        roles: the roles, with their permissions.
+    """
     for user in users:
         backend.put(AUTH, _USER + user.name, _NUMBER.pack(revision) + user.SerializeToString(deterministic=True))
     for role in roles:
@@ -231,6 +239,7 @@ class AuthStore:
         return role.keyPermission
 
     def has_role(self, user: str, role: str) -> bool:
+        """Return whether the user exists and has been granted the role."""
         found = self._users.get(user)
         return found is not None and role in found.roles
 

@@ -28,8 +28,9 @@ METHODS = (
 )
 
 _SIGNATURE_ALONE: Any = {f"verify_{claim}": False for claim in ("aud", "exp", "iat", "iss", "jti", "nbf", "sub")}
-"""Verify only the signature. `_is_current` checks the times with an injected clock, and other claims are not
-restricted."""
+"""PyJWT options that verify only the signature. `_is_current` checks the times with an injected clock, and other claims
+are not restricted.
+"""
 
 
 class TokenError(ValueError):
@@ -105,7 +106,15 @@ class JwtTokens:
     """Signs and verifies JSON web tokens with the claims `username`, `revision` and `exp`."""
 
     def __init__(self, *, method: str, private: Key | None, public: Key, ttl_seconds: float, now: Clock) -> None:
-        """For HS methods, both keys are the same secret. `now` returns the Unix time in seconds."""
+        """Configure signing and verification. For HS methods, both keys are the same secret.
+
+        Args:
+            method: the signature algorithm, one of `METHODS`.
+            private: the signing key; None: only verify tokens.
+            public: the verification key.
+            ttl_seconds: lifetime of a new token.
+            now: returns the Unix time in seconds.
+        """
         self._method = method
         self._private = private
         self._public = public
@@ -155,6 +164,12 @@ class JwtTokens:
 
 def parse_auth_token(setting: str, *, ttl_seconds: float, clock: Clock, now: Clock) -> SimpleTokens | JwtTokens:
     """Parse the value of `--auth-token`: `simple`, or `jwt,pub-key=FILE,priv-key=FILE,sign-method=METHOD,ttl=10m`.
+
+    Args:
+        setting: the value of the flag.
+        ttl_seconds: time without use after which a simple token expires. JSON web tokens use the option `ttl`.
+        clock: returns monotonic seconds, for simple tokens.
+        now: returns the Unix time in seconds, for JSON web tokens.
 
     Raises:
         TokenError: the value is invalid.

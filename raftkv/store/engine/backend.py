@@ -38,12 +38,15 @@ TableChange = tuple[bytes, bytes, bytes | None, int]
 
 
 class Journal(NamedTuple):
-    """The changes of a store during some time. Each record has an element in the first three lists."""
+    """The changes to a store between `Backend.begin_journal` and `Backend.end_journal`.
+
+    `revisions`, `keys` and `values` are parallel lists, with one element per record.
+    """
 
     revisions: list[int]
     keys: list[bytes]
     values: list[bytes]
-    """Empty for a deletion."""
+    """The value of each record; empty for a deletion."""
     tables: list[TableChange]
 
 
@@ -55,7 +58,7 @@ class Rewrite:
         self._serial = serial
         self.sources: list[Source] = [(segment, segment.alive()) for segment in segments]
         self.end: int = segments[-1].number[-1] + 1
-        """Number after that of the last record."""
+        """The last source record's number plus one."""
         self.written: Segment | None = None
         """The new segment; None until it is durable, or if no record is alive."""
         self.done = False
@@ -81,7 +84,7 @@ class Scrub:
         self.segment = segment
         self._alive = segment.alive()
         self.end: int = segment.number[-1] + 1
-        """Number after that of the last record."""
+        """The number of the segment's last record plus one."""
 
     def chunks(self) -> Iterator[int]:
         """Read the index and the live values, and yield the size of each chunk (bytes). Blocks: use it in a thread.
@@ -98,15 +101,18 @@ class Scrub:
 
 
 class Flush:
-    """Frozen changes."""
+    """One flush: the changes that `Backend.begin_flush` has frozen, for a thread to write."""
 
     def __init__(self, files: Files, manifest: storage_pb2.Manifest | None, segments: Sequence[Segment] = ()) -> None:
-        """`manifest` lists `segments`, which have files, but no tables yet. It is None if nothing has changed."""
+        """Prepare a flush. `manifest` is None if nothing has changed.
+
+        Otherwise it lists only `segments`, which are already on disk. `write` adds the new segments and the tables.
+        """
         self._files = files
         self._manifest = manifest
         self.segments = segments
         self.pending: list[Rewrite] = []
-        """The segments that are only in memory."""
+        """The writes of the segments that are still only in memory."""
         self.tables: dict[bytes, dict[bytes, bytes] | storage_pb2.Table] = {}
         """A copy of each table that has changed, and the encoded form of the others."""
         self.obsolete: list[str] = []
@@ -114,7 +120,7 @@ class Flush:
         self.size_bytes = 0
         """Estimate of how much `write` writes."""
         self.committed = b""
-        """The manifest's file, once it is durable."""
+        """The encoded manifest once it is durable; empty until then."""
 
     def write(self) -> None:
         """Write the changes durably. Blocks: call it in a thread.
@@ -222,7 +228,7 @@ class Backend(Tables):
                 previous.files.give_way()
             self._received = False
             failpoint("snapshot-moved")
-        # Also without a rename: the process that wrote the manifest may have died before this sync.
+        # Sync even if nothing was renamed: the process that wrote the manifest may have died before its own sync.
         files.disk.sync_directory(files.directory)
 
     def remove(self) -> None:
@@ -255,7 +261,7 @@ class Backend(Tables):
 
     @property
     def size_bytes(self) -> int:
-        """The same with the dead records that still take space: about the size of the files after the next flush."""
+        """`size_in_use_bytes` plus the dead records that still take space: about the files' size after a flush."""
         return self.size_in_use_bytes + sum(segment.dead_bytes for segment in self.history.segments)
 
     # Tables
@@ -337,7 +343,7 @@ class Backend(Tables):
         return flush
 
     def end_flush(self, flush: Flush) -> None:
-        """Drop the values that are durable now from memory."""
+        """Complete a flush: switch to its new segment files, which frees their values from memory."""
         if flush.committed:
             written = [pending.written for pending in flush.pending if pending.written is not None]
             self.durable = flush.committed, [*flush.segments, *written]
@@ -374,7 +380,7 @@ class Backend(Tables):
 
     @property
     def damage(self) -> StoreDamaged | None:
-        """The first damage that a read has found in a file that is still in use, and has not passed a scrub since."""
+        """The error of the first file in use that has failed a read and not passed a scrub since; None if none has."""
         files = (segment.file for segment in self.history.segments)
         return next((StoreDamaged(file.path, file.problem) for file in files if file and file.problem), None)
 
@@ -416,7 +422,8 @@ class Backend(Tables):
         self._rewrite = None
         if rewrite.done:
             self._replace(rewrite.sources, rewrite.written)
-        # The caller may keep the rewrite while it waits for the space of these files.
+        # Drop the references that keep the old files open: the caller may hold the rewrite while it waits for their
+        # space to be freed.
         rewrite.sources = []
 
     def _replace(self, sources: Sequence[Source], written: Segment | None) -> None:

@@ -20,12 +20,13 @@ MANIFEST = "manifest"
 RECEIVED = "manifest.received"
 """The manifest of a store that another member has sent, until it replaces `MANIFEST`."""
 REREAD_SECONDS = (0.1, 0.4, 1.0, 1.5)
-"""Pauses between attempts at a read that the disk has failed. A member takes the error for lasting after the last."""
+"""Pauses between retries of a read that failed with an I/O error. After the last retry, the error is permanent."""
 _OF_GENERATION = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{12}\.seg|\.tmp)")
 _SHOWN_KEY_BYTES = 512
 """Maximum length of a key in a message. Clients limit the size of an error."""
 
-# A compaction keeps the version that a write at its own revision has replaced (docs/decisions/0013).
+# The remedy needs a second write, because a compaction keeps the version that a write at the compacted revision has
+# replaced (docs/decisions/0013).
 OVERWRITE_REMEDY = (
     "overwrite or delete the key if a get of it fails, then write any key and compact to the revision of that write "
     "(`raftctl compaction`)"
@@ -54,8 +55,8 @@ class StoreDamaged(StatusError):
         self.problem = f"the store is damaged: {path} {problem}"
         """What is wrong, without the key."""
         self.detail = self.problem if key is None else f"{self.problem}, in a value of key {quoted(key)}"
-        """The same with the key."""
-        # A salvage needs the users and roles in the manifest.
+        """What is wrong, including the key if it is known."""
+        # A damaged manifest rules out a salvage, which needs the users and roles stored there.
         self.sole_remedy = RESTORE_REMEDY if os.path.basename(path) in (MANIFEST, RECEIVED) else SALVAGE_REMEDY
         """What to do in a cluster of one whose member has stopped."""
         sole = self.sole_remedy if key is None else f"{OVERWRITE_REMEDY}; or {self.sole_remedy}"
@@ -67,7 +68,7 @@ class StoreDamaged(StatusError):
 
     @property
     def may_pass(self) -> bool:
-        """Whether the disk has reported an error, as it does in a short outage, instead of returning wrong data."""
+        """Whether the damage may be transient: the disk reported an I/O error instead of returning wrong data."""
         return isinstance(self.__cause__, OSError)
 
 
@@ -84,14 +85,22 @@ class SegmentFile:
     """An open segment: `values_bytes` of values, followed by their index."""
 
     def __init__(self, path: str, file: File, serial: int, on_unused: Callable[[File], None]) -> None:
+        """Wrap an open file. The caller sets the sizes and the index checksum.
+
+        Args:
+            path: the file's path.
+            file: the open file.
+            serial: the segment's serial number, which is part of the file name.
+            on_unused: called with `file` when this object is freed, to have the file closed.
+        """
         self.path = path
         self.file = file
         self.serial = serial
         self.values_bytes = self.index_bytes = self.index_checksum = 0
         self.problem = ""
-        """How the first read has failed; empty if none has, or if the file has passed a scrub since."""
+        """Description of the first failed read; empty if none has failed, or if the file has passed a scrub since."""
         self.is_loading = False
-        """Whether its store is being opened. Damage then makes that fail, and the caller reports it."""
+        """Whether the store is being opened. Damage is then not logged here, because the caller reports the error."""
         self._on_unused = on_unused
 
     def __del__(self) -> None:
@@ -173,7 +182,7 @@ class Files:
         return SegmentFile(path, file, serial, self._release)
 
     def _release(self, file: File) -> None:
-        # Closing a removed file frees its blocks, which may wait for the disk. So the next flush does it.
+        # Leave the closing to the next flush: closing a removed file frees its blocks, which may wait for the disk.
         self._unused.append(file)
         if self._ended:
             self.close_unused()
@@ -211,17 +220,18 @@ class Files:
         return path
 
     def give_way(self) -> None:
-        """Let the received manifest replace this generation's, which `commit` then never replaces again.
+        """Rename the received manifest over this generation's, and stop `commit` from ever overwriting it.
 
-        A flush in progress still removes files and reports success. That is only safe after this rename, which the
-        flush's own sync makes durable.
+        A flush of this generation that is in progress skips its own rename, but still removes obsolete files and
+        reports success. That is safe only because this rename came first, and the flush's directory sync makes it
+        durable.
         """
         with self._renaming:
             self.disk.rename(self.path(RECEIVED), self.path(MANIFEST))
             self._replaced = True
 
     def remove(self, path: str) -> None:
-        """Remove a file, if it exists. This need not be durable, because a start removes it again."""
+        """Remove a file, if it exists. The removal is not synced, because leftover files are removed at startup."""
         with contextlib.suppress(FileNotFoundError):
             self.disk.remove(path)
 

@@ -18,7 +18,7 @@ from raftkv.store.engine.segment import RECORD_BYTES, Segment
 
 SEGMENT_RECORDS = 1 << 15
 SEGMENT_BYTES = 32 << 20
-"""Limits of a new segment. Normally a flush ends it earlier."""
+"""Size at which a new segment is sealed, as it is at `SEGMENT_RECORDS` records. Normally a flush seals it earlier."""
 BATCH_BYTES: Final = 1 << 20
 """Size of values after which a step of reading ends."""
 READ_COST: Final = 4
@@ -37,7 +37,8 @@ class ColdRead:
     def __call__(self) -> None:
         self.error = None
         try:
-            # Each miss makes the kernel start a read, so the disk works on all of them at once.
+            # Try the page cache for all values first. Each miss makes the kernel start a read, so the disk works on all
+            # of them at once.
             missed = []
             for at, segment, row in self.wanted:
                 value = segment.cached(row)
@@ -46,7 +47,7 @@ class ColdRead:
                 else:
                     self._values[at] = value
             for at, segment, row in missed:
-                # Only `read` releases the interpreter, and getting it back takes long on a busy member.
+                # Try the cache again: `read` releases the GIL, and getting it back takes long on a busy member.
                 self._values[at] = segment.cached(row) or segment.read(row)
         except StoreDamaged as error:
             self.error = error
@@ -80,7 +81,11 @@ class RecordHistory:
     # Finding records
 
     def find(self, number: int) -> tuple[Segment, int]:
-        """Return the segment and the row of a record, which must not have been removed by a rewrite."""
+        """Return the segment and the row of a record.
+
+        Raises:
+            LookupError: a rewrite has removed the record.
+        """
         last = self._last
         if number >= last.first:
             return last, number - last.first
@@ -101,7 +106,10 @@ class RecordHistory:
         return number
 
     def locate(self, revision: int, sub_revision: int) -> tuple[Segment, int] | None:
-        """Return the segment and the row of a put that is not dead, by the numbers that are the same on all members."""
+        """Return the segment and row of the put at a revision and sub revision; None if it is dead or missing.
+
+        Unlike record numbers, revisions identify the same record on all members.
+        """
         for segment in self.segments:
             first, end = bisect_left(segment.mod_revision, revision), bisect_right(segment.mod_revision, revision)
             row = bisect_left(segment.sub_revision, sub_revision, first, end)
@@ -110,9 +118,9 @@ class RecordHistory:
         return None
 
     def run(self, first: int, end: int) -> tuple[Segment, int, int]:
-        """Return a segment and the rows, half-open, that hold as many records from `first` to `end` as possible.
+        """Locate the records [first, end), as far as they lie in the segment that holds `first`.
 
-        `first` must be at least `swept`.
+        Return that segment and a half-open range of its rows. `first` must be at least `swept`.
         """
         segment, row = self.find(first)
         return segment, row, min(len(segment.keys), row + end - first)
@@ -140,7 +148,7 @@ class RecordHistory:
         size = 0
         for number in numbers[start : start + BATCH_ITEMS]:
             segment, row = self.find(number)
-            # A miss takes much longer than a hit, and others are likely to follow.
+            # After one cache miss, leave the remaining values to the job: misses are slow, and more are likely.
             value = segment.cached(row) if cold is None else None
             if value is None:
                 if cold is None:
@@ -172,7 +180,18 @@ class RecordHistory:
         lease: int,
         previous: int,
     ) -> None:
-        """Append a version of a key, with the number `end`. The value must not be empty."""
+        """Append a version of a key, as record number `end`.
+
+        Args:
+            key: the key.
+            value: the bytes to store. They must not be empty, because an empty value marks a deletion.
+            revision: the main revision of the write.
+            sub: the change's place within that revision, from 0.
+            create_revision: the revision at which the key was created.
+            version: number of puts since the key was created, including this one.
+            lease: ID of the key's lease; 0: none.
+            previous: number of the key's previous record: negative if that is a deletion, 0 if there is none.
+        """
         checksum: int = crc32c(value)
         skip = self._skip(abs(previous), checksum)
         last = self._last
@@ -206,7 +225,14 @@ class RecordHistory:
         return number
 
     def append_deletions(self, keys: list[bytes], previous: list[int], *, revision: int, first_sub: int) -> None:
-        """Append the deletions of keys, with the numbers from `end` on."""
+        """Append one deletion record per key, numbered from `end` on.
+
+        Args:
+            keys: the deleted keys.
+            previous: number of each key's previous record, signed as in `append`.
+            revision: the main revision of the write.
+            first_sub: sub revision of the first deletion. The others follow consecutively.
+        """
         last, count = self._last, len(keys)
         zeros = array("q", [0]) * count
         last.keys += keys
@@ -263,9 +289,10 @@ class RecordHistory:
         return True
 
     def replace(self, sources: Sequence[tuple[Segment, bytes]], written: Segment | None) -> None:
-        """Replace adjacent segments with the one that holds some of their rows, or with nothing.
+        """Replace adjacent segments with their rewritten copy, or drop them if `written` is None.
 
-        Each source comes with the flags of the rows that were written. Those may have died since.
+        Each source comes with flags for the rows that were copied. Rows that compaction has discarded in the meantime
+        are marked as dead in the copy.
         """
         at = bisect_left(self._firsts, sources[0][0].first)
         assert self.segments[at : at + len(sources)] == [segment for segment, _ in sources], "the segments have changed"

@@ -43,7 +43,7 @@ class DamagedValue:
 
 
 class Packer:
-    """The last flush of a store. A thread can read it once, while the store changes."""
+    """Streams a store as of its last flush. A thread can read the stream once, while the store changes."""
 
     def __init__(self, backend: Backend) -> None:
         self._data, segments = backend.durable
@@ -82,7 +82,10 @@ class Packer:
         return b"".join(parts)
 
     def supply(self, value: bytes) -> int:
-        """Continue with a copy of the `missing` value, which it `matches`. Return the unread bytes up to its end."""
+        """Replace the `missing` value with an intact copy, which the caller has checked with `DamagedValue.matches`.
+
+        Return the number of unread bytes in the stream up to the end of that value.
+        """
         self.missing, self._rest = None, memoryview(b"".join((self._rest, value)))
         return len(self._rest)
 
@@ -111,7 +114,7 @@ def _values(segment: Segment, rows: Sequence[int]) -> Iterator[bytes | DamagedVa
         for value in read_values(segment, rows):
             yield value
             done += 1
-    # One by one, because a large read does not tell which of its values are damaged.
+    # After damage, read the remaining values one by one: a large read does not tell which of them are damaged.
     for row in rows[done:]:
         try:
             yield segment.read(row) if segment.size[row] else b""
@@ -146,7 +149,7 @@ class Unpacker:
     """Writes a packed store to a directory as it arrives, beside the store there. All methods block."""
 
     def __init__(self, disk: Disk, directory: str, generation: int) -> None:
-        """No other store in the directory may have this `generation`."""
+        """Prepare to receive a store as `generation`, which no other store in the directory may have."""
         self._files = Files(disk, directory, generation)
         self._head = bytearray()
         self._manifest: storage_pb2.Manifest | None = None

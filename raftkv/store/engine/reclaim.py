@@ -9,7 +9,7 @@ from raftkv.store.engine.segment import Segment
 
 SMALL_BYTES = 2 << 20
 SMALL_SHARE = 512
-"""A segment is small below `SMALL_BYTES`, or below this fraction of a large store."""
+"""A segment counts as small below `SMALL_BYTES`, or below the store's size divided by this number."""
 MERGED = 4
 """Minimum number of small segments that become one."""
 
@@ -31,12 +31,13 @@ def choose(segments: Sequence[Segment], live_bytes: int) -> Sequence[Segment]:
             largest, total = max(largest, sizes[last]), total + sizes[last]
             if largest >= small_bytes:
                 break
-            # The largest one at least doubles, so a record is copied only a logarithmic number of times.
+            # Merge only if the result is at least twice the largest input, so that a record is copied only a
+            # logarithmic number of times.
             if last + 1 - first >= MERGED and 2 * largest <= total:
                 return segments[first : last + 1]
     return []
 
 
 def _rewritable(segment: Segment) -> bool:
-    """Return False for a damaged segment, because the rewrite would fail again and again."""
+    """Return whether a segment has a file without known damage. Rewriting a damaged one would fail every time."""
     return segment.file is not None and not segment.file.problem

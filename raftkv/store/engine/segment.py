@@ -22,7 +22,7 @@ COLUMNS: Final = (
     "previous", "skip", "growth", "size", "checksum",
 )  # fmt: skip
 RECORD_BYTES: Final = 40
-"""Size that a record counts besides its key and value: about that of its columns."""
+"""Bytes accounted for each record in addition to its key and value: about the size of its columns."""
 
 _NOT: Final = bytes.maketrans(b"\0\1", b"\1\0")
 _TO_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
@@ -64,7 +64,14 @@ class Segment:
     def __init__(
         self, keys: list[bytes], columns: "Sequence[array[int]]", file: SegmentFile | None, *, first: int
     ) -> None:
-        """`columns` are in the order of `COLUMNS`. `first` is the number of the first record."""
+        """Build a segment in which no record is dead.
+
+        Args:
+            keys: the key of each record.
+            columns: one array per field, in the order of `COLUMNS`.
+            file: the file that holds the values; None if it has not been written.
+            first: number of the first record.
+        """
         self.first = first
         self.keys = keys
         self.number = columns[0]
@@ -156,7 +163,7 @@ class Segment:
         return self.verified(row, file.read(self.offset[row], self.size[row], self.keys[row]))
 
     def verified(self, row: int, value: bytes) -> bytes:
-        """Return a value that was read from the file.
+        """Verify a value that was read from the file against its checksum, and return it.
 
         Raises:
             StoreDamaged: it fails its checksum.

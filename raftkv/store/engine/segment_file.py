@@ -19,7 +19,7 @@ from raftkv.store.engine.files import Files, SegmentFile
 from raftkv.store.engine.segment import COLUMNS, Segment, narrowest, unpack_flags
 
 CHUNK_BYTES = 1 << 20
-"""Size of reads and writes. Each one lets the event loop take the interpreter for a whole switch interval."""
+"""Size of reads and writes. It is large because each call can lose the GIL for a whole switch interval."""
 
 Source = tuple[Segment, bytes]
 """A segment, and a flag for each row: whether it is wanted."""
@@ -143,7 +143,8 @@ def read_values(segment: Segment, rows: Iterable[int]) -> Iterator[bytes]:
             except OSError:
                 chunk = b""
         if end - chunk_start > len(chunk):
-            # The unreadable part may hold only dead values. Otherwise this finds out which key is affected.
+            # The large read fell short, so read this value alone. That succeeds if the damage is elsewhere, perhaps
+            # only in dead values, and otherwise raises an error that names the key.
             yield segment.read(row)
         else:
             yield verified(row, chunk[start - chunk_start : end - chunk_start])

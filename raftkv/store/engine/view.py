@@ -38,13 +38,13 @@ class Tables:
 
 
 class View(Tables):
-    """Tables and records. The space of its files is not freed until the view is closed or dropped.
+    """A point-in-time view of a store's tables and records. It holds their disk space until it is closed or dropped.
 
     Methods take a half-open interval of main revisions.
     """
 
     def __init__(self, tables: Mapping[bytes, dict[bytes, bytes]], sources: Sequence[Source]) -> None:
-        """The view has the wanted rows of `sources`."""
+        """Create a view of `tables` and of the rows that are flagged in `sources`."""
         super().__init__(tables)
         self._sources = sources
 
@@ -63,7 +63,7 @@ class View(Tables):
             yield from zip(mains, subs, map(segment.keys.__getitem__, rows), read_values(segment, rows), strict=True)
 
     def sizes(self) -> Iterator[tuple[int, int, bytes, int]]:
-        """Like `records`, with the size of each value (bytes) in its place. Nothing is read."""
+        """Iterate like `records`, but yield each value's size in bytes instead of reading the value."""
         for segment, rows in self._rows(0, _NO_END):
             for row in rows:
                 yield segment.mod_revision[row], segment.sub_revision[row], segment.keys[row], segment.size[row]

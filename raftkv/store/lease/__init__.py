@@ -1,6 +1,8 @@
 """Leases: keys that are deleted when their client stops renewing them.
 
-`LeaseStore` is the replicated state, a function of the log. `Lessor` keeps the time on the leader.
+Modules, in reading order:
+- `store`: `LeaseStore`, the replicated state, which depends only on the log.
+- `lessor`: `Lessor`, the timers on the leader.
 """
 
 from raftkv.store.lease.lessor import Lessor, checkpoint_interval

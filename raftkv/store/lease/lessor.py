@@ -13,10 +13,10 @@ A lease does not live forever either. In etcd, without checkpoints, each electio
 Here the primary logs the remaining time of leases that have not been renewed for a while. The first renewal after that
 resets it before it is confirmed.
 
-Both heaps are lazy: a renewal does not change them, and an entry that is due too early is put back. Each call handles
-a limited number of entries, because a hundred thousand renewed leases may become due together. Entries of revoked
-leases stay until they are due, or until they outnumber the others. A new primary starts the timers of its leases in
-batches, or when a lease is used; its time counts from then.
+Expiries and checkpoints are scheduled in two lazy heaps: a renewal does not change them, and an entry that comes due
+too early is put back. Each call handles a limited number of entries, because a hundred thousand renewed leases may
+become due together. Entries of revoked leases stay until they are due, or until they outnumber the others. A new
+primary starts the timers of its leases in batches, or when a lease is used; the lease's time counts from then.
 """
 
 import heapq
@@ -40,7 +40,8 @@ Due = tuple[float, int]
 def checkpoint_interval(remaining_seconds: int) -> float:
     """Return the seconds after which the remaining time of a lease is logged; 0: never.
 
-    This is half of what is left. Clients renew after a third, so an active lease needs no checkpoints.
+    The interval is half of the remaining time, up to `LONGEST_CHECKPOINT_SECONDS`. Clients renew after a third of the
+    TTL, so an active lease needs no checkpoints unless its TTL is long.
     """
     seconds = min(remaining_seconds / 2, LONGEST_CHECKPOINT_SECONDS)
     return seconds if seconds >= SHORTEST_CHECKPOINT_SECONDS else 0.0
@@ -111,11 +112,13 @@ class Lessor:
     # `LeaseObserver`: called by the store when an entry is applied
 
     def granted(self, lease: Lease) -> None:
+        """Start the timer of a new lease, if this member is primary."""
         if self.term:
             self._set_expiry(lease.id, self._now() + lease.ttl)
             self._schedule_checkpoint(lease)
 
     def revoked(self, lease_id: int) -> None:
+        """Drop the timer of a lease that was revoked or has expired."""
         self._expiry.pop(lease_id, None)
         self._expiring.discard(lease_id)
         self._pending_checkpoints.pop(lease_id, None)
@@ -132,6 +135,7 @@ class Lessor:
             self.checkpoints_failed(self._expiry)
 
     def checkpointed(self, lease: Lease) -> None:
+        """Record an applied checkpoint other than 0, and schedule the next one once none is pending."""
         if not self.term or not lease.remaining_ttl:
             return
         pending = self._pending_checkpoints.get(lease.id, 0) - 1
@@ -146,8 +150,8 @@ class Lessor:
     def renew(self, lease_id: int) -> bool:
         """Extend a lease to its full time from now, unless it is expiring. This never shortens it.
 
-        Return whether the log may say that less is left. In that case a checkpoint of 0 must be applied before the
-        renewal is confirmed to the client.
+        Return whether an applied or pending checkpoint records a shorter time, which a new leader would use. In that
+        case a checkpoint of 0 must be applied before the renewal is confirmed to the client.
         """
         lease = self._leases.get(lease_id)
         if lease is None or lease_id in self._expiring:
@@ -157,7 +161,7 @@ class Lessor:
         return bool(lease.remaining_ttl or lease_id in self._pending_checkpoints)
 
     def is_expiring(self, lease_id: int) -> bool:
-        """Return whether `take_expired` has returned the lease, so that the log decides whether it ends."""
+        """Return whether `take_expired` has selected the lease for revocation. It can then no longer be renewed."""
         return lease_id in self._expiring
 
     def remaining(self, lease: Lease) -> float:
@@ -166,9 +170,9 @@ class Lessor:
         return max(0.0, self._expiry[lease.id] - self._now())
 
     def soonest_first(self, lease_ids: Iterable[int]) -> Task[Ranking[tuple[float, int]]]:
-        """Sort the leases that `lease_ids` holds at the first step by expiry, or by id if this member is not primary.
+        """Return (expiry, ID) for each lease, sorted by expiry, or by ID if this member is not primary.
 
-        Return their expiry and id.
+        `lease_ids` is copied in the task's first step.
         """
         ranking = Ranking[tuple[float, int]]()
         ids, expiry = list(lease_ids), self._expiry.copy()
@@ -214,7 +218,10 @@ class Lessor:
         return taken
 
     def revocations_failed(self, lease_ids: Iterable[int]) -> None:
-        """Return these leases again later: their revocations may or may not be applied. They cannot be renewed."""
+        """Make `take_expired` return these leases again, because the outcome of their revocation is unknown.
+
+        They still cannot be renewed, because the first revocation may yet be applied.
+        """
         for lease_id in lease_ids:
             if lease_id in self._expiring:
                 heapq.heappush(self._expiries, (self._expiry[lease_id], lease_id))

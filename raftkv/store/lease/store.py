@@ -22,7 +22,7 @@ from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.loading import leased_keys
 
 MAX_TTL_SECONDS = 9_000_000_000
-"""The same limit as etcd's."""
+"""Maximum TTL of a lease, as in etcd."""
 
 _ID = struct.Struct(">q")
 _RECORD = struct.Struct(">qqQ")
@@ -122,6 +122,7 @@ class LeaseStore:
         return len(self.leases)
 
     def get(self, lease_id: int) -> Lease | None:
+        """Return the lease with this ID, or None."""
         return self.leases.get(lease_id)
 
     def keys_of(self, lease_id: int) -> Collection[bytes]:
@@ -138,6 +139,7 @@ class LeaseStore:
         return (b"", None) if lease is None else (lease.lowest, lease.highest + b"\0")
 
     def exists(self, lease_id: int) -> bool:
+        """Return whether a lease has this ID."""
         return lease_id in self.leases
 
     # Log entries
@@ -161,7 +163,8 @@ class LeaseStore:
         self._store.set_meta(_GRANTS, _NUMBER.pack(self.grants))
         lease = self.leases[lease_id] = Lease(lease_id, ttl, self.grants)
         self._store.leases.add(lease_id, lease)
-        # A member that restarts would attach them, and then delete other keys than the rest.
+        # Attach the orphaned keys that still name this ID. A member that restarts would attach them while loading, so
+        # without this, members would delete different keys when the lease ends.
         for key in self.orphans.pop(lease_id, []):
             if (number := self._store.newest(key)) and self._store.history.column("lease", [number]) == [lease_id]:
                 self._store.leases.attach(lease_id, key)

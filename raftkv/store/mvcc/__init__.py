@@ -1,6 +1,16 @@
 """The multi-version key-value store: revisions, ranges, transactions and compaction, on top of `raftkv.store.engine`.
 
 It does not depend on Raft or on an event loop: the replica calls `Store` in log order.
+
+Modules, in reading order:
+- `store`: `Store`, with etcd's KV operations.
+- `keyspace`, `index`: revisions, compaction, and the lookup of a key's versions.
+- `view`, `ranges`, `responses`: consistent reads and their responses.
+- `writer`, `txn`, `attachments`: writes, transactions, and the keys of each lease.
+- `validate`, `duplicates`: checks of requests before they are proposed.
+- `events`, `hashing`: the history as watch events, and its hashes.
+- `loading`, `importer`: building the index at startup, and importing another store's history.
+- `interval`, `encoding`, `records`: key intervals, encoded KeyValues, and the revisions in the metadata.
 """
 
 from raftkv.store.mvcc.events import Events

@@ -55,7 +55,7 @@ class LeaseAttachments:
         lease.keys[key] = None
 
     def detach(self, lease_id: int, key: bytes) -> None:
-        """Detach a key. The lease no longer exists if its revocation deletes the key."""
+        """Detach a key from a lease. Do nothing if the lease does not exist or lacks the key."""
         lease = self._leases.get(lease_id)
         if lease is not None and lease.keys is not None:
             lease.keys.pop(key, None)

@@ -30,11 +30,13 @@ class Writes:
         """Bytes that the puts count towards the quota, at most."""
 
     def add_put(self, key: bytes, cost: int) -> None:
+        """Record a put that counts `cost` bytes towards the quota."""
         self.puts.append(key)
         self.count += 1
         self.put_cost += cost
 
     def add_delete(self, key: bytes, range_end: bytes) -> None:
+        """Record the deletion of a key or a range."""
         self.count += 1
         # etcd compares range_end literally here, so a deletion without an end (range_end "\0") overlaps with nothing.
         end = range_end or key + b"\0"
@@ -42,6 +44,7 @@ class Writes:
             self.deletes.append((key, end))
 
     def add_txn(self, then: "Writes", otherwise: "Writes") -> None:
+        """Record the two branches of a nested transaction."""
         if then.count or otherwise.count:
             self.txns.append((then, otherwise) if then.count < otherwise.count else (otherwise, then))
             self.count += then.count + otherwise.count
@@ -66,7 +69,9 @@ class _Written:
         self._puts: dict[bytes, int] = {}
         """Number of puts by key."""
         self._deletes: tuple[SortedList[bytes], SortedList[bytes]] | None = None
-        """The first keys and the ends of the deletions. A key is deleted if more of them begin than end up to it."""
+        """Sorted starts and sorted ends of the deleted ranges. A key is deleted if more starts than ends are at or
+        below it.
+        """
 
     def check(self, branch: Writes) -> Task[None]:
         """Check the writes of a branch, and add them."""
@@ -74,7 +79,8 @@ class _Written:
             self._count_delete(first, end, 1)
             yield OPERATION_COST
         for smaller, larger in branch.txns:
-            # Setting aside only the smaller branch is what keeps deep nesting from multiplying the work.
+            # The two branches may write the same keys, so remove one's writes while checking the other. Removing the
+            # smaller one keeps deep nesting from multiplying the work.
             yield from self.check(smaller)
             yield from self._count(smaller, -1)
             yield from self.check(larger)

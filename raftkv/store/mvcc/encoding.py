@@ -25,7 +25,16 @@ _KV_LEASE: Final = field_tag(kv_pb2.KeyValue, "lease")
 
 
 def encode_kv(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> bytes:
-    """Encode a KeyValue."""
+    """Encode a KeyValue, with its tag and length.
+
+    Args:
+        key: the key.
+        create: the revision at which the key was created.
+        mod: the revision of this version.
+        version: number of puts since the key was created.
+        value: the value, which may be empty.
+        lease: ID of the key's lease; 0: none.
+    """
     parts = [
         KV_KEY, varint(len(key)), key,
         _KV_CREATE_REVISION, varint(create),

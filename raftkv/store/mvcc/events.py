@@ -21,20 +21,20 @@ SHARED_BYTES: Final = 4 << 20
 class Events:
     """Reads the changes from a position up to the current revision. It must be closed.
 
-    All reads raise StoreReplacedError.
+    Reads raise `StoreReplacedError` once a snapshot has replaced the store.
     """
 
     def __init__(self, keyspace: Keyspace, first: int) -> None:
-        """Compaction must not have visited the change at position `first`."""
+        """Open the changes from position `first` on, which compaction must not have visited yet."""
         self._view = ReadView(keyspace, first)
         self.end = self._view.now
         """The position after the last change."""
         self._encoded: dict[int, bytes] = {}
-        """Events by their number, which is negative for the form with the previous value."""
+        """Cache of encoded events by record number. The number is negated for an event with `prev_kv`."""
         self._encoded_bytes = 0
 
     def close(self) -> None:
-        """Let compaction continue."""
+        """Release the history, so that compaction can remove it."""
         self._view.close()
 
     def keys(self, first: int, end: int) -> list[bytes]:
@@ -63,7 +63,7 @@ class Events:
         if self._encoded_bytes > SHARED_BYTES:
             self._encoded, self._encoded_bytes = {}, 0
         known, sign, history = self._encoded, -1 if with_previous else 1, self._view.history
-        # Number, body of a deletion, and whether a previous version follows.
+        # For each uncached event: its record number, its body if it is a deletion, and whether it has a `prev_kv`.
         missing: list[tuple[int, bytes, bool]] = []
         wanted: list[int] = []
         for number in numbers:

@@ -32,11 +32,12 @@ def etcd_history(view: View) -> Iterator[tuple[bytes, bytes]]:
 
 
 def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
-    """Like `etcd_history`, with something of the same length in place of each value. Nothing is read."""
+    """Iterate like `etcd_history` without reading the disk: each value is a placeholder of the right length."""
     bump = [(main, sub, key, len(value)) for main, sub, key, value in _with_bump(view, iter(()))]
     for main, sub, key, size in merge(view.sizes(), bump):
         if size:
-            # The tag and the length are skipped, and the size of the length depends on the rest.
+            # etcd's value lacks our tag and length prefix. The prefix is a varint, so search for the body size that
+            # adds up to the stored size.
             body = size - 2
             while 1 + len(varint(body)) + body > size:
                 body -= 1

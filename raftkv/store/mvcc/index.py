@@ -26,7 +26,7 @@ class Page:
         self.keys = keys
         self.heads = heads
         self.newest = newest
-        """A number that no record of these keys exceeds."""
+        """Upper bound of the record numbers of these keys."""
 
 
 class KeyIndex:
@@ -121,10 +121,13 @@ class KeyIndex:
     def batch(
         self, span: Interval, max_keys: int, *, since: int, reverse: bool = False
     ) -> tuple[list[bytes], list[int], Interval | None]:
-        """Return up to `max_keys` keys from the start of an interval, or from its end, with their signed numbers, and
-        the rest of the interval (None if nothing is left).
+        """Return one batch of an interval's keys, their signed record numbers, and the rest of the interval or None.
 
-        Keys that were deleted before record `since` may be left out.
+        Args:
+            span: the interval.
+            max_keys: maximum number of keys. A batch also ends at the end of a page.
+            since: a record number. Keys that were deleted before it may be left out.
+            reverse: whether to go backwards from the end of the interval.
         """
         first, end = span
         low, high = self._page_numbers(span)
@@ -156,9 +159,10 @@ class KeyIndex:
     def delete_some(
         self, span: Interval, max_keys: int, first_number: int
     ) -> tuple[list[bytes], list[int], Interval | None]:
-        """Mark up to `max_keys` keys from the start of an interval as deleted, by the records from `first_number` on.
+        """Mark up to `max_keys` keys from the start of an interval as deleted.
 
-        Return the keys, their previous numbers, and the rest of the interval.
+        The caller appends their deletion records, numbered from `first_number` on. Return the keys, their previous
+        record numbers, and the rest of the interval.
         """
         candidates, _, rest = self.batch(span, max_keys, since=first_number)
         keys: list[bytes] = []

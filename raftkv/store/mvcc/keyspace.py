@@ -27,14 +27,17 @@ _SCANNED_PER_UNIT: Final = 16
 """Number of records that cost one unit to scan."""
 KEPT_PREVIOUS_BYTES = 256 << 10
 KEPT_PREVIOUS_CHANGES: Final = 2048
-"""Limits of a revision with several changes whose previous values survive a compaction at it (docs/decisions/0013)."""
+"""Limits on the previous values that a compaction keeps for the changes at the compacted revision.
+
+A revision with several changes loses its previous values if it exceeds either limit (docs/decisions/0013).
+"""
 
 VersionBatch = tuple[list[int], Interval | None, int]
 """Numbers of records, the rest of their interval (None if nothing is left), and the cost of finding them."""
 
 
 class RevisionRegression(Exception):
-    """A store that has applied more of the log has a lower revision, so the two did not start from the same data."""
+    """A replacement store has applied more of the log but has a lower revision, so it started from different data."""
 
 
 @dataclass(slots=True)
@@ -57,6 +60,7 @@ class StoreCounters:
 
     @property
     def operations(self) -> int:
+        """Total number of puts, delete operations and reads."""
         return self.puts + self.delete_ranges + self.ranges
 
 
@@ -217,9 +221,15 @@ class Keyspace:
         return max(head, 0), cost
 
     def batch_at(self, span: Interval, position: int, max_keys: int, reverse: bool) -> VersionBatch:
-        """Return up to `max_keys` versions from the start of an interval, or from its end, before a position.
+        """Return one batch of the versions that the keys of an interval had at a point in the history.
 
         The work is bounded, so the batch may have fewer versions, or none, although more follow.
+
+        Args:
+            span: the interval.
+            position: the point to read at. Only records with lower numbers are visible.
+            max_keys: maximum number of versions.
+            reverse: whether to go backwards from the end of the interval.
         """
         keys, heads, rest = self.index.batch(span, self.batch_keys, since=position, reverse=reverse)
         numbers: list[int] = []
@@ -234,8 +244,10 @@ class Keyspace:
         return numbers, rest, cost
 
     def growth(self, span: Interval, first: int, end: int) -> tuple[int, int, int]:
-        """Return by how many keys an interval grew through one batch of the records from `first` to `end`, the
-        position after that batch, and its cost."""
+        """Scan one batch of the records [first, end) for keys that were created or deleted in an interval.
+
+        Return the net change in the number of keys, the position after the batch, and the cost.
+        """
         segment, low, high = self.history.run(first, min(end, first + 8 * BATCH_ITEMS))
         changes = segment.growth[low:high]
         lowest, limit = span
@@ -249,7 +261,10 @@ class Keyspace:
     # Compaction
 
     def retain(self, position: int) -> int:
-        """Keep everything that can be read now, and all from `position` on. Return the argument for `release`."""
+        """Protect from compaction all that is readable now, and all records from `position` on.
+
+        Return the value to pass to `release`.
+        """
         oldest = min(position, self._after)
         self._readers[oldest] = self._readers.get(oldest, 0) + 1
         return oldest
@@ -283,7 +298,8 @@ class Keyspace:
     def _keeps_previous_values(self) -> bool:
         """Return whether the versions that the compacted revision replaced are small enough to stay.
 
-        Otherwise, deleting all keys and compacting at that revision would free nothing.
+        They serve as `prev_kv` for watchers that start at that revision. Without a size limit, deleting all keys and
+        compacting at that revision would free nothing.
         """
         history, changes = self.history, self._after - self._floor
         if not 1 < changes <= KEPT_PREVIOUS_CHANGES:
@@ -299,8 +315,10 @@ class Keyspace:
         return [number for number in self.history.column("previous", range(first, end)) if 0 < number < self._floor]
 
     def replaced_by(self, number: int, previous: int) -> int:
-        """Return the number of the version that a change replaced, given its link; 0 if there is none, or if compaction
-        has removed it."""
+        """Return the number of the version that change `number` replaced; 0 if there is none or it was compacted.
+
+        `previous` is the change's value in `Segment.previous`.
+        """
         return previous if previous > 0 and (number >= self._after or self.history.holds(previous)) else 0
 
     @property
@@ -315,11 +333,12 @@ class Keyspace:
         return bool(self._readers) and min(self._readers) <= (swept if swept < self._floor else self._trimmed)
 
     def compaction_step(self, max_records: int = BATCH_ITEMS) -> bool:
-        """Visit up to `max_records` changes below the compacted revision. Return whether any are left.
+        """Remove compacted history, visiting up to `max_records` changes. Return whether work remains.
 
-        Each removes the version that it replaced, and a deletion also removes itself. All changes at or above the
-        compacted revision remain, and so does the version before the first of them: reads at that revision may return
-        it, and watchers that start there receive it as `prev_kv`. Only a large revision loses these versions.
+        Visiting a change below the compacted revision discards the version that it replaced, and the change itself if
+        it is a deletion. All changes at or above the compacted revision remain, and so does each key's version before
+        them: reads at that revision may return it, and watchers that start there receive it as `prev_kv`. The exception
+        is a large compacted revision, which loses the versions that it replaced (`_keeps_previous_values`).
         """
         history = self.history
         if history.swept >= self._floor:

@@ -22,7 +22,7 @@ MAX_RESPONSE_BYTES = (1 << 31) - 1
 
 
 def collect(view: ReadView, cost: int) -> Task[None]:
-    """Count what a request keeps for its response, and wait if that makes it large."""
+    """Add `cost` to what a request holds for its response, and yield `LARGE` when that first exceeds `LARGE_KEYS`."""
     if view.collected <= LARGE_KEYS:
         view.collected += cost
         if view.collected > LARGE_KEYS:
@@ -32,7 +32,14 @@ def collect(view: ReadView, cost: int) -> Task[None]:
 def append_versions(
     view: ReadView, numbers: Sequence[int], response: ChunkedMessage, *, keys_only: bool = False, tag: bytes = enc.KV
 ) -> Task[None]:
-    """Append the versions with these numbers, as the field with this tag.
+    """Read stored versions and append them to a response as KeyValues.
+
+    Args:
+        view: the open view to read from.
+        numbers: the record numbers of the versions, in the order of the response.
+        response: the message to append to.
+        keys_only: whether to omit the values, which avoids reading the disk.
+        tag: the protobuf tag of the response's field. It is ignored with `keys_only`.
 
     Raises:
         StatusError: RESOURCE_EXHAUSTED if no message can hold them. Nothing was read then.
@@ -72,7 +79,14 @@ def without_value(history: RecordHistory, number: int) -> bytes:
 
 
 def append_put(view: ReadView, request: rpc_pb2.PutRequest, number: int, response: ChunkedMessage) -> Task[None]:
-    """Append the body of the PutResponse for the record with this number. Errors are those of `append_versions`."""
+    """Append the body of the PutResponse for an applied put. Errors are those of `append_versions`.
+
+    Args:
+        view: the open view to read the previous version from.
+        request: the put. Without `prev_kv`, the body is empty.
+        number: number of the record that the put wrote.
+        response: the message to append to.
+    """
     if request.prev_kv and (previous := view.history.column("previous", [number])[0]) > 0:
         yield from append_versions(view, [previous], response)
 
@@ -85,9 +99,16 @@ def deleted_field(count: int) -> bytes:
 def append_deletion(
     view: ReadView, request: rpc_pb2.DeleteRangeRequest, first: int, end: int, response: ChunkedMessage
 ) -> Task[None]:
-    """Append the body of the DeleteRangeResponse for the records from `first` to `end`.
+    """Append the body of the DeleteRangeResponse for an applied deletion.
 
     Errors are those of `append_versions`.
+
+    Args:
+        view: the open view to read the previous versions from.
+        request: the deletion.
+        first: number of the first record that it wrote.
+        end: `first` plus the number of deleted keys.
+        response: the message to append to.
     """
     response.add([deleted_field(end - first)])
     if request.prev_kv:

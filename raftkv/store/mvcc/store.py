@@ -4,8 +4,8 @@ Writes are called in log order, one at a time, and depend only on the state and 
 raised before anything changes, so all members agree. Responses are encoded, without their header.
 
 Operations are cooperative tasks (`raftkv.store.cooperative`), because they may be large or wait for the disk. The store
-may change between two steps of a read, but the read shows it as it was at its first one. All operations raise
-StoreDamaged.
+may change between two steps of a read, but the read sees the state at its first step. Any operation may raise
+`StoreDamaged`.
 """
 
 from collections.abc import Callable, Collection
@@ -23,10 +23,10 @@ from raftkv.store.mvcc.view import ReadView
 from raftkv.store.mvcc.writer import DELETE_COST, Writer
 
 Body = bytes | Callable[[ChunkedMessage], Task[None]]
-"""The body of the response to a write, or a function that reads and appends it.
+"""The body of the response to a write, or a function whose task reads the body and appends it to a message.
 
-Its first step must run before anything else happens to the store. Later writes need not wait for the others, and
-members that do not respond skip it.
+The task's first step must run before anything else happens to the store. Later writes need not wait for its remaining
+steps. Members that do not answer the client never run the task.
 """
 
 
@@ -113,7 +113,7 @@ class Store(Keyspace):
         writer.commit()
 
     def compare_and_put(self, request: CompareAndPut) -> bytes | None:
-        """Run such a transaction in one step, and return the body of its response; None if it needs `write_txn`.
+        """Run a `CompareAndPut` in one step, and return the body of its response; None if it needs `write_txn`.
 
         Raises:
             LeaseNotFound, KeyNotFound: nothing has changed.
@@ -135,7 +135,10 @@ class Store(Keyspace):
         return SUCCEEDED + op_head(PUT, self.revision, 0)
 
     def _conflict(self, request: rpc_pb2.TxnRequest) -> bytes | None:
-        """Run a `CompareAndPut` whose compare fails. Kubernetes then reads the key."""
+        """Run the failure branch of a `CompareAndPut`, and return the response body; None if it needs `write_txn`.
+
+        Only a single get that needs no disk access is handled here. Kubernetes reads the key this way after a conflict.
+        """
         failure = request.failure
         if len(failure) != 1 or not (get := failure[0].request_range).key or not is_plain_get(get):
             return None
@@ -159,13 +162,13 @@ class Store(Keyspace):
     # Blocking operations, for programs without an event loop. They return the body of the response.
 
     def range(self, request: rpc_pb2.RangeRequest) -> list[bytes]:
-        """Like `read_range`. The body is in chunks."""
+        """Run `read_range` to its end, and return the body of the response in chunks."""
         response = ChunkedMessage()
         finish(self.read_range(request, response))
         return list(response)
 
     def txn(self, request: rpc_pb2.TxnRequest) -> bytes:
-        """Like `compare_and_put` if possible, and otherwise like `write_txn`."""
+        """Run a transaction to its end, with `compare_and_put` if possible, and return the body of the response."""
         simple = as_compare_and_put(request)
         body = None if simple is None else self.compare_and_put(simple)
         return finish_write(self.write_txn(request)) if body is None else body

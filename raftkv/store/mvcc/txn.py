@@ -75,7 +75,8 @@ class TxnExecutor:
     ) -> Task[None]:
         """Run a read-only transaction at the revision of its first step. Append the body of the TxnResponse.
 
-        `checks` run first. Writes during them are not seen, because they may follow the revocation of a permission.
+        `checks` is a task that runs first, such as authorization. The revision is fixed before it starts, because a
+        write that is applied during the checks may follow the revocation of the caller's permission.
 
         Raises:
             Compacted, FutureRev: in the branch that runs.
@@ -134,7 +135,7 @@ class TxnExecutor:
             if compare.range_end:
                 succeeded = yield from _holds_for_all(view, compare)
             else:
-                # Faster than an interval, and nearly every transaction compares single keys.
+                # Look up a single key directly: that is faster than an interval, and by far the most common compare.
                 number, cost = view.keyspace.version_at(compare.key, view.now)
                 succeeded = yield from _all_satisfy(view, [number] if number else [], compare)
                 yield OPERATION_COST + cost
@@ -157,7 +158,7 @@ class TxnExecutor:
                 operations.append((_DELETE, op.request_delete_range))
                 self._writes.append((_DELETE, op.request_delete_range))
             else:
-                # Not inside the call, where mypyc 2.4 cannot compile it.
+                # A separate statement, because mypyc 2.4 cannot compile this `yield from` inside the call below.
                 nested = yield from self._decide(view, op.request_txn)
                 operations.append((_TXN, nested))
             yield OPERATION_COST
@@ -167,7 +168,7 @@ class TxnExecutor:
         succeeded, operations = branch
         if succeeded:
             response.add([SUCCEEDED])
-        # Popping releases the operations step by step.
+        # Pop the operations, so that their memory is freed step by step instead of all at once.
         operations.reverse()
         while operations:
             tag, operand = operations.pop()
@@ -209,7 +210,7 @@ def _holds_for_all(view: ReadView, compare: rpc_pb2.Compare) -> Task[bool]:
 
 
 def _all_satisfy(view: ReadView, numbers: list[int], compare: rpc_pb2.Compare) -> Task[bool]:
-    """Return whether a batch of versions satisfies a compare; for an empty one, whether a missing key does."""
+    """Return whether all versions of a batch satisfy a compare. An empty batch stands for a missing key."""
     field, holds = _FIELDS.get(compare.target), _RESULTS.get(compare.result)
     if not numbers and field == "value":
         return False
@@ -219,7 +220,7 @@ def _all_satisfy(view: ReadView, numbers: list[int], compare: rpc_pb2.Compare) -
         # For an unknown target, both sides are equal, as in etcd.
         return holds(0, 0)
     found = yield from read_field(view, numbers, field)
-    # A missing key has zeros in all other fields.
+    # For a missing key, every field except the value compares as 0.
     return all(map(holds, found or [0], repeat(getattr(compare, field))))
 
 

@@ -91,7 +91,7 @@ def check_delete_range(request: rpc_pb2.DeleteRangeRequest) -> None:
 
 
 class TxnSummary:
-    """What the checks of a transaction have found out about it, in all its branches."""
+    """Properties of a transaction, over all its branches, that `check_txn` collects."""
 
     __slots__ = ("put_cost", "read_only", "serializable")
 
@@ -150,6 +150,14 @@ class CompareAndPut:
     __slots__ = ("key", "mod_revision", "put", "txn")
 
     def __init__(self, txn: rpc_pb2.TxnRequest, key: bytes, mod_revision: int, put: rpc_pb2.PutRequest) -> None:
+        """Hold the parts that `as_compare_and_put` has extracted.
+
+        Args:
+            txn: the whole request.
+            key: the key of its only compare.
+            mod_revision: the mod revision that this key must have; 0: the key must not exist.
+            put: the only operation of the success branch.
+        """
         self.txn = txn
         self.key = key
         self.mod_revision = mod_revision
@@ -164,7 +172,12 @@ class CompareAndPut:
         return len(failure) == 1 and bool(get.key) and not get.sort_order and not get.sort_target
 
     def check(self, max_ops: int) -> int:
-        """Check a plain transaction like `check_txn`, and return its `put_cost`."""
+        """Check a transaction that `is_plain`, as `check_txn` would, and return its `put_cost`.
+
+        Raises:
+            TooManyOps: `max_ops` is less than 1.
+            StatusError: the put fails `check_put`.
+        """
         if max_ops < 1:
             raise errors.TooManyOps
         put = self.put
@@ -173,7 +186,7 @@ class CompareAndPut:
 
 
 def as_compare_and_put(request: rpc_pb2.TxnRequest) -> CompareAndPut | None:
-    """Return the parts of a transaction if it has this form, whatever its failure branch is."""
+    """Return a transaction as a `CompareAndPut`, or None if it has another form. The failure branch is not examined."""
     compares, success = request.compare, request.success
     if len(compares) != 1 or len(success) != 1:
         return None

@@ -21,13 +21,16 @@ class StoreReplacedError(Exception):
 class ReadView:
     """The keyspace and its history as they were when the view was opened. It must be closed.
 
-    All reads raise StoreReplacedError.
+    Reads raise `StoreReplacedError` once a snapshot has replaced the store.
     """
 
     __slots__ = ("_compacted", "_generation", "_keyspace", "_oldest", "collected", "now", "response_bytes", "revision")
 
     def __init__(self, keyspace: Keyspace, since: int = 0) -> None:
-        """With `since`, the changes from that position on stay readable too. Compaction must not have visited them."""
+        """Open a view at the current revision.
+
+        With `since`, the changes from that position on stay readable too. Compaction must not have visited them.
+        """
         self._keyspace = keyspace
         self.revision = keyspace.revision
         self.now = keyspace.position
@@ -35,26 +38,26 @@ class ReadView:
         self.collected = 0
         """Cost of the keys that the request has kept for its response."""
         self.response_bytes = 0
-        """Size of the values in that response."""
+        """Bytes of the stored versions in the request's response so far."""
         self._generation = keyspace.generation
         self._compacted = keyspace.compacted_revision
         self._oldest = keyspace.retain(since or self.now)
 
     def close(self) -> None:
-        """Let compaction continue."""
+        """Release the view's history, so that compaction can remove it."""
         if self._keyspace.generation == self._generation:
             self._keyspace.release(self._oldest)
 
     @property
     def keyspace(self) -> Keyspace:
-        """The keyspace. It must be fetched again after each step."""
+        """The keyspace. Read this property again after each step, because it detects a replaced store."""
         if self._keyspace.generation != self._generation:
             raise StoreReplacedError
         return self._keyspace
 
     @property
     def history(self) -> RecordHistory:
-        """Its history, which must also be fetched again."""
+        """The keyspace's history. Like `keyspace`, read this property again after each step."""
         return self.keyspace.history
 
     def check_revision(self, revision: int) -> None:

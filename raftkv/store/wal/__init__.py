@@ -1,6 +1,14 @@
 """The write-ahead log: segments, group commit, repair of torn writes and two copies of the vote.
 
 See docs/reference/formats.md.
+
+Modules, in reading order:
+- `format`: records, markers and segment headers.
+- `log`: `Wal`, which writes groups of records and recovers after a crash.
+- `votes`: the two files with the term and vote.
+- `extent`: the file that records how far the log reaches.
+- `reader`: buffered reads of a segment.
+- `dump`: the output of `raftkv wal dump`.
 """
 
 from raftkv.store.wal.format import CorruptLog, LostVote, RefusedLog, UnsupportedLog, WalError

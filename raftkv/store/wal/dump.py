@@ -15,9 +15,10 @@ _KINDS = {0: "normal", 1: "conf-change"}
 
 
 def dump(directory: str, out: TextIO) -> str | None:
-    """Print the segments and the copies of the vote in `directory`, and return the first reason to refuse them, if any.
+    """Print the segments and the copies of the vote in `directory`.
 
-    An unfinished write at the end of the log is no such reason, and neither is the loss of one copy.
+    Return the first problem that makes the log unusable, or None. An unfinished write at the end of the log and the
+    loss of one copy of the vote do not count, because a member repairs them at startup.
     """
     disk = OsDisk()
     names = [name for name in disk.list(directory) if name.endswith(".wal")]
@@ -51,7 +52,7 @@ def _describe_vote(vote: votes.Vote) -> str:
 
 
 def _dump_segment(name: str, reader: Reader, contents: WalContents, out: TextIO, *, last: bool) -> None:
-    """Print a segment, and leave in `contents` what the copies of the vote are checked against."""
+    """Print a segment. Update the identity, state and last entry in `contents`, for the check of the vote files."""
     header, offset = fmt.decode_header(name, reader)
     contents.identity, contents.hard_state, contents.snapshot = header.identity, header.hard_state, header.snapshot
     term, vote, commit = header.hard_state

@@ -34,7 +34,10 @@ class Extent(NamedTuple):
     """`Disk.boot_id` of the writer; zeros if it was unknown."""
 
     def is_exact(self, boot_id: bytes | None) -> bool:
-        """Return whether no group after `synced` has been acknowledged, given the reader's `Disk.boot_id`."""
+        """Return whether the extent was written during the current boot, whose `Disk.boot_id` is given.
+
+        If so, no group after `synced` has been acknowledged. Otherwise `synced` is only a lower bound.
+        """
         return self.boot_id == boot_id
 
 

@@ -50,7 +50,7 @@ class RefusedLog(Exception):
 
     def __init__(self, message: str) -> None:
         super().__init__(message)
-        # A default in the class would be missing in compiled subclasses.
+        # Set on the instance, because subclasses compiled by mypyc would not see a class-level default.
         self.problem = ""
         """What has been lost, without the remedy; empty if nothing has."""
 
@@ -67,7 +67,7 @@ class UnsupportedLog(RefusedLog):
 
 
 class LostVote(RefusedLog):
-    """The member's term and vote are not known for certain, or have no log."""
+    """The member's term and vote cannot be determined for certain, or the log that belongs to them is missing."""
 
     def __init__(self, problem: str, remedy: str = "Remove") -> None:
         super().__init__(
@@ -166,7 +166,14 @@ def decode_snapshot(record: LogRecord) -> tuple[int, int, bytes]:
 
 
 def encode_marker(offset: int, group_start: int, chain: int, salt: int) -> bytes:
-    """Encode the marker at `offset` of a segment, for the group that starts at `group_start`."""
+    """Encode the marker that ends a group of records.
+
+    Args:
+        offset: the marker's own byte offset in the segment.
+        group_start: byte offset of the group's first record.
+        chain: the checksum of the previous record, which seeds this record's.
+        salt: the random salt in the segment's header.
+    """
     return encode_record(RecordType.MARKER, _marker_payload(offset, group_start, salt), chain)[0]
 
 

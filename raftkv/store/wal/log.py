@@ -9,9 +9,9 @@ only then are they acknowledged, and only then is the next group written. An unr
   before, as sectors reach a disk in any order. Otherwise the whole group was written and damaged later: the log is
   refused.
 
-Damage can imitate every torn write. So such a tail is removed only after the member is durably marked as recovering
-(docs/decisions/0027), and the same mark is set if the log ends earlier than `extent.py` says. Mark, term and vote are
-kept apart from the segments (`votes.py`).
+Later damage can look exactly like a torn write. So an apparently torn tail is removed only after the member is durably
+marked as recovering (docs/decisions/0027). The same mark is set if the log ends earlier than `extent.py` says. The
+mark, the term and the vote are kept apart from the segments (`votes.py`).
 
 The exception is a write that was cut short by the death of the process. The extent then proves that the write was never
 acknowledged, so it is removed without the mark.
@@ -66,7 +66,7 @@ class RecordGroup:
     hard_state: tuple[int, int, int] = (0, 0, 0)
     snapshot: tuple[int, int, bytes] = (0, 0, b"")
     recovered: bool = False
-    """Whether the member is known not to be recovering."""
+    """Whether writing this group clears the member's `recovering` flag, if that is set."""
 
 
 @dataclass(slots=True)
@@ -111,8 +111,9 @@ class WalContents:
     def compacted(self) -> int:
         """Return the highest index that is known to be committed, and to be no longer in the log.
 
-        This is the index of `snapshot`, unless a lost tail has taken a later snapshot record with it. The segments that
-        this record has released are gone all the same. If no entry is left, only the commit index shows that.
+        This is normally the index of `snapshot`. But a lost tail may have held a later snapshot record, and the
+        segments that it covered may already be deleted. The first remaining entry then shows how far the log was
+        compacted, or the commit index if no entry is left.
         """
         return self.entries[0][1] - 1 if self.entries else max(self.snapshot[0], self.hard_state[2])
 
@@ -141,11 +142,22 @@ class Log(Protocol):
         snapshot: tuple[int, int, bytes] | None = None,
         restored: bool = False,
         recovered: bool = False,
-    ) -> RecordGroup: ...
+    ) -> RecordGroup:
+        """Encode records that must become durable together; see `Wal.encode`.
 
-    def write(self, groups: Sequence[RecordGroup]) -> None: ...
+        Args:
+            hard_state: term, vote and commit index; None: unchanged.
+            entries: the entries to append.
+            snapshot: index, term and encoded conf state of a new snapshot point.
+            restored: whether the snapshot came from another member, and replaces all entries.
+            recovered: whether to clear the `recovering` flag.
+        """
 
-    def release(self, index: int) -> list[File]: ...
+    def write(self, groups: Sequence[RecordGroup]) -> None:
+        """Make groups durable, in the order of encoding; see `Wal.write`."""
+
+    def release(self, index: int) -> list[File]:
+        """Remove old segments with no entry after `index`, and return their open files; see `Wal.release`."""
 
 
 class Wal:
@@ -161,7 +173,14 @@ class Wal:
     """
 
     def __init__(self, disk: Disk, directory: str, identity: bytes, segment_bytes: int) -> None:
-        """Call `create` or `open` instead."""
+        """Initialize the fields without opening a file. Call `create` or `open` instead.
+
+        Args:
+            disk: the file system.
+            directory: the log's directory.
+            identity: opaque bytes that identify the member; empty if they will be read from the log.
+            segment_bytes: size to allocate for each new segment.
+        """
         self._disk = disk
         self._directory = directory
         self._identity = identity
@@ -182,7 +201,13 @@ class Wal:
 
     @classmethod
     def create(cls, disk: Disk, directory: str, identity: bytes, segment_bytes: int = SEGMENT_BYTES) -> "Wal":
-        """Create a log in a directory that has none. `open` returns its `identity`.
+        """Create a log in a directory that has none.
+
+        Args:
+            disk: the file system.
+            directory: the log's directory, which is created if necessary.
+            identity: opaque bytes that identify the member. `open` returns them in `WalContents`.
+            segment_bytes: size to allocate for each new segment.
 
         Raises:
             RefusedLog: the directory contains the vote of a log that is missing.
@@ -190,7 +215,7 @@ class Wal:
         """
         wal = cls(disk, directory, identity, segment_bytes)
         disk.make_directory(directory)
-        # First, so that a segment proves that both copies existed.
+        # Create the vote files first, so that the existence of a segment proves that both once existed.
         wal._votes = votes.create(disk, directory, identity)
         for name in disk.list(directory):
             if name.endswith(".tmp"):
@@ -227,7 +252,7 @@ class Wal:
             assert self._votes is not None
             self._votes.repair()
             if self._lost_end:
-                # First, because the next steps erase the evidence.
+                # Record the loss first, because the next steps erase the evidence of it.
                 self._votes.begin_recovery()
             self._file.write(*self._unrepaired)
             self._file.sync()
@@ -259,8 +284,12 @@ class Wal:
     ) -> RecordGroup:
         """Encode records that must become durable together. Groups must be written in the order of encoding.
 
-        A snapshot replaces the entries up to its index. A `restored` one was received from another member and replaces
-        all entries, including those with a higher index. `recovered` ends a recovery, if there is one.
+        Args:
+            hard_state: term, vote and commit index; None: unchanged.
+            entries: the entries to append. Each replaces earlier ones with the same or a higher index.
+            snapshot: index, term and encoded conf state of a snapshot, which replaces the entries up to its index.
+            restored: whether the snapshot came from another member. It then also replaces entries with a higher index.
+            recovered: whether to clear the `recovering` flag once the group is durable.
         """
         last = self._encoded
         chain = last.chain
@@ -287,7 +316,7 @@ class Wal:
     def write(self, groups: Sequence[RecordGroup]) -> None:
         """Make groups durable with one write and one fdatasync. Blocks: call it in a thread, one call at a time.
 
-        A new term or vote costs two more of each, for its copies.
+        A new term or vote costs two more writes and syncs, one for each vote file.
 
         Raises:
             WalError: this write or an earlier one failed. No later record can be acknowledged.
@@ -382,14 +411,15 @@ class Wal:
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
         size = max(self._segment_bytes, needed)
         try:
-            # The store must still be able to flush, because only that lets the log release a segment.
+            # Allocate a full segment only if as much space again stays free. The store must still be able to flush,
+            # because only that lets the log release a segment.
             if not self._segments or self._disk.free_bytes(self._directory) >= size + self._segment_bytes:
                 return self._disk.create(path, size), size
         except OSError as error:
             if error.errno != errno.ENOSPC or not self._segments:
                 # Do not start a member on a full disk.
                 raise
-        # Deletions and compactions, which free space, also need the log.
+        # Space is low, so use a short segment: deletions and compactions, which free space, also need the log.
         size = max(self._segment_bytes // SHORT_SEGMENT_FACTOR, needed)
         return self._disk.create(path, size), size
 
@@ -418,7 +448,11 @@ class Wal:
         return contents
 
     def _compare(self, known: extent.Extent, contents: WalContents) -> str | None:
-        """Refuse a log that lacks a segment. If its last segment ends early, return a description of that."""
+        """Check the segments against the extent. Return a description of the loss if the last one ends early.
+
+        Raises:
+            CorruptLog: a segment is missing.
+        """
         first, last = self._segments[0], self._segments[-1]
         if last.sequence < known.last:
             raise CorruptLog(last.path, self._position, f"segment {known.last} is missing after this one")
@@ -430,7 +464,7 @@ class Wal:
         if self._position < known.synced:
             return f"{last.path}: lost the synced records from byte {self._position} to {known.synced}"
         if self._size < min(known.size, self._position + fmt.HEADER_BYTES):
-            # Only the zeros after the last group would show that no other one followed.
+            # The file was cut right after a group. Assume a loss: only zeros there would prove that no group followed.
             return f"{last.path}: truncated from {known.size} to {self._size} bytes"
         return None
 
@@ -507,14 +541,21 @@ def segment_name(sequence: int) -> str:
 def read_tail(reader: Reader, group_start: int) -> bytes:
     """Return a segment from `group_start` on, without most of the zeros at its end; empty if there are only zeros."""
     used = reader.used_end(group_start) - group_start
-    # A marker may end with zeros.
+    # Read past the last nonzero byte, because a marker may end with zeros.
     return reader.read(group_start, used + fmt.MARKER_BYTES) if used else b""
 
 
 def end_of_log(path: str, tail: bytes, group_start: int, damage: int, salt: int) -> str | None:
-    """Interpret the first unreadable record of the last segment, at offset `damage`. `tail` is from `read_tail`.
+    """Decide whether the last segment ends cleanly, with a torn write, or with corruption.
 
     Return a description of the torn write to remove; None for the regular end of the log.
+
+    Args:
+        path: the segment's path, for messages.
+        tail: the segment from `group_start` on, as `read_tail` returns it.
+        group_start: byte offset after the last complete group.
+        damage: byte offset of the first unreadable record.
+        salt: the random salt in the segment's header.
 
     Raises:
         CorruptLog: acknowledged records are damaged.

@@ -29,7 +29,7 @@ class Reader:
     def used_end(self, start: int) -> int:
         """Return the offset after the last byte that is not zero; `start` if there is none from there on."""
         end, last = start, b""
-        # Forwards, because the system reads ahead only in that direction.
+        # Scan forwards, because the kernel reads ahead only in that direction.
         for offset in range(start, self.size, WINDOW_BYTES):
             chunk = self._file.read(offset, WINDOW_BYTES)
             if not _ZEROS.startswith(chunk):

@@ -25,11 +25,11 @@ _CHECKED_FROM = 12
 _FIELDS = struct.Struct("<QQQII")
 """Sequence, term, vote, flags and losses, which are followed by the identity."""
 _RECOVERING = 1
-"""The only flag."""
+"""The bit of the flags field that stores `Vote.recovering`. No other flag is defined."""
 
 
 class Vote(NamedTuple):
-    """Contents of a copy. `sequence` counts the changes, and so tells which copy is newer."""
+    """Contents of a vote file. `sequence` counts the changes, and so tells which of the two copies is newer."""
 
     sequence: int
     term: int
@@ -42,7 +42,7 @@ class Vote(NamedTuple):
 
 
 class Copy(NamedTuple):
-    """One file as it was found: its contents, or otherwise whether it is "missing", "unreadable" or "damaged"."""
+    """The result of reading one vote file. If `vote` is None, `problem` is "missing", "unreadable" or "damaged"."""
 
     path: str
     vote: Vote | None
@@ -130,7 +130,7 @@ def newest(copies: Sequence[Copy], identity: bytes, logged: tuple[int, int]) -> 
 
 
 class VoteFiles:
-    """The two copies of one member. All methods block, and raise OSError.
+    """The two files that each hold a copy of a member's term and vote. All methods block, and may raise OSError.
 
     Invariants:
     1. After `repair` and `save`, both copies durably contain `current`.
@@ -141,7 +141,7 @@ class VoteFiles:
         self._disk = disk
         self._found = copies
         self._files: dict[str, File] = {}
-        """The copies stay open, so that a vote needs no free file descriptor."""
+        """The open files by path. They stay open, so that a vote needs no free file descriptor."""
         self.current = current
 
     def repairs(self) -> list[str]:
@@ -156,11 +156,12 @@ class VoteFiles:
         """Open both copies, and make the current vote durable in them."""
         for copy in self._found:
             if copy.vote is not None:
-                # A killed process may have left a write in the page cache, which must not overlap with ours.
+                # Sync any write that a killed process left in the page cache. If it were still pending during our write
+                # to the other copy, a power failure could tear both.
                 self._files[copy.path] = self._disk.open(copy.path)
                 self._files[copy.path].sync()
-        # An intact copy is written as well, because after a failed fsync it exists only in the page cache. The copy to
-        # which that may apply goes first: one that is not intact, otherwise the newer one, otherwise the second.
+        # Rewrite intact copies too, because after a failed fsync a copy may exist only in the page cache. Start with
+        # the copy that may not be durable: one that is not intact, otherwise the newer one, otherwise the second.
         first, second = self._found
         data = encode(self.current)
         for copy in sorted((second, first), key=lambda copy: (copy.vote is not None, copy.vote != self.current)):
@@ -182,7 +183,7 @@ class VoteFiles:
         self._change(self.current._replace(losses=self.current.losses + 1, recovering=True))
 
     def end_recovery(self) -> None:
-        """Record durably that the log lacks nothing any more, unless that is known."""
+        """Clear the `recovering` flag durably, if it is set: the log again holds all acknowledged entries."""
         if self.current.recovering:
             self._change(self.current._replace(recovering=False))
 

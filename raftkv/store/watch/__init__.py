@@ -1,7 +1,14 @@
 """Watches: the hub finds the watchers of each change and queues the responses of each client's stream.
 
 The package does not depend on an event loop or on gRPC. The replica passes committed changes to the hub and asks it to
-sync watchers with history; `api` sends the queued responses.
+sync watchers with history; the server's Watch service sends the queued responses.
+
+Modules, in reading order:
+- `hub`: `WatchHub`, its streams and their watchers.
+- `index`: finds the watchers of a key.
+- `event`: encodes responses.
+- `history`: batches of past changes, for watchers that are catching up.
+- `queue`: the response queue of a stream, and the memory limits.
 """
 
 from raftkv.store.watch.hub import WatchHub, WatchStream, watched_interval

@@ -74,9 +74,14 @@ class EventBatch:
 def next_batch(
     events: Events, changes: Sequence[int], start: int, options: int, fragment_bytes: int
 ) -> Task[EventBatch]:
-    """Return the next response, without its header, for a watcher that continues at `changes[start]`.
+    """Encode the events of a watcher's next response. The caller sets the header.
 
-    `changes` are the numbers of the changes to its keys, in order.
+    Args:
+        events: the open reader of the history.
+        changes: the record numbers of the changes to the watched keys, in order.
+        start: index in `changes` at which the watcher continues.
+        options: the watcher's bits of `PREV_KV`, `NO_PUT` and `NO_DELETE`.
+        fragment_bytes: maximum size of a response fragment. A single event may exceed it.
 
     Raises:
         StatusError: RESOURCE_EXHAUSTED if no message can hold the events of a revision. Nothing was read then.
@@ -134,9 +139,14 @@ def encode_response(header: bytes, watch_id: int, fields: bytes = b"") -> bytes:
 def encode_canceled(
     header: bytes, watch_id: int, *, created: bool = False, compact_revision: int = 0, reason: str = ""
 ) -> bytes:
-    """Encode the last response of a watcher, or with `created`, the response to a rejected creation.
+    """Encode the response that cancels a watcher or rejects its creation.
 
-    `compact_revision` is set if the watcher needs history that was compacted.
+    Args:
+        header: the encoded response header.
+        watch_id: the watcher's ID, or `NO_ID` for a rejected creation.
+        created: whether this answers a create request.
+        compact_revision: the compacted revision if the watcher needs history below it, otherwise 0.
+        reason: the `cancel_reason` for the client, if any.
     """
     fields = (CREATED if created else b"") + _CANCELED + int_field(_WATCH_COMPACT_REVISION, compact_revision)
     if reason:

@@ -17,15 +17,16 @@ BATCH_SECONDS = 0.1
 EVENT_BYTES = 2 << 10
 """Fixed cost of an event. Work is measured in bytes: those of keys and values, plus this for each event."""
 SHARE_FACTOR = 3
-"""Work that a batch may do for each unit of work in puts. It also covers the deletion that may follow each put."""
+"""Catch-up work earned for each unit of work in puts. It also covers the deletion that may follow each put."""
 SAVED_BYTES = 2 << 20
-"""Share above which no more is saved up while all unsynced watchers wait for their clients."""
+"""Earned work at which `CatchUpShare` stops growing, as when all unsynced watchers wait for slow clients."""
 
 
 class CatchUpShare:
-    """The work that catching up has earned. It grows with the writes, so that history is read faster than it grows.
+    """The budget of work (the share) for sending history to unsynced watchers.
 
-    Deletions earn nothing: one request may delete a million keys, and the next batch must not be as large.
+    Each put adds to the budget, so that watchers read history faster than it grows. Deletions add nothing: one request
+    may delete a million keys, and the next batch must not be as large.
     """
 
     def __init__(self, store: Store) -> None:
@@ -33,7 +34,7 @@ class CatchUpShare:
         self._earned = 0
 
     def update(self, store: Store, *, wanted: bool) -> None:
-        """Account for the puts since the last call. Unless a share is `wanted`, nothing is kept."""
+        """Add the work earned by the puts since the last call, or reset the budget to 0 if it is not `wanted`."""
         before, self._written = self._written, _written(store)
         if not wanted:
             self._earned = 0
@@ -56,7 +57,15 @@ class HistoryBatch:
     def __init__(
         self, store: Store, first: int, header: Callable[[int], bytes], fragment_bytes: int, clock: Callable[[], float]
     ) -> None:
-        """`first` must not be below the compacted revision. `clock` returns seconds."""
+        """Open the history at a revision. `load` then decides where the batch ends.
+
+        Args:
+            store: the store to read.
+            first: the first revision, which must not be below the compacted revision.
+            header: encodes the response header of a revision.
+            fragment_bytes: maximum size of a response fragment.
+            clock: returns seconds, for the limit of `BATCH_SECONDS`.
+        """
         self.first, self.last = first, store.revision
         self._store = store
         self._header = header
@@ -71,11 +80,15 @@ class HistoryBatch:
         self._responses: dict[tuple[Interval, int, int], EventBatch] = {}
 
     def close(self) -> None:
-        """Let compaction continue."""
+        """Release the history, so that compaction can remove it."""
         self._events.close()
 
     def load(self, share: int) -> Task[None]:
-        """Take whole revisions until a limit is reached and the work of `share` (bytes) is done. No value is read."""
+        """Choose the last revision of the batch, and index its changes by key. No value is read.
+
+        The batch takes whole revisions until it has reached `BATCH_BYTES` or `BATCH_REVISIONS`, and also amounts to
+        `share` bytes of work (`CatchUpShare`).
+        """
         events = self._events
         end, size, last = self._start, 0, 0
         while end < events.end:
@@ -101,10 +114,10 @@ class HistoryBatch:
         return self._clock() > self._deadline
 
     def events_for(self, span: Interval, options: int, min_revision: int) -> Task[tuple[EventBatch, bool]]:
-        """Return the next response for a watcher, and whether more may follow in this batch. Watchers that want the
-        same share the result. Errors are those of `next_batch`.
+        """Return the next response for a watcher, and whether more may follow in this batch.
 
-        Responses are encoded on demand, because a slow client takes only the first ones.
+        Calls with equal arguments share the result. Responses are encoded on demand, because a slow client takes only
+        the first ones. Errors are those of `next_batch`.
         """
         if span not in self._selected:
             selected = yield from self._select(span)

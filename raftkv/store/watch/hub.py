@@ -5,9 +5,9 @@ applied. A watcher that starts in the past, or whose stream has a full queue, is
 history until it has caught up with the store. Watchers change between the two states only between two changes of the
 store, so no event is lost or repeated.
 
-`notify` and `sync` are cooperative tasks, because a revision may be large and values may be on a cold
-disk. While `notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of
-`sync`, the store may change and `notify` may run. Clients come and go between any two steps.
+`notify` and `sync` are cooperative tasks, because a revision may be large and values may be on a cold disk. While
+`notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of `sync`, the
+store may change and `notify` may run. Clients come and go between any two steps.
 
 Unsynced watchers share batches. Streams are served in rotation: a batch starts where the first unsynced watcher of the
 next stream continues, and also serves all others that continue within it. A watcher that is far behind therefore does
@@ -40,7 +40,7 @@ from raftkv.store.watch.queue import ResponseQueue, WatchMemory
 BATCH_WATCHERS = 500
 """Maximum number of watchers per batch of history."""
 CLOSEST_BATCHES = 8
-"""Maximum number of watchers that are offered the share of the closest one in one event loop iteration."""
+"""Maximum number of history batches that one `sync` starts for the watchers closest to the store's revision."""
 FAN_OUT = 5000
 """Maximum number of watchers notified while changes are applied. All others become unsynced."""
 MATCH_COST = 1024
@@ -97,6 +97,7 @@ class Watcher:
 
     @property
     def held_bytes(self) -> int:
+        """Estimated memory of this watcher, including the bounds of its interval."""
         first, end = self.span
         return WATCHER_BYTES + len(first) + len(end or b"")
 
@@ -113,6 +114,14 @@ class WatchStream:
     def __init__(
         self, hub: "WatchHub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
     ) -> None:
+        """Create a stream without watchers. Call `WatchHub.open` instead.
+
+        Args:
+            hub: the hub that serves the stream.
+            on_ready: called when the queue is no longer empty.
+            send_now: called while the queue fills up, to send what the client accepts; None if that is not possible.
+            deep: whether the queue may grow to `DEEP_QUEUE_BYTES`, for a stream that cannot send at once.
+        """
         self._hub = hub
         self._ids = count()
         self._send_now = send_now
@@ -249,10 +258,16 @@ class WatchHub:
         on_unsynced: Callable[[], None] = lambda: None,
         clock: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """`header` encodes the response header of a revision. `on_unsynced` is called when `sync` has work.
+        """Create a hub without streams, at the store's current revision.
 
-        `rng` balances the index; clients must not know its seed. `max_bytes` limits the memory of all watchers, and
-        separately that of all queues. `clock` returns seconds, and limits the duration of a history batch.
+        Args:
+            store: the store to watch.
+            header: encodes the response header of a revision.
+            rng: balances the index of watchers. Clients must not know its seed.
+            fragment_bytes: maximum size of a response fragment, for watchers that ask for fragments.
+            max_bytes: memory limit for all watchers, and separately for all queues.
+            on_unsynced: called when `sync` has work.
+            clock: returns seconds, to limit the duration of a history batch.
         """
         self._store = store
         self._header = header
@@ -264,7 +279,7 @@ class WatchHub:
         self.memory = WatchMemory(max_bytes)
         self.revision = store.revision
         self._position = store.position
-        """The position after `revision`."""
+        """The position in the history (a record number) of the first change after `revision`."""
         self._closed_events = 0
         """Number of events sent to streams that are closed."""
         self.rejected = 0
@@ -279,7 +294,7 @@ class WatchHub:
 
     @property
     def _notifying(self) -> bool:
-        """Whether synced watchers may have received only some of their events."""
+        """Whether `notify` has yet to finish the store's latest revision, so that synced watchers may lack events."""
         return self.revision < self._store.revision
 
     def open(
@@ -304,6 +319,7 @@ class WatchHub:
         self._postponed.pop(stream, None)
 
     def count(self) -> WatchCounters:
+        """Return the current counters of streams, watchers and events."""
         streams = self._streams
         watchers = sum(len(stream.watchers) for stream in streams)
         events = self._closed_events + sum(stream.events_sent for stream in streams)
@@ -399,7 +415,10 @@ class WatchHub:
                             self._send(watcher, batch)
 
     def _failed(self, watchers: Iterable[Watcher], revision: int, error: StatusError) -> None:
-        """Cancel the watchers of a response that begins at `revision`. Those that start later may not need it."""
+        """Cancel the watchers that need a response, beginning at `revision`, that could not be built.
+
+        Watchers that start at a later revision may not need the failed events, so they become unsynced instead.
+        """
         for watcher in watchers:
             if watcher.next_revision <= revision:
                 _cancel(watcher, error)
@@ -416,7 +435,7 @@ class WatchHub:
             self._index.remove(watcher.span, watcher.options, watcher)
             self._unsync(watcher, max(batch.first, watcher.next_revision))
         else:
-            # If a snapshot interrupts the notification, the watcher continues after these events.
+            # Record the progress now, so that these events are not repeated if a snapshot interrupts `notify`.
             watcher.next_revision = batch.last + 1
             watcher.stream.send(watcher, batch)
 
@@ -491,7 +510,11 @@ class WatchHub:
         self._answer_all_progress()
 
     def _serve_closest(self, share: int) -> Task[set[Watcher]]:
-        """Send batches to the watchers closest to the store's revision until one has used the share. Return them."""
+        """Send history to the unsynced watchers closest to the store's revision, and return those that were served.
+
+        Each batch is sized by `share` (`CatchUpShare`). If a watcher catches up or its queue fills, it may not have
+        used the whole share, so the next closest one gets a batch too.
+        """
         served: set[Watcher] = set()
         deadline = self._clock() + BATCH_SECONDS / 4
         for _ in range(CLOSEST_BATCHES):
@@ -506,8 +529,10 @@ class WatchHub:
         return served
 
     def _send_history_batch(self, first: Watcher, share: int) -> Task[list[Watcher]]:
-        """Send the batch at which a watcher continues to all watchers that continue within it, as long as its time
-        lasts. Return these watchers."""
+        """Read a batch of history from the next revision of `first`, and send it to the watchers that can use it.
+
+        Stop early when the batch is overdue. Return the watchers that were served.
+        """
         served: list[Watcher] = []
         if first.next_revision < self._store.compacted_revision:
             self._cancel_compacted(first.stream)

@@ -44,6 +44,7 @@ class WatcherIndex(Generic[T]):
         return len(self._groups)
 
     def add(self, span: Interval, options: int, watcher: T) -> None:
+        """Add a watcher to the group of its interval."""
         group = self._groups.get(span)
         if group is None:
             group = self._groups[span] = WatcherGroup()
@@ -56,6 +57,7 @@ class WatcherIndex(Generic[T]):
         group.watchers.setdefault(options, {})[watcher] = None
 
     def remove(self, span: Interval, options: int, watcher: T) -> None:
+        """Remove a watcher that was added with this interval and these options."""
         watchers = self._groups[span].watchers
         del watchers[options][watcher]
         if not watchers[options]:
@@ -97,6 +99,7 @@ class WatcherIndex(Generic[T]):
         return found
 
     def all_watchers(self) -> list[T]:
+        """Return all watchers as a new list."""
         groups = self._groups.values()
         return [watcher for group in groups for watchers in group.watchers.values() for watcher in watchers]
 

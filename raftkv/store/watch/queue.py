@@ -31,12 +31,12 @@ class WatchMemory:
 
     @property
     def queues_full(self) -> bool:
-        """Whether only empty queues accept responses."""
+        """Whether the queues together have reached the memory limit. Only empty queues then accept responses."""
         return self.queued_bytes >= self._max_bytes
 
     @property
     def plentiful(self) -> bool:
-        """Whether deep queues may exceed `QUEUE_BYTES`. They leave half of the memory to the others."""
+        """Whether the queues use less than half of the limit. Only then may deep queues exceed `QUEUE_BYTES`."""
         return self.queued_bytes < self._max_bytes // 2
 
     def add_watcher(self, size_bytes: int) -> None:
