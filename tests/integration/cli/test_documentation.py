@@ -1,5 +1,5 @@
 """Runs the examples of docs/reference/cli.md in order and compares their output. Examples without output are only
-parsed. The Python code and the first commands of README.md are run as well."""
+parsed. The Python code and the first commands of the front pages are run as well."""
 
 import re
 import shlex
@@ -21,7 +21,8 @@ from tests.support.zygote import raftctl
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 WITHOUT_OUTPUT = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 README = (ROOT / "README.md").read_text()
-README_PYTHON = re.findall(r"^```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
+FRONT_PAGE = (ROOT / "docs" / "README.md").read_text()
+FRONT_PAGE_PYTHON = re.findall(r"^```python\n(.*?)^```$", FRONT_PAGE, re.MULTILINE | re.DOTALL)
 ENDPOINTS = "localhost:2379,localhost:22379,localhost:32379"
 VARYING = [
     (re.compile(r"\b[0-9a-f]{12,16}\b"), "ID"),
@@ -79,7 +80,7 @@ def test_the_readme_starts_and_uses_a_member_without_flags(tmp_path: Path) -> No
         pytest.skip("unshare or ip is not installed")
     if run([*isolated, "ip link set lo up"]).status:
         pytest.skip("not permitted here: a network namespace")
-    server, *commands = re.search(r"^pip install \.\n(.*?)\n```", README, re.MULTILINE | re.DOTALL)[1].splitlines()
+    server, *commands = re.search(r"^pip install \.\n(.*?)\n```", FRONT_PAGE, re.MULTILINE | re.DOTALL)[1].splitlines()
     script = [
         *(f'{name}() {{ "{sys.executable}" -m {name} "$@"; }}' for name in ("raftkv", "raftctl")),
         *(f'cd "{tmp_path}"', "ip link set lo up", f"({server}\n) &", *commands),
@@ -109,8 +110,8 @@ def test_the_make_targets_of_the_readme(shown: str, runs: str) -> None:
     assert done.stdout.decode().rstrip().rpartition(".venv/bin/")[2] == runs
 
 
-def test_the_client_example_of_the_readme(live: str, tmp_path: Path) -> None:
-    code = README_PYTHON[0]
+def test_the_client_example_of_the_front_page(live: str, tmp_path: Path) -> None:
+    code = FRONT_PAGE_PYTHON[0]
     assert ENDPOINTS in code
     script = tmp_path / "example.py"
     script.write_text(code.replace(ENDPOINTS, live))

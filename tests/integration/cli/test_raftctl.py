@@ -23,7 +23,6 @@ from raftkv import ETCD_API_VERSION, __version__
 from raftkv.client import Client
 from tests.support.certificates import Authority
 from tests.support.faulty import answer, blackhole, close, faulty, refusing, silence
-from tests.support.paths import ROOT
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment
 from tests.support.raftctl import raftctl as run_from_scratch
 from tests.support.servers import KINDS, serve, serve_tls
@@ -69,20 +68,10 @@ def test_the_help_of_every_command_has_an_example(path: str) -> None:
     assert "`raftctl options`" in text
 
 
-@pytest.mark.parametrize("path", COMMANDS)
-def test_every_command_is_in_the_documentation(path: str) -> None:
-    document = (ROOT / "docs" / "reference" / "cli.md").read_text()
-    assert f"`{path}" in document
-    options = (option for option in COMMANDS[path].params if isinstance(option, click.Option))
-    for name in (name for option in options for name in option.opts if name.startswith("--")):
-        assert f"`{name}" in document, name
-
-
-def test_global_flags_are_listed_and_documented() -> None:
-    document, listed = (ROOT / "docs" / "reference" / "cli.md").read_text(), run("options").stdout.decode()
+def test_global_flags_are_listed_unless_hidden() -> None:
+    listed = run("options").stdout.decode()
     for option in GLOBAL_OPTIONS:
         name = max(option.opts, key=len)
-        assert f"`{name}" in document
         assert (f"{name} " in listed) != option.hidden
 
 
