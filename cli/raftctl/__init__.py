@@ -1,1 +1,21 @@
-"""raftctl: etcdctl's commands, flags, output and exit codes, for raftkv and etcd alike."""
+"""raftctl: etcdctl's commands, flags, output and exit codes, for raftkv and etcd alike.
+
+main            the entry point, and the table that names the module of each command
+flags           click commands that parse flags as etcdctl does
+session         the global flags, and the client and printer that they configure
+failure         exit statuses; `client_errors` maps the client's errors to them
+kv              put, get, del and compaction, which show how a command is written
+printers        the formats of --write-out; `messages` converts the client's results for them
+kubernetes      stored Kubernetes objects, to and from YAML
+
+The other commands are in `txn`, `watch`, `lease`, `concurrency`, `member`, `endpoint`, `maintenance`, `access`,
+`snapshot`, `backup`, `revert`, `make_mirror`, `check`, `doctor`, `du` and `console`. They share these helpers:
+
+ranges          fetches large ranges
+startup         waits for a cluster that is starting
+discovery       finds endpoints in DNS
+golang          Go's text forms of numbers and strings
+restore_points  parses --time
+progress        progress bars for slow calls
+signals         cleanup on termination
+"""

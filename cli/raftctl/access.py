@@ -60,13 +60,13 @@ role = CommandGroup(
 
 
 def _call(rpc: Rpc[Q, A], request: Q) -> A:
-    """Make a call about users or roles. The output formats need its whole response, with the header."""
+    """Call an RPC of the Auth service, and return the raw response, because output formats print its header."""
     with session().client() as client:
         return when_ready(lambda: client.call(rpc, request))
 
 
 def _change(rpc: Rpc[Q, A], request: Q, text: str) -> None:
-    """Make a call, and print its response. `text` describes it."""
+    """Call an RPC of the Auth service, and print its response, or `text` in the simple format."""
     session().printer().answer(_call(rpc, request), text)
 
 
@@ -84,7 +84,7 @@ def enable() -> None:
         try:
             client.auth.enable()
         except errors.RootRoleNotExist:
-            # etcdctl also grants the role.
+            # Like etcdctl, create the role root and grant it to the user root.
             with contextlib.suppress(errors.RoleAlreadyExist):
                 client.auth.add_role("root")
             client.auth.grant_role("root", "root")
@@ -353,5 +353,5 @@ def role_lines(name: str, response: rpc_pb2.AuthRoleGetResponse) -> Iterator[str
 
 
 def _span(key: bytes, range_end: bytes) -> str:
-    # etcdctl does not print a closing bracket.
+    # As in etcdctl, an open-ended range has no closing bracket.
     return f"[{shown(key)}, " + ("<open ended>" if range_end == b"\0" else f"{shown(range_end)})")

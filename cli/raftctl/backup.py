@@ -19,7 +19,7 @@ from raftctl.signals import unwinding_on_signals
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.wording import plural
 
-# The archive is imported in the functions, because the help and each completion by the shell do not need it.
+# `raftkv.backup.archive` is imported inside the functions, to keep --help and shell completion fast.
 if TYPE_CHECKING:
     from raftkv.backup.archive import BlockDecoder, Bucket, Exported, RestorePoint, Span
 
@@ -184,7 +184,7 @@ def export_snapshot(
 
 def _restore_command(path: str, done: "Exported") -> str:
     file = os.path.join(os.curdir, path) if path.startswith("-") else path
-    # A token of its own gives the new cluster other IDs, so that members of the old one cannot join it.
+    # A fresh token gives the restored cluster new IDs, so that members of the old cluster cannot join it.
     token = f"restored-{done.point.revision + done.bump_revision}"
     flags = f"--bump-revision {done.bump_revision} --mark-compacted --initial-cluster-token {token}"
     return f"raftctl snapshot restore {shlex.quote(file)} {flags}"
@@ -214,7 +214,7 @@ def make_decoder(identity: str | None) -> "BlockDecoder":
 
 @contextlib.contextmanager
 def _working() -> Iterator[Callable[[str, int, int], None]]:
-    """Show a bar for each stage of work on temporary files, and let a signal end it cleanly."""
+    """Yield a progress callback. During the block, signals raise SystemExit, so temporary files are removed."""
     with unwinding_on_signals(), progress_bars() as bars:
         yield lambda stage, done, total: bars.counter(stage, golang.humanize)(done, total)
 

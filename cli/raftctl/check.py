@@ -27,13 +27,16 @@ MEBIBYTE = 1 << 20
 RATE_SHARE = 0.9
 """Fraction of the load's rate that must be reached."""
 SLOWEST_SECONDS = 0.5
+"""Maximum latency of a put for `check perf` to pass."""
 STDDEV_SECONDS = 0.1
+"""Maximum standard deviation of the latencies for `check perf` to pass."""
 BUSY = 0.9
+"""Value of `LoadResult.busy` above which raftctl warns that it was the bottleneck."""
 _MEMORY = re.compile(r"^process_resident_memory_bytes (\S+)", re.MULTILINE)
 
 
 class Size(NamedTuple):
-    """Puts per second or number of keys of a load, and the number of concurrent clients, as in etcdctl."""
+    """One of etcdctl's --load presets: puts per second for `perf`, keys for `datascale`, and clients for each."""
 
     rate: int
     rate_clients: int

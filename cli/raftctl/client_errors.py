@@ -1,4 +1,4 @@
-"""Reports errors of the client."""
+"""Converts errors of the client to messages and exit statuses."""
 
 import contextlib
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ def text(error: ClientError) -> str:
 
 def failure(error: ClientError) -> Failure:
     """Return the Failure that reports a client error."""
-    # etcdctl logs in while it connects, and has one status for both.
+    # With --user, etcdctl logs in while it connects, and exits with BAD_CONNECTION if either step fails.
     if isinstance(error, NotConnected):
         causes = tuple(f"{endpoint}: {cause}" for endpoint, cause in error.causes.items())
         status = BAD_CONNECTION if session().logs_in else ERROR
@@ -32,7 +32,7 @@ def failure(error: ClientError) -> Failure:
 
 @contextlib.contextmanager
 def failing(status: int, form: str = "{}") -> Iterator[None]:
-    """Report client errors with this exit status and message."""
+    """Turn a client error in the block into a Failure with `status`. Its message replaces the {} in `form`."""
     try:
         yield
     except ClientError as error:

@@ -1,4 +1,4 @@
-"""lock, elect."""
+"""The commands lock and elect."""
 
 import asyncio
 import contextlib
@@ -43,7 +43,7 @@ def lock(name: str, *command: str, ttl: int) -> None:
       raftctl lock /locks/backup
       raftctl lock /locks/backup -- sh -c 'pg_dump shop > shop.sql'
     """
-    # A command prints the same in every format.
+    # With COMMAND, raftctl prints no response of its own, so every format is accepted.
     printer = session().printer(*(FORMATS if command else ()))
     asyncio.run(_lock(session().async_client(), name, command, ttl if ttl > 0 else SESSION_TTL, printer))
 
@@ -65,15 +65,16 @@ async def _lock(client: AsyncClient, name: str, command: Sequence[str], ttl: int
 
 @contextlib.asynccontextmanager
 async def _holding(acquire: Callable[[], Awaitable[H]], stop: "Stop") -> AsyncIterator[tuple[H, asyncio.Future[bool]]]:
-    """Acquire a lock or a leadership for the block. The future is done when its lease is lost."""
+    """Hold a lock or leadership during the block. Yield the holder, and a future for the loss of its lease."""
     holder = await stop.unless(await_without_limit(acquire))
-    # As in etcdctl, only the lease counts: a command may delete all keys without ending itself.
+    # As in etcdctl, monitor the lease and not the key, so that a COMMAND that deletes all keys is not terminated.
     lost = asyncio.ensure_future(holder.lease.wait_lost())
     try:
         yield holder, lost
     finally:
         lost.cancel()
-        # The lease then expires, and the exit status stays that of the command.
+        # Ignore a failed release: the lease expires by itself, and the error must not replace the exit status of
+        # COMMAND.
         with contextlib.suppress(ClientError):
             await holder.release()
 
@@ -167,7 +168,7 @@ class Stop:
         self.asked = asyncio.Event()
         """Set by any of the signals."""
         self.terminated = asyncio.Event()
-        """Set by SIGTERM and SIGHUP. A terminal sends SIGINT to child processes as well."""
+        """Set by SIGTERM and SIGHUP, to terminate COMMAND. Not by SIGINT, which the terminal sends to COMMAND too."""
         loop = asyncio.get_running_loop()
         signals.on_signal(loop, signal.SIGINT, self.asked.set)
         for number in signals.termination_signals():

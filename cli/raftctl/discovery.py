@@ -11,11 +11,16 @@ from raftctl.failure import Failure
 def discover(domain: str, suffix: str, *, secure: bool, seconds: float) -> list[str]:
     """Return the client URLs of a domain, https:// first, each scheme in the order of its records' priorities.
 
-    The records are those of etcd: _etcd-client-ssl._tcp for https:// and _etcd-client._tcp for http://, in both cases
-    with `suffix` after the service. With `secure`, only https:// is used.
+    The records are those of etcd: _etcd-client-ssl._tcp for https:// and _etcd-client._tcp for http://.
+
+    Args:
+        domain: DNS domain that has the SRV records.
+        suffix: appended to the service name after a dash, unless empty.
+        secure: look up only https:// URLs.
+        seconds: time limit of each lookup.
 
     Raises:
-        Failure: there are none, or the lookup failed.
+        Failure: no lookup returned a record.
     """
     found, problems = [], []
     for scheme, service in (("https", "etcd-client-ssl"), ("http", "etcd-client"))[: 1 if secure else 2]:

@@ -177,7 +177,7 @@ async def _check(client: AsyncClient, one: str) -> tuple[str, str, str]:
     try:
         await client.admin.health(one)
     except ClientError as caught:
-        # Printed on stdout, so it must be as in etcdctl.
+        # Use etcdctl's wording for a timeout, because most formats print this text to stdout, which scripts parse.
         late = caught.code is Code.DEADLINE_EXCEEDED or isinstance(caught, NotConnected)
         error = "context deadline exceeded" if late else caught.message
     took = golang.format_duration(time.perf_counter_ns() - started)

@@ -14,9 +14,13 @@ INTERRUPTED = 130
 
 
 class Failure(Exception):
-    """Ends the command with `Error: message` on stderr and an exit status.
+    """An error that ends the command with `Error: message` on stderr.
 
-    `notes` are printed on lines before it. `command` is the command whose --help to mention after it, if any.
+    Args:
+        message: what went wrong and, if possible, what to do.
+        status: exit status of the process.
+        notes: lines to print before the message.
+        command: command whose --help is suggested after the message; empty: none.
     """
 
     def __init__(self, message: str, status: int = ERROR, *, notes: tuple[str, ...] = (), command: str = "") -> None:

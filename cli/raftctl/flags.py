@@ -38,12 +38,12 @@ DURATION = GoType("duration", partial(parse_duration, signed=True))
 
 
 def switch(*names: str, help: str, default: bool | None = False) -> Callable[[F], F]:
-    """Add a boolean flag. Unlike one of click, it can have a value."""
+    """Add a boolean flag that, unlike click's own flags, accepts a value, as in `--flag=false`."""
     return click.option(*names, type=BOOL, default=default, metavar="", help=help)
 
 
 lock_timeout = click.option("--timeout", type=DURATION, hidden=True, expose_value=False)
-"""etcdutl's time to wait for a locked file. It has no effect: a directory that is in use is refused immediately."""
+"""etcdutl's --timeout for a file lock. It is accepted but ignored: a directory in use is refused immediately."""
 
 
 def program_name() -> str:
@@ -88,7 +88,7 @@ class Command(click.Command):
         """`arguments` names the positional arguments, with optional ones in brackets.
 
         A missing or unexpected argument ends the command with status 128. Functions with a parameter such as `*words`
-        accept more arguments than are named, because etcdctl often ignores the others.
+        accept more arguments than are named, because etcdctl often ignores surplus arguments.
         """
         attributes.setdefault("epilog", "Run `raftctl options` to list the flags that every command has.")
         super().__init__(name, **attributes)
@@ -160,7 +160,7 @@ def _rewrite(arguments: Sequence[str], options: Sequence[click.Option], *, inter
         if option is None:
             raise UsageFailure(f"unknown flag {name}" + (f" in {word}" if given and word[1] != "-" else ""))
         if option.is_flag:
-            # --help is click's own.
+            # Only --help is a native click flag, and click refuses a value for it.
             out.append(name)
             continue
         if option.type is BOOL and not given.startswith("="):
@@ -180,7 +180,7 @@ class Line(Command):
     """Parses a line of the input of `txn` or `watch -i`. It has the flags of a command, but not the global ones."""
 
     def __init__(self, command: click.Command, *, without: str = "") -> None:
-        """`without`: name of a flag that has no meaning there."""
+        """Take the arguments and flags of `command`, except for the parameter named `without`."""
         params = [one for one in command.params if one.name != without]
         super().__init__(command.name, arguments=None, params=params, add_help_option=False)
 
@@ -188,7 +188,11 @@ class Line(Command):
         return self.params
 
     def parse(self, words: list[str]) -> tuple[tuple[str, ...], dict[str, Any]]:
-        """Return the arguments, and the values of the flags by name."""
+        """Return the arguments, and the values of the flags by name.
+
+        Raises:
+            Failure: a flag or an argument is invalid.
+        """
         flags = self.make_context(self.name, words).params
         return flags.pop("words"), flags
 

@@ -40,7 +40,7 @@ def parse_uint(text: str, base: int = 10) -> int:
 
 def _parse(text: str, base: int, kind: str, sign: str, allowed: range) -> int:
     shown = quote(raw(text))
-    # int() also accepts underscores, whitespace, the prefix 0x and non-ASCII digits.
+    # Check the syntax first: int() would also accept underscores, whitespace, 0x and non-ASCII digits.
     if not re.fullmatch(sign + ("[0-9]+" if base == 10 else "[0-9a-fA-F]+"), text):
         raise ValueError(f"{shown} is not {kind if base == 10 else 'a hexadecimal number (without 0x)'}")
     if (number := int(text, base)) not in allowed:
@@ -162,7 +162,7 @@ def humanize(size: int) -> str:
     unit = 0
     while unit < 6 and size >= 1000 ** (unit + 1):
         unit += 1
-    # As in etcdctl: first to tenths, halves up, then again to the digits that are printed.
+    # Round twice, as etcdctl does: first to tenths, with halves up, and then to the digits that are printed.
     value = int(size / 1000**unit * 10 + 0.5) / 10
     name = ("B", "kB", "MB", "GB", "TB", "PB", "EB")[unit]
     return f"{value:.1f} {name}" if value < 10 else f"{value:.0f} {name}"

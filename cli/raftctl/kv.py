@@ -25,11 +25,17 @@ from raftkv.protocol.prefix import prefix_end
 ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}
 TARGETS = {"": "KEY", "KEY": "KEY", "VERSION": "VERSION", "CREATE": "CREATE", "MODIFY": "MOD", "VALUE": "VALUE"}
 DELETE_DELAY_SECONDS = 2
-"""Seconds before a range is deleted, because its two arguments may have been meant as two keys."""
+"""Time that `del KEY RANGE_END` leaves for Ctrl-C, in case the user meant two keys and not a range."""
 
 
 def key_range(key: str, range_end: str | None, *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
     """Return the key and range_end of a request for `KEY [RANGE_END]`, --prefix and --from-key.
+
+    Args:
+        key: the only key, the first key, or the prefix.
+        range_end: exclusive end of the range; None: not given.
+        prefix: select all keys that begin with `key`.
+        from_key: select all keys greater than or equal to `key`.
 
     Raises:
         Failure: the arguments contradict each other.
@@ -53,7 +59,14 @@ def put_request(
     ignore_value: bool,
     ignore_lease: bool,
 ) -> rpc_pb2.PutRequest:
-    """Return the request for a put. `read_value` returns the value if it is not among the arguments.
+    """Return the request for a put.
+
+    Args:
+        read_value: returns the value if one is needed and `value` is None.
+        key, value: the positional arguments; None: not given.
+        lease: hexadecimal ID of the lease to attach; "0": none.
+        prev_kv: request the previous key-value pair.
+        ignore_value, ignore_lease: keep the key's current value or lease.
 
     Raises:
         Failure: an argument is missing or invalid.
@@ -132,6 +145,15 @@ def range_request(
 ) -> rpc_pb2.RangeRequest:
     """Return the request for a get.
 
+    Args:
+        key, range_end, prefix, from_key: the keys to read, as in `key_range`.
+        consistency: "l" for linearizable, or "s" for serializable.
+        order, sort_by: keys of `ORDERS` and `TARGETS`, in any case.
+        limit: maximum number of keys; 0: no limit.
+        rev: revision to read at; 0: the current one.
+        keys_only, count_only: request only the keys, or only their number.
+        min_create_rev, max_create_rev, min_mod_rev, max_mod_rev: inclusive bounds on a key's revisions; 0: no bound.
+
     Raises:
         Failure: an argument is invalid.
     """
@@ -146,7 +168,7 @@ def range_request(
         if 0 < most < least:
             raise Failure(f"--min-{kind}-rev {least} is greater than --max-{kind}-rev {most}", BAD_FEATURE)
     sort_order, target = ORDERS[order.upper()], TARGETS[sort_by.upper()]
-    # Ranges are in ascending order of keys anyway, and a request without an order can be paged.
+    # Drop an ascending sort by key: it is the default order, and only a request without a sort order is paged.
     plain = target == "KEY" and sort_order == "ASCEND"
     return rpc_pb2.RangeRequest(
         key=first,
@@ -273,6 +295,10 @@ def delete_request(
 ) -> rpc_pb2.DeleteRangeRequest:
     """Return the request for a del.
 
+    Args:
+        key, range_end, prefix, from_key: the keys to delete, as in `key_range`.
+        prev_kv: request the deleted key-value pairs.
+
     Raises:
         Failure: the arguments contradict each other.
     """
@@ -296,6 +322,6 @@ def compaction(revision: str, *, physical: bool) -> None:
     except ValueError as error:
         raise Failure(f"REVISION: {error}") from error
     with session().client() as client, waiting(f"compacting to revision {number}"):
-        # As in etcdctl, the server judges a negative revision.
+        # Send the raw RPC, so that a negative revision reaches the server, as it does with etcdctl.
         client.call(COMPACT, rpc_pb2.CompactionRequest(revision=number, physical=physical))
     print(f"compacted revision {number}")

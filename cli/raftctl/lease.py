@@ -138,7 +138,7 @@ def keep_alive(text: str, *, once: bool) -> None:
 def _renewals(client: Client, lease_id: int) -> Iterator[rpc_pb2.LeaseKeepAliveResponse]:
     """Renew a lease whenever a third of its TTL has passed, and yield each response, until it may have expired.
 
-    `Client.lease` keeps alive only a lease that it has granted, and revokes it at the end.
+    This cannot use `Client.lease`, which renews only a lease that it has granted, and revokes it at the end.
     """
     request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id)
     response = when_ready(lambda: client.call(rpcs.LEASE_KEEP_ALIVE, request))

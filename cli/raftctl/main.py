@@ -57,6 +57,7 @@ PLACES = {
     "user": CommandEntry("access", "user", "Manage users and their roles."),
     "watch": CommandEntry("watch", "watch", "Print the changes of a key or a range of keys."),
 }
+"""The commands that are imported on first use, by name."""
 
 
 class Commands(CommandGroup):
@@ -165,10 +166,10 @@ def completion(*, shell: str) -> None:
 
 def main() -> None:
     """Run raftctl and exit."""
-    # gRPC would log to stderr. It reads the variable when it is imported.
+    # Silence gRPC's log on stderr. The variable must be set before gRPC is imported.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     status = run_command(_run, prefix="Error: ")
-    # The collection at exit would visit every imported object, which adds a fifth to a short command.
+    # Exempt all objects from the garbage collection at exit, which would add a fifth to the time of a short command.
     gc.freeze()
     sys.exit(status)
 
@@ -178,7 +179,7 @@ def _run() -> int:
         raftctl.main(prog_name="raftctl")
     session = Session()
     try:
-        # click's own main() would exit with another status on a broken pipe.
+        # Bypass click's main(), which would handle a broken pipe itself and exit with the wrong status.
         with raftctl.make_context("raftctl", sys.argv[1:], obj=session) as context:
             _invoke(context)
         return 0
@@ -203,7 +204,7 @@ def _invoke(context: click.Context) -> None:
     try:
         raftctl.invoke(context)
     except UnicodeEncodeError as error:
-        # Text fields of requests refuse other bytes. The text may be a password, so it is not printed.
+        # protobuf's string fields accept only UTF-8. The offending text is not printed, because it may be a password.
         raise Failure("a name, password or URL is not valid UTF-8: convert it with iconv", BAD_ARGUMENTS) from error
     except Exception as error:
         # Imported here because `raftctl --help` does not need the client.

@@ -96,7 +96,7 @@ def _run(mirror: "Mirror", rev: int) -> None:
     ended = threading.Event()
     try:
         with progress_bars(transient=True) as bars:
-            # On the same terminal, the reports would run into the bar, which shows the same number.
+            # Omit the periodic reports if they would garble the progress bar, which shows the same number.
             if not (bars.visible and sys.stdout.isatty()):
                 threading.Thread(target=_report, args=(mirror, ended), daemon=True).start()
             mirror.run(rev, lambda position: bars.show("mirroring", detail=position))
@@ -106,14 +106,22 @@ def _run(mirror: "Mirror", rev: int) -> None:
 
 
 def _report(mirror: "Mirror", ended: threading.Event) -> None:
-    # The mirror goes on without its reports.
+    # If stdout cannot be written, stop reporting but keep mirroring.
     with contextlib.suppress(StreamError):
         while not ended.wait(REPORT_SECONDS):
             print(mirror.changes)
 
 
 class Mirror:
-    """Copies the keys that begin with `prefix`, and replaces that prefix with `target` at the destination."""
+    """Copies the keys with a prefix from one cluster to another, and then follows their changes.
+
+    Args:
+        source: client of the cluster to read.
+        sink: client of the destination.
+        prefix: prefix of the keys to copy; empty: all keys.
+        target: replaces `prefix` in the keys at the destination.
+        max_ops: maximum number of operations in one transaction.
+    """
 
     def __init__(self, source: Client, sink: Client, prefix: bytes, target: bytes, max_ops: int) -> None:
         self._source = source
@@ -155,7 +163,8 @@ class Mirror:
 
     def _follow(self, events: Iterable[Event[bytes]]) -> None:
         """Write the changes of one revision."""
-        # A revision can delete a key and put it again, but a transaction may change each key only once.
+        # Keep only the last change of each key: a revision can delete a key and put it again, but a transaction may
+        # change each key only once.
         last = {raw(event.key): event.value for event in events}
         ops = [self._op(key, value) for key, value in last.items()]
         for start in range(0, len(ops), self._max_ops):
@@ -174,7 +183,7 @@ class Mirror:
         """Copy all keys as of one revision, and return the watch of the later changes, which `stack` closes."""
         with fetch(self._range, rpc_pb2.RangeRequest(key=self._first, range_end=self._end)) as found:
             following = found.summary.header.revision + 1
-            # Before the writes, during which the source may compact this revision.
+            # Open the watch first, because the source may compact this revision while the keys are being written.
             watch = self._watch(stack, following)
             for page in found.pages:
                 self._put(page.kvs)
@@ -183,7 +192,7 @@ class Mirror:
         return watch
 
     def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-        """Fetch a page. After the first one, which has no revision, wait for a source that is unavailable."""
+        """Fetch a page. Retry while the source is unavailable, except for the first page, whose revision is 0."""
         while True:
             try:
                 return self._source.call(RANGE, request)

@@ -1,4 +1,4 @@
-"""Progress of calls that report none themselves. It is erased when the call ends."""
+"""Progress bars for calls that report no progress themselves. A bar is erased when its call ends."""
 
 import contextlib
 from collections.abc import Iterator, Sequence

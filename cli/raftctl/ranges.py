@@ -27,7 +27,7 @@ class Range(NamedTuple):
     summary: RangeResponse
     """The header, `more` and `count` of the whole range."""
     pages: Iterable[RangeResponse]
-    """Responses of which only the keys matter."""
+    """The pages in order. Use only their `kvs`: the other fields need not describe the whole range."""
 
 
 def whole(response: RangeResponse) -> Range:
@@ -54,7 +54,8 @@ def fetch(
                 continue
             yield Range(summary, spool)
             return
-    # A compaction cannot interrupt a single request. If the requested revision is gone, this reports it.
+    # Fall back to a single request, which a compaction cannot interrupt. If the caller asked for a compacted revision,
+    # this raises `Compacted`.
     yield whole(call(request))
 
 
@@ -108,7 +109,7 @@ class _Spool:
         self._pages.append(place or data)
 
     def _write(self, data: bytes) -> tuple[int, int] | None:
-        # A container may have a read-only or full file system, on which etcdctl works.
+        # Return None to fall back to memory: like etcdctl, raftctl must work without a writable disk.
         with contextlib.suppress(OSError):
             # Without a buffer, a failed write cannot affect later reads.
             self._file = self._file or tempfile.TemporaryFile(buffering=0)  # noqa: SIM115

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from raftkv.protocol.duration import parse_duration
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-# `fromisoformat` alone would also take a date without a time, and a revision such as 20260301 for one.
+# Stricter than `fromisoformat`, which accepts a bare date, and would mistake a revision such as 20260301 for one.
 _TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d+)?)? ?(Z|[+-]\d\d:?\d\d)?", re.ASCII)
 _FORMS = '2026-03-01T14:05:00Z, "2026-03-01 15:05" (local time) or "1h30m ago"'
 

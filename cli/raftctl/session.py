@@ -1,7 +1,7 @@
 """The global flags, and the client and the printer that they configure.
 
-The client, the printers and DNS are imported on first use. With them, `raftctl --help` and each completion by the shell
-would take several times as long.
+The client, the printers and DNS are imported on first use. Importing them here would make `raftctl --help` and shell
+completion several times slower.
 """
 
 import os
@@ -84,17 +84,18 @@ def ask_password(prompt: str) -> str:
 
 
 class Session:
-    """The global flags of one run. A flag takes precedence over its variables, and these over the default."""
+    """The global flags of one run. A flag overrides its environment variables, which override the default."""
 
     def __init__(self, given: Mapping[str, str] | None = None, *, prefix: str = "") -> None:
-        """`given` has the values of flags by name. `prefix` begins the names of the flags of another cluster."""
+        """Start with the flag values in `given`. The flags of a second cluster have a `prefix`, such as "dest-"."""
         self._given = dict(given or {})
         self._prefix = prefix
 
     def other(self, prefix: str, given: Mapping[str, str]) -> "Session":
-        """Return the session with another cluster, whose flags begin with `prefix`.
+        """Return a session for a second cluster, whose flags begin with `prefix`.
 
-        It uses no variables, so that the other cluster does not receive the password or certificate of this one.
+        It inherits the timeouts but ignores the environment, so that the second cluster does not receive the password
+        or certificate of the first.
         """
         timeouts = {name: self._find(name)[0] for name in ("command-timeout", "dial-timeout")}
         return Session(timeouts | dict(given), prefix=prefix)
@@ -158,7 +159,11 @@ class Session:
         return self._make(Client, endpoints)
 
     def async_client(self, endpoints: list[str] | None = None) -> "AsyncClient":
-        """Create a client for asyncio."""
+        """Create a client for asyncio.
+
+        Raises:
+            Failure: the settings are invalid.
+        """
         from raftkv.client import AsyncClient
 
         return self._make(AsyncClient, endpoints)
@@ -249,17 +254,24 @@ class Session:
 
     @property
     def form(self) -> str:
-        """The output format."""
+        """The output format.
+
+        Raises:
+            Failure: --write-out is not one of `FORMATS`.
+        """
         form: str = self["write-out"]
         if form not in FORMATS:
             raise Failure(f"--write-out {form}: expected one of {', '.join(FORMATS)}", BAD_FEATURE)
         return form
 
     def printer(self, *formats: str, value_only: bool = False) -> "Printer":
-        """Return the printer for the output format. Call it before changing anything.
+        """Return the printer for --write-out.
+
+        `formats` are those that the command supports, by default `MESSAGE_FORMATS`. Call this before changing the
+        cluster, so that a command with an unsupported format has no effect.
 
         Raises:
-            Failure: the format is unknown, or none of `formats`, which the command supports.
+            Failure: the format is unknown, or the command does not support it.
         """
         if self.form not in (formats or MESSAGE_FORMATS):
             raise Failure(f"--write-out {self.form} is not supported by this command: use simple or json", BAD_FEATURE)

@@ -284,11 +284,16 @@ def hashkv(path: str, *, rev: int) -> None:
 
 
 def changes_of_file(path: str, *, skip_hash_check: bool) -> Iterator[tuple[int, bytes, int | None]]:
-    """Yield the revision, the key and the size of the value (None: a deletion) of each change, showing progress."""
+    """Yield the revision, the key and the size of the value (None: a deletion) of each change, showing progress.
+
+    Raises:
+        Failure: the file cannot be read, or is damaged.
+    """
     with _refusals(), progress_bars(transient=True) as bars:
         checking, reading = bars.counter("checking", golang.humanize), bars.counter("reading", golang.humanize)
         with EtcdFile(path, skip_hash_check=skip_hash_check, progress=checking) as file:
-            # A compaction may have removed the last change.
+            # Report the compacted revision with an empty key. It is the snapshot's revision if the compaction has
+            # removed the last change.
             yield max(file.compacted_revision, 1), b"", None
             done = 0
             for number, (revision, _, deleted, kv) in enumerate(file.records()):
@@ -299,7 +304,11 @@ def changes_of_file(path: str, *, skip_hash_check: bool) -> Iterator[tuple[int, 
 
 
 def defragment_directory(path: str) -> None:
-    """Defragment the store of a stopped member, and print its size before and after to stderr."""
+    """Defragment the store of a stopped member, and print its size before and after to stderr.
+
+    Raises:
+        Failure: the data directory is in use, or cannot be opened.
+    """
     from raftkv.server.datadir.offline import defragment
 
     with _refusals():

@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 def when_ready(operation: Callable[[], T]) -> T:
-    """Run an operation, and again while it finds no member or no leader, unless --command-timeout is set."""
+    """Run an operation. Unless --command-timeout is set, retry while there is no reachable member or no leader."""
     wait = _Wait(() if session().is_set("command-timeout") else (NotConnected, errors.NoLeader))
     while True:
         try:
@@ -26,7 +26,7 @@ def when_ready(operation: Callable[[], T]) -> T:
 
 
 def without_limit(operation: Callable[[], T]) -> T:
-    """Run an operation that may be repeated, until the cluster responds."""
+    """Retry an operation until the cluster responds, even with --command-timeout. It must be safe to repeat."""
     wait = _Wait((Unavailable, errors.NoLeader))
     while True:
         try:
@@ -46,12 +46,14 @@ async def await_without_limit(operation: Callable[[], Awaitable[T]]) -> T:
 
 
 class _Wait:
+    """The retry policy of one operation. `passing` lists the errors that count as transient."""
+
     def __init__(self, passing: tuple[type[Exception], ...]) -> None:
         self._passing = passing
         self._printed: set[str] = set()
 
     def after(self, error: ClientError) -> None:
-        """Raise the error of an attempt if it was the last one. Otherwise print it, unless it was printed before."""
+        """Handle a failed attempt: raise its error if it must not be retried, or else warn once about each cause."""
         if not isinstance(error, self._passing) or (isinstance(error, NotConnected) and session().login_seconds):
             raise error
         if isinstance(error, errors.NotSupportedForLearner) and len(session().endpoints) == 1:

@@ -88,7 +88,7 @@ def _begin(
     prev_kv: bool,
     progress_notify: bool,
 ) -> Watch[bytes] | None:
-    """Open a watch for `[KEY] [RANGE_END] [-- COMMAND...]` and the flags. None: the server refused, which is printed.
+    """Open a watch for the arguments and flags. If the server refuses it, print why and return None.
 
     Raises:
         Failure: the key is missing or ambiguous, or the command is empty.
@@ -162,7 +162,7 @@ def _run(command: Sequence[str], response: rpc_pb2.WatchResponse, event: kv_pb2.
             return
         problem = f" exited with status {status}" if status > 0 else f" was killed by signal {-status}"
     print(f"Error: {command[0]}{problem}", file=sys.stderr)
-    # An exception would end only the thread of this watch.
+    # Exit the process directly: with --interactive, an exception would end only the thread of this watch.
     os._exit(ERROR)
 
 

@@ -23,7 +23,7 @@ def load(value: bytes) -> Any:
     Raises:
         ValueError: the value is damaged, or contains something that JSON cannot express.
     """
-    # cbor2 knows tags for shared values, with which a few bytes describe a huge or cyclic object.
+    # Refuse all other tags: with cbor2's tags for shared values, a few bytes can describe a huge or cyclic object.
     tags: defaultdict[int, Any] = defaultdict(lambda: _refuse_tag, {_BASE64_TAG: _base64})
     file = io.BytesIO(value.removeprefix(CBOR))
     try:
@@ -73,7 +73,7 @@ def _from_json(value: Any) -> Any:
     if isinstance(value, dict):
         return {key.encode(): _from_json(item) for key, item in value.items()}
     if isinstance(value, int) and not -(2**63) <= value < 2**63:
-        # The API server cannot read such an integer from CBOR. From JSON, it reads it as a floating-point number.
+        # Store a float, as the API server does when it reads such an integer from JSON. It cannot read one from CBOR.
         return float(value)
     return _scalar(value)
 

@@ -52,7 +52,7 @@ def decompress(value: bytes) -> bytes:
 
 
 def compress(plain: bytes) -> bytes:
-    """Return a value that is not empty in a frame. Like the API server, leave it bare if it exceeds `MAX_BYTES`."""
+    """Wrap a non-empty value in a frame. Like the API server, leave a value above `MAX_BYTES` unchanged."""
     if len(plain) > MAX_BYTES:
         return plain
     body = varint(len(plain)) + zlib.compress(plain, wbits=_RAW_DEFLATE)

@@ -52,10 +52,10 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResp
     except ValueError as error:
         raise Failure(f"{file.name}: {error}") from error
     print(f"Warning: {key} bypasses the API server: the object is neither validated nor defaulted", file=sys.stderr)
-    # Not `Client.put`, because the output formats need the header of the response.
+    # Build the transaction by hand: the output formats need the response header, which `Client.put` does not return.
     request = rpc_pb2.TxnRequest()
     request.compare.add(key=raw(key), target="MOD", result="EQUAL", mod_revision=int(metadata["resourceVersion"]))
-    # Events have a lease, which must be kept.
+    # Keep the key's lease, because Kubernetes relies on it to expire Event objects.
     request.success.add(request_put=rpc_pb2.PutRequest(key=raw(key), value=value, ignore_lease=True))
     response = client.call(rpcs.TXN, request)
     if not response.succeeded:

@@ -94,14 +94,14 @@ def _check_fields(shown: Json, current: Json) -> None:
     except KeyError:
         return
     stored = _Path("", [])
-    # The stored object may be invalid, which can be the reason for the change.
+    # Ignore errors in the stored object: the user may be editing it to correct them.
     with contextlib.suppress(ValueError):
         _fill_object(kind(), current, stored)
     _fill_known(kind(), shown, set(map(_without_indices, stored.unknown)))
 
 
 def _fill_known(message: Any, shown: Json, accepted: set[str]) -> None:
-    """Set the message of an object.
+    """Fill a protobuf message from an object, and refuse unknown fields.
 
     Raises:
         ValueError: a field is unknown, and its path is not `accepted`.
@@ -118,7 +118,7 @@ def _without_indices(path: str) -> str:
 
 
 def _fill_object(message: Any, shown: Json, root: _Path) -> None:
-    """Set the message of an object, which holds neither its own apiVersion and kind nor those of its claims."""
+    """Fill a message from an object. protobuf omits apiVersion and kind, of volumeClaimTemplates too."""
     shown = copy.deepcopy(shown)
     for claim in claim_templates(shown):
         for name, value in CLAIM_KIND.items():
@@ -282,4 +282,4 @@ _SPECIAL: dict[str, Callable[[Any, Any, _Path], None]] = {
     "RawExtension": _set_raw,
     "Time": _set_time,
 }
-"""Types with a JSON form of their own, as in `objects`."""
+"""Setters for the types that have a custom JSON form. They are the inverses of `objects._SPECIAL`."""

@@ -4,7 +4,7 @@ The API server stores objects of built-in kinds as protobuf, and custom resource
 each of them.
 
 protobuf and JSON both leave out fields that are not set, but not the same ones. protobuf holds every field that is not
-a pointer in Go, even if it is zero. JSON leaves out what its tag in Go says.
+a pointer in Go, even if it is zero. JSON omits a field according to its Go struct tag, such as `omitempty`.
 """
 
 import base64
@@ -167,7 +167,7 @@ def _converter(message: Descriptor) -> Convert:
                 shown[name] = default()
         return shown
 
-    # Stored before the fields are converted, because a type can contain itself.
+    # Cache the converter before building those of the fields, because a type can contain itself.
     _converters[message] = convert
     for field in described:
         struct = field.message is not None and not is_repeated(field.descriptor)
@@ -208,7 +208,7 @@ def _same(value: Any) -> Any:
 
 
 def _text(value: str | bytes) -> str:
-    # protobuf gives the bytes of a string that is not UTF-8.
+    # protobuf returns bytes instead of str for a string field that is not valid UTF-8.
     if isinstance(value, bytes):
         raise ValueError("a string is not UTF-8")
     return value
@@ -276,4 +276,4 @@ _SPECIAL: dict[str, Convert] = {
     "RawExtension": _raw,
     "Time": _time,
 }
-"""Types with a JSON form of their own. The generator refuses any others."""
+"""Converters for the types that have a custom JSON form. scripts/kubernetes refuses any further such type."""

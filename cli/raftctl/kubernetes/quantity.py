@@ -35,7 +35,8 @@ def canonical(text: str) -> str:
     whole = whole.lstrip("0") or "0"
     digits = whole + fraction
     if suffix in _BINARY:
-        # Kubernetes keeps the text of short quantities that its quick check takes for canonical.
+        # Mirror the fast path of Kubernetes' parser, which keeps the text of a short whole number that is not a
+        # multiple of 8.
         room = 14 - len(whole) - _BINARY[suffix] * 3 // 10
         if not fraction and room >= 0 and int(digits) & 7:
             return text

@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 RELEASE = "Kubernetes 1.38"
-"""Newest release whose types are known. Those of Kubernetes 1.37 that it has dropped are known as well."""
+"""Newest release whose types are included. Types that it has dropped since Kubernetes 1.37 are included too."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -34,6 +34,7 @@ class Field:
 
     @property
     def name(self) -> str:
+        """The name of the field in protobuf."""
         return self.descriptor.name
 
     @property
@@ -43,6 +44,7 @@ class Field:
 
     @property
     def is_map(self) -> bool:
+        """Whether the field is a protobuf map."""
         return self.message is not None and self.message.GetOptions().map_entry
 
 

@@ -1,4 +1,4 @@
-"""YAML that Kubernetes reads as we do, and that looks like the output of kubectl.
+"""Reads YAML as Kubernetes does, and writes it as kubectl does.
 
 Kubernetes uses go-yaml v2. Like PyYAML it follows YAML 1.1, in which a plain `no` is a boolean, but the two disagree
 about other plain scalars and about the order of keys. docs/guides/kubernetes.md lists where the output differs from
@@ -84,7 +84,8 @@ class _Dumper(_Representer, FastestSafeDumper):
 def dump(value: Any) -> str:
     """Return a JSON value, or bytes, as a YAML document without the markers of its start and end."""
     text = yaml.dump(value, Dumper=_Dumper, allow_unicode=True)
-    # PyYAML marks the end after some scalars. A list that is printed item by item would end there.
+    # Remove the end-of-document marker that PyYAML adds after some scalars. It would cut short a list that is printed
+    # item by item.
     return text.removesuffix("...\n") if text.endswith("\n...\n") else text
 
 
@@ -132,7 +133,8 @@ def _compare(left: str, right: str) -> int:
             if one.isalpha() and other.isalpha():
                 return -1 if one < other else 1
             return -1 if other.isalpha() else 1
-        # A zero inside a number does not begin one: 10 comes before 100, and 1 before 01.
+        # A zero after a nonzero digit is significant, so prefix both remainders with 1 to keep it from being read as a
+        # leading zero. 10 comes before 100, and 1 before 01.
         start = 0
         if "0" in (one, other):
             before = at
@@ -152,7 +154,7 @@ def _leading_number(text: str, value: int) -> tuple[int, int]:
     while length < len(text) and text[length].isdecimal():
         value = value * 10 + ord(text[length]) - ord("0")
         length += 1
-    # go-yaml counts in 64 bits.
+    # Wrap around as go-yaml's signed 64-bit integer does.
     return (value + 2**63) % 2**64 - 2**63, length
 
 

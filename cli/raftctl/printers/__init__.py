@@ -1,4 +1,8 @@
-"""Output formats. Each has a module with a subclass of `Printer`."""
+"""The output formats of --write-out.
+
+`formats` selects a subclass of `Printer` from `simple`, `json`, `fields`, `protobuf`, `table` or `yaml`. `columns`
+aligns text for the commands that etcdctl does not have.
+"""
 
 import sys
 from collections.abc import Iterable, Sequence
@@ -18,7 +22,7 @@ class Printer:
     """
 
     compares = False
-    """Whether a watch must request previous values."""
+    """Whether the format prints changes as diffs, so that a watch must request the previous values."""
 
     def __init__(self, *, hexadecimal: bool, value_only: bool = False) -> None:
         self.hexadecimal = hexadecimal
@@ -47,7 +51,7 @@ class Printer:
 
 
 def shown(data: bytes) -> str:
-    """Return bytes as text for `write_line`, which writes the same bytes."""
+    """Decode arbitrary bytes losslessly, so that `write_line` prints exactly these bytes."""
     return data.decode("utf-8", "surrogateescape")
 
 

@@ -90,7 +90,7 @@ class FieldsPrinter(Printer):
                 yield f'"Errors" : [{" ".join(values)}]'
             elif name == "roles":
                 yield " ".join(['"Roles" :', *map(_text, values)])
-            # Responses about members have no revision.
+            # Omit a revision of 0, as in the header of a response about members.
             elif name != "revision" or values[0]:
                 for value in values:
                     yield f'"{prefix}{_label(name)}" : {self._value(field, value)}'

@@ -58,7 +58,7 @@ def render(value: Any) -> Any:
     """Convert a message, or a list or dictionary with messages, for json.dumps."""
     if isinstance(value, Message):
         fields = {field.name: render(item) for field, item in value.ListFields()}
-        # etcdctl prints a struct of its client here, with other names or all fields.
+        # For some responses, etcdctl prints a struct of its Go client, which has other names or keeps zero values.
         struct = _STRUCTS.get(type(value))
         return struct(value, fields) if struct else fields
     if isinstance(value, bytes):

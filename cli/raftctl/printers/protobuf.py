@@ -28,7 +28,7 @@ class ProtobufPrinter(Printer):
         write(response.SerializeToString())
 
     def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
-        # Concatenated messages are merged, and this is the order of their fields.
+        # protobuf merges concatenated messages, so writing the parts in field order gives the bytes of one response.
         if summary.HasField("header"):
             self.answer(rpc_pb2.RangeResponse(header=summary.header))
         for page in pages:

@@ -14,8 +14,10 @@ from raftkv.pb import kv_pb2, rpc_pb2
 
 
 class YamlPrinter(Printer):
-    """Prints values without their keys, because an object contains its name. For other values, a comment contains the
-    key."""
+    """Prints values as YAML, and changes as diffs.
+
+    Keys are omitted, because a Kubernetes object contains its name. Other values follow a comment with their key.
+    """
 
     compares = True
 
@@ -66,8 +68,7 @@ def _shown(name: bytes) -> str:
 
 
 def _print_change(event: kv_pb2.Event) -> None:
-    """Print an event as a unified diff. metadata.resourceVersion changes every time, so only the heading contains
-    it."""
+    """Print an event as a unified diff. The revision changes every time, so it appears only in the heading."""
     name, revision = _shown(event.kv.key), event.kv.mod_revision
     before = _document(event.prev_kv, revision=False) if event.HasField("prev_kv") else b""
     after = _document(event.kv, revision=False) if event.type == kv_pb2.Event.PUT else b""

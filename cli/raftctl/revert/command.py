@@ -113,7 +113,8 @@ def revert(
                     url, selection, bars, revision=rev, time_us=time, timeline=timeline, identity=identity
                 )
                 if time is not None:
-                    # "10m ago" would be another restore point in the next run.
+                    # Suggest the exact revision, because "10m ago" would select a different restore point in the next
+                    # run.
                     repeat += f" (with --rev {rev} --timeline {timeline} instead of --time)"
             else:
                 assert rev is not None

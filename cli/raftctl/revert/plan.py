@@ -12,7 +12,7 @@ from raftkv.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest
 
 
 class Selection(NamedTuple):
-    """One key or all keys with a prefix. If there are globs, the whole key must also match one of them."""
+    """The keys to revert: one key, or all with a prefix. With globs, the whole key must also match one of them."""
 
     key: bytes
     prefix: bool = False
@@ -48,9 +48,12 @@ class Plan:
     writes: list[Change] = field(default_factory=list)
     """Puts in the order in which their keys were first created, and then deletions in the same order."""
     leased: list[Change] = field(default_factory=list)
-    """Skipped keys. Without its lease a key would never expire, and the key of a live lease belongs to its holder."""
+    """Keys that are skipped because they have a lease, or had one at the restore point.
+
+    Restored without its lease, a key would never expire. A key with a live lease belongs to the lease's holder.
+    """
     kept: list[Change] = field(default_factory=list)
-    """Keys that were created since, and are not to be deleted."""
+    """Keys that were created after the restore point, and stay because --delete-new was not given."""
     unchanged: int = 0
 
 
@@ -59,7 +62,7 @@ def make_plan(past: Iterable[KeyValue], present: Iterable[KeyValue], *, delete_n
     plan = Plan()
     for change in _pairs(past, present):
         _, old, new = change
-        # Revisions do not count, so a repeated revert leaves out what it has already written.
+        # Ignore revisions in the comparison, so that a repeated revert skips the keys that it has already written.
         if old is not None and new is not None and (old.value, old.lease) == (new.value, new.lease):
             plan.unchanged += 1
         elif any(kv is not None and kv.lease for kv in (old, new)):
@@ -68,7 +71,8 @@ def make_plan(past: Iterable[KeyValue], present: Iterable[KeyValue], *, delete_n
             plan.kept.append(change)
         else:
             plan.writes.append(change)
-    # A key that refers to another one was usually created after it. Watchers then never see a dangling reference.
+    # Write keys in their order of creation. A key is usually created after the keys that it refers to, so this order
+    # spares watchers dangling references.
     plan.writes.sort(key=_creation)
     return plan
 
@@ -76,7 +80,7 @@ def make_plan(past: Iterable[KeyValue], present: Iterable[KeyValue], *, delete_n
 def _pairs(past: Iterable[KeyValue], present: Iterable[KeyValue]) -> Iterator[Change]:
     merged = heapq.merge(((kv.key, "past", kv) for kv in past), ((kv.key, "present", kv) for kv in present))
     for key, group in groupby(merged, key=lambda entry: entry[0]):
-        # A message keeps the whole response in memory that it is a part of, and a copy does not.
+        # Copy each KeyValue, because a nested protobuf message keeps its whole response in memory.
         sides = {side: KeyValue.FromString(kv.SerializeToString()) for _, side, kv in group}
         yield Change(key, sides.get("past"), sides.get("present"))
 
@@ -111,7 +115,7 @@ def check(batch: Iterable[Change]) -> TxnRequest:
 
 
 def transaction(batch: Sequence[Change]) -> TxnRequest:
-    """Return the transaction of `check`, which also writes the keys if it succeeds."""
+    """Return a transaction that makes the comparisons of `check`, and writes the keys if they all hold."""
     request = check(batch)
     for key, past, _ in batch:
         operation = request.success.add()

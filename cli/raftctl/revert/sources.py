@@ -45,7 +45,13 @@ def _first(selection: Selection) -> bytes:
 def from_cluster(
     client: Client, selection: Selection, revision: int, bars: ProgressBars
 ) -> Iterator[Iterable[KeyValue]]:
-    """Fetch the keys at a revision (0: the current one), and keep them until the block ends.
+    """Fetch keys from the cluster, and yield an iterable of them that is valid until the block ends.
+
+    Args:
+        client: client of the cluster.
+        selection: the keys to read.
+        revision: revision to read at; 0: the current one.
+        bars: shows the progress.
 
     Raises:
         Failure: the revision is compacted or in the future.
@@ -59,7 +65,7 @@ def from_cluster(
     def call(page: RangeRequest) -> RangeResponse:
         nonlocal total
         response = client.call(RANGE, page)
-        # A page counts its own keys and all later ones.
+        # The `count` of a page includes the keys of all later pages, so the first page has the total.
         total = max(total, response.count)
         show(total - response.count + len(response.kvs), total)
         return response
@@ -86,12 +92,18 @@ def _oldest_revision(client: Client, selection: Selection) -> int:
             return False
         return True
 
-    # A range does not report the compacted revision, and a hash, which does, reads the whole store.
+    # Find the compacted revision by bisection: Range does not report it, and HashKV would read the whole store.
     return bisect.bisect_left(range(current_revision(client, selection)), True, lo=1, key=is_readable)
 
 
 def from_file(path: str, selection: Selection, revision: int, bars: ProgressBars) -> list[KeyValue]:
     """Return the keys at a revision of a snapshot. Other keys and other versions are not kept in memory.
+
+    Args:
+        path: snapshot file in etcd's format.
+        selection: the keys to read.
+        revision: revision to read at.
+        bars: shows the progress.
 
     Raises:
         Failure: the file cannot be read, is damaged, or does not contain the revision.
@@ -107,7 +119,7 @@ def from_file(path: str, selection: Selection, revision: int, bars: ProgressBars
                 done += len(kv.key) + len(kv.value)
                 if number % _PROGRESS_RECORDS == 0:
                     reading(done, file.size_bytes)
-                # A bumped revision has a record without a key.
+                # A restore with --bump-revision leaves a record without a key.
                 if main > revision or not kv.key or not selection.contains(kv.key):
                     continue
                 if deleted:
@@ -142,7 +154,15 @@ def from_archive(
     timeline: str | None,
     identity: str | None,
 ) -> Archived:
-    """Export a revision or a time (Unix microseconds) to a temporary file, and return its keys.
+    """Export a restore point of an archive to a temporary snapshot, and return the selected keys in it.
+
+    Args:
+        url: the --backup-url of the cluster.
+        selection: the keys to read.
+        bars: shows the progress and notes.
+        revision, time_us: the restore point, as a revision or in Unix microseconds. The other one is None.
+        timeline: ID of the timeline to read, if --timeline was given.
+        identity: file with the private keys, if the archive is encrypted.
 
     Raises:
         Failure: the restore point is unavailable, or there is no room for the temporary files.

@@ -1,4 +1,4 @@
-"""Sends the transactions of a revert, and says how far it came if it cannot finish."""
+"""Sends the transactions of a revert, and reports how many keys were written if it cannot finish."""
 
 import sys
 from collections.abc import Sequence
@@ -34,7 +34,8 @@ def write(client: Client, batches: Sequence[Sequence[Change]], *, repeat: str) -
 
     try:
         with progress_bars(transient=True) as bars:
-            # The question may have been open for minutes. A change in that time should not leave half a revert.
+            # Check the later batches before writing the first. The confirmation prompt may have been open for minutes,
+            # and a key that changed meanwhile should not leave the revert half done.
             for number, batch in enumerate(batches[1:], 1):
                 bars.show("comparing", number, len(batches))
                 _send(client, check(batch), batch)
