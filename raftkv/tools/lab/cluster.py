@@ -29,7 +29,10 @@ _NOTICE_SECONDS = 30.0
 
 
 class LabCluster(Cluster):
-    """Run `record` as a task, and then call `start`."""
+    """A test cluster with slow links, which records its members, messages and faults in `journal`.
+
+    Run `record` as a task before calling `start`.
+    """
 
     def __init__(self, members: int, journal: EventLog) -> None:
         super().__init__(members, flags=_FLAGS, program=Program.python(probe.__name__), start=False)
@@ -54,21 +57,21 @@ class LabCluster(Cluster):
         return [name for name in self.names() if self.state(name).get("damaged")]
 
     def alarms(self) -> list[tuple[str, str]]:
-        """Return the member and the kind of each active alarm, according to the highest commit index."""
+        """Return the member and kind of each active alarm, as known to the member with the highest commit index."""
         states = {name: self.state(name) for name in self.names()}
         names = {state.get("id"): name for name, state in states.items()}
         newest = max(states.values(), key=lambda state: (state["commit"], state["role"] == "leader"))
         return [(names.get(member, member), kind) for member, kind in newest.get("alarms", ())]
 
     def heal(self) -> None:
-        """Also start members that have exited by themselves, and disarm the alarms that remain."""
+        """End all faults, restart members that have exited by themselves, and disarm the remaining alarms."""
         for member in self.members:
             if not member.running() and not self._faults_of(member, "kill", "wipe", "full_disk"):
                 member.start()
         super().heal()
 
     def _end_alarms(self) -> None:
-        # Waiting is not enough: a member does not clear an alarm that a client has raised.
+        # Disarm the alarms instead of waiting for them to end: a member does not clear one that a client has raised.
         if self.alarms():
             with self.client() as client:
                 until(lambda: not client.admin.disarm(), "the alarms are disarmed", _NOTICE_SECONDS)
@@ -86,7 +89,7 @@ class LabCluster(Cluster):
 
         def attempt() -> Damage | None:
             damage = self.damage(member)
-            # The member may have copied this segment already, and be about to remove it.
+            # Try again if the file disappears: the member may have copied this segment before it was damaged.
             until(lambda: found() or not damage.path.exists(), f"{member} finds the damage", _NOTICE_SECONDS)
             return damage if found() else None
 
@@ -132,7 +135,7 @@ class LabCluster(Cluster):
         with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as reports:
             reports.bind(str(self.directory / probe.SOCKET_NAME))
             reports.setblocking(False)
-            # The default of macOS, 4 KiB, holds less than one report from each member of a large cluster.
+            # Enlarge the buffer: the 4 KiB default of macOS cannot hold a report from each member of a large cluster.
             reports.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 << 10)
             while True:
                 await asyncio.sleep(probe.SAMPLE_SECONDS)
@@ -148,15 +151,17 @@ class LabCluster(Cluster):
                 self.journal.set("cluster", {"members": names, "faults": faults, "alarms": self.alarms(), **settings})
 
     def _take_report(self, report: Json) -> None:
-        # A killed leader is replaced so quickly that its successor could otherwise appear before its death.
+        # Record deaths first. A killed leader is replaced so quickly that the page could otherwise show its successor
+        # before its death.
         for member in self.members:
             if not member.running():
                 self._record_member(member)
         for member in self.members:
             if member.pid == report["pid"]:
-                # The timer changes with every tick, and would make the journal repeat the whole state.
+                # The election timer has its own track, so that each tick does not record the whole state again.
                 self.journal.set(f"timer {member.name}", {"ticks": report.pop("timer", None)})
-                # A member under repair has no Raft state to report, but keeps its log, term and vote.
+                # Merge with the last report: a member under repair reports no Raft state, but keeps its log, term and
+                # vote.
                 self._reports[member] = self._reports.get(member, _NO_DATA) | report
                 self._record_member(member)
 

@@ -19,7 +19,7 @@ from raftkv.tools.lab.tour import SCENES
 from raftkv.tools.lab.traffic import Traffic
 
 _MEMBERS_SECONDS = 0.1
-"""Time between two looks at the list of members."""
+"""Interval at which the list of members is polled."""
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
@@ -76,7 +76,8 @@ async def _run(members: int, listener: socket.socket, *, browser: bool) -> None:
 async def follow_members(site: Site, endpoints: Callable[[], str]) -> None:
     """Keep the console connected to exactly the current members, until cancelled.
 
-    A client that follows the members itself would keep its first endpoints too, and the Doctor page would report them.
+    Each membership change gets a new client. The client's own `follow_members` option would keep the initial endpoints,
+    and the Doctor page would report those of removed members.
     """
     while True:
         current = endpoints()

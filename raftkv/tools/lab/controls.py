@@ -15,9 +15,9 @@ from raftkv.tools.lab.tour import SCENES
 from raftkv.tools.lab.traffic import Traffic
 
 MIN_MEMBERS, MAX_MEMBERS = 3, 5
-"""Range of sizes. A smaller cluster survives no failure, and a larger one does not fit the page."""
+"""Limits of the cluster's size. A smaller cluster survives no failure, and a larger one does not fit the page."""
 LEADER_SECONDS = 8.0
-"""Time to wait for a leader before an action that needs one is refused, if faults may prevent an election."""
+"""Time that an action waits for a leader while faults are active, which may prevent an election."""
 _MESSAGE_PROBABILITY = 0.3
 
 
@@ -150,7 +150,8 @@ class Controls:
         self._cluster.restart(member)
 
     def _check_wiped(self, fault: ActiveFault) -> None:
-        # A wiped member could wait for the others for minutes, and block the action that reconnects them.
+        # Actions run one at a time. Bringing back a wiped member could wait minutes for its peers, and so block the
+        # action that reconnects them.
         if fault.kind == "wipe" and len(self._cluster.faults) > 1:
             raise ValueError(f"{fault.member} has no data and needs the other members. End the other faults first.")
 
@@ -165,7 +166,8 @@ class Controls:
     def _check_resize(self, change: int) -> None:
         if not MIN_MEMBERS <= len(self._cluster.members) + change <= MAX_MEMBERS:
             raise ValueError(f"The lab runs {MIN_MEMBERS} to {MAX_MEMBERS} members.")
-        # The change could wait for a quorum for minutes, and block the action that restores it.
+        # Actions run one at a time. A membership change could wait minutes for a quorum, and so block the action that
+        # restores the quorum.
         if self._cluster.faults:
             raise ValueError("Heal the cluster before you change its members.")
 

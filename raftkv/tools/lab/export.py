@@ -1,4 +1,4 @@
-"""A run as one HTML file that needs neither a server nor a network. It contains the lab's own modules."""
+"""Exports a run as one HTML file that embeds the events and the lab's JavaScript, so that it works offline."""
 
 import base64
 import re
@@ -20,7 +20,7 @@ _PAGE = """<!doctype html>
 
 
 def standalone_page(files: Mapping[str, Path], run: Json) -> str:
-    """Return the page for a batch of the journal. `files` are those of the lab's site."""
+    """Return the HTML that replays `run`, a result of `EventLog.batch`. `files` is the lab's `Site.files`."""
     texts = {path.name: path.read_text(encoding="utf-8") for path in files.values()}
     imports, needed = {}, ["replay.js"]
     for name in needed:
@@ -28,7 +28,7 @@ def standalone_page(files: Mapping[str, Path], run: Json) -> str:
         imports[name] = _data_url("text/javascript", _RELATIVE_IMPORT.sub(r'from "\1"', texts[name]))
         needed += set(_RELATIVE_IMPORT.findall(texts[name])) - set(needed)
     style = texts["base.css"].replace("icon.svg", _data_url("image/svg+xml", texts["icon.svg"])) + texts["lab.css"]
-    # "<" could end the script element.
+    # Escape "<", so that a "</script>" in the data cannot end the script element.
     return _PAGE.format(style=style, imports=to_json({"imports": imports}), run=to_json(run).replace("<", "\\u003c"))
 
 

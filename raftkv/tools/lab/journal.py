@@ -1,7 +1,8 @@
-"""The events of a run. The page draws any moment from them, whether it is live or exported.
+"""The event log of a lab run, from which the live or exported page can draw any point in time.
 
-Each event has a `track` and a `time` in seconds since the start. Events of the tracks `message` and `operation` stand
-alone. In all other tracks, an event is a state that holds until the next one.
+Each event has a `time` in seconds since the start, and a `track` that names its subject, such as a member. In the
+tracks `message` and `operation`, an event is a single occurrence. In all other tracks, it is a state that holds until
+the track's next event.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ class EventLog:
         self._lock = threading.RLock()
         self._events: deque[Json] = deque()
         self._expired: dict[str, Json] = {}
-        """The newest expired event of each track. A state may be older than the journal."""
+        """The newest expired event of each track, kept because a state may last longer than `KEPT_SECONDS`."""
         self.states: dict[str, Json] = {}
         """The current state of each track."""
 

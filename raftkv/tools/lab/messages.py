@@ -9,7 +9,7 @@ _FIELDS = (
     *("prev_log_index", "prev_log_term", "commit"),
     *("rejected", "index"),
 )
-"""The fields that the Raft dissertation explains. The others serve raftkv's extensions."""
+"""The message fields that the page shows: those of the Raft dissertation, without raftkv's extensions."""
 _SHOWN_ENTRIES = 4
 _SHOWN_BYTES = 32
 
@@ -40,7 +40,7 @@ def _batch(data: bytes) -> str:
 
 
 def _proposal(proposal: log_pb2.Proposal) -> str:
-    # Other requests, such as those for users, are only named: an exported run must not contain password hashes.
+    # Show the content of puts only, and just name other requests: an exported run must not contain password hashes.
     puts = [one.request_put for one in proposal.txn.success if one.HasField("request_put")]
     if proposal.HasField("put"):
         puts = [proposal.put]

@@ -24,8 +24,9 @@ from raftkv.system.logs import set_up
 SOCKET_NAME = "reports"
 """Name of the socket, which is next to the data directory."""
 SAMPLE_SECONDS = 0.02
-"""Time between two looks at the node. A role lasts longer, because it ends with a timeout or after a round trip."""
+"""Interval at which the Raft state is sampled. It is shorter than any role, which lasts a timeout or a round trip."""
 REPORTED_ENTRIES = 32
+"""Number of entries at the end of the log whose terms are reported."""
 _WITHOUT_REPLICA = (State.REPAIRING, State.REJOINING)
 _TIMED_ROLES = ("follower", "pre-candidate", "candidate")
 
@@ -73,7 +74,7 @@ async def _run() -> None:
         started = True
         return await member.wait_failed()
 
-    # The start may include a repair, which must be reported too.
+    # Start the member in the background, so that a repair during the start is reported too.
     failed = asyncio.ensure_future(run())
     reported, target = None, str(Path(config.data_dir).with_name(SOCKET_NAME))
     with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as lab:
@@ -84,12 +85,12 @@ async def _run() -> None:
                     lab.sendto(json.dumps(state).encode(), target)
                     reported = state
                 except OSError as error:
-                    # The lab's queue is full, which macOS reports as ENOBUFS.
+                    # If the socket's queue is full (ENOBUFS on macOS), try again with the next sample.
                     if error.errno not in (errno.EAGAIN, errno.ENOBUFS):
                         raise
             await asyncio.wait([failed], timeout=SAMPLE_SECONDS)
     print(f"raftkv: stopped: {failed.result()}", file=sys.stderr, flush=True)
-    # Memory may be ahead of the disk, so nothing more may be sent or written.
+    # Exit without cleanup: after a failure, memory may be ahead of the disk, so nothing more may be sent or written.
     os._exit(1)
 
 

@@ -13,11 +13,11 @@ from raftkv.tools.lab.traffic import Traffic
 STEP_SECONDS = 30.0
 """Maximum time to wait for one event."""
 ATTEMPTS = 3
-"""Maximum runs of a scene. On an overloaded machine, an unplanned election can take it elsewhere."""
+"""Maximum runs of a scene. On an overloaded machine, an unplanned election can prevent the expected events."""
 
 T = TypeVar("T")
 Observations = Generator[str | tuple[str, float], None, None]
-"""What happened, optionally with its time in the journal. By default, it has just happened."""
+"""A running script. It yields a text for each observed event, optionally with its journal time (default: now)."""
 
 
 class Cancelled(Exception):
@@ -25,7 +25,10 @@ class Cancelled(Exception):
 
 
 class Scene(NamedTuple):
-    """`script` causes the faults. For each item of `look_for`, it yields what happened, once it has happened."""
+    """One demonstration of the guided tour. `tour.scene` describes the fields.
+
+    `script` causes the faults. For each item of `look_for`, it waits for the event and yields a description of it.
+    """
 
     title: str
     text: str
@@ -38,7 +41,7 @@ class Scene(NamedTuple):
 
 
 class Stage:
-    """A healthy cluster at the start of a scene.
+    """A script's interface to the cluster. The constructor waits until the cluster is healthy.
 
     Methods block. They raise TimeoutError after `STEP_SECONDS`, and `Cancelled` once `cancelled` is set.
     """
@@ -68,7 +71,11 @@ class Stage:
         return until(checked, seconds=STEP_SECONDS)
 
     def check(self) -> None:
-        """Return at once, unless the scene is cancelled."""
+        """End the script here if the user has cancelled the scene.
+
+        Raises:
+            Cancelled: `cancelled` is set.
+        """
         if self.cancelled.is_set():
             raise Cancelled
 
@@ -98,9 +105,13 @@ class Stage:
 
 
 def perform(scene: Scene, cluster: LabCluster, traffic: Traffic, cancelled: threading.Event) -> None:
-    """Heal the cluster and run a scene, with its progress in the track `scene`.
+    """Heal the cluster and run a scene, recording its progress in the journal's track `scene`.
 
-    Once `cancelled` is set, the scene ends its faults and returns.
+    Args:
+        scene: the scene to run, up to `ATTEMPTS` times.
+        cluster: the cluster to run it on.
+        traffic: the clients, which are switched on for the scene.
+        cancelled: once this is set, the scene ends its faults and the function returns.
 
     Raises:
         SiteError: the scene fails.

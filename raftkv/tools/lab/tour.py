@@ -20,7 +20,16 @@ SCENES: list[Scene] = []
 def scene(
     title: str, text: str, action: str, look_for: tuple[str, ...], source: str, slow_motion: bool = False
 ) -> Callable[[Callable[[Stage], Observations]], None]:
-    """Add the decorated script to the tour."""
+    """Add the decorated script to the tour.
+
+    Args:
+        title: heading of the scene, which also identifies it.
+        text: explanation of the part of Raft that it shows.
+        action: label of the button that starts it.
+        look_for: the expected events, in order. The script yields once for each.
+        source: the sections of the dissertation that cover it.
+        slow_motion: whether the page replays it slowly afterwards.
+    """
     return lambda script: SCENES.append(Scene(title, text, action, look_for, source, script, slow_motion))
 
 
@@ -204,11 +213,11 @@ def split_vote(stage: Stage) -> Observations:
     def hold(name: str, kind: type[RequestVote | RequestVoteResponse], *, pre_vote: bool) -> ActiveFault:
         return cluster.hold_back(name, lambda one: isinstance(one.message, kind) and one.message.pre_vote == pre_vote)
 
-    # A member with a shorter log than the others would get no pre-votes.
+    # Stop the writes until all logs are equal, because a member with a shorter log would get no pre-votes.
     with stage.traffic.switched(on=False):
         stage.wait(lambda: not stage.traffic.calls)
         stage.wait(lambda: len({stage.state(name)["last"] for name in cluster.names()}) == 1)
-        # The followers of a killed leader would agree on a successor.
+        # Pause the leader instead of killing it: followers that see its connections close agree on a successor.
         frozen = cluster.pause(stage.leader)
     with frozen:
         with hold("vote requests", RequestVote, pre_vote=False):
@@ -262,7 +271,7 @@ def lost_disk(stage: Stage) -> Observations:
 )
 def damaged_disk(stage: Stage) -> Observations:
     cluster = stage.cluster
-    # A member delays its repairs if it needs one after another.
+    # Pick the follower with the fewest repairs, because a member backs off between consecutive repairs.
     member = min(stage.followers, key=lambda name: cluster[name].log().count("repaired the store"))
     damage = cluster.damage_store(member)
     yield f"{member} reports a wrong checksum in {damage.path.name}"
@@ -341,5 +350,5 @@ async def _write_until(done: Callable[[], bool], endpoint: str) -> None:
     async with asyncio.timeout(STEP_SECONDS), AsyncClient(endpoint) as client, asyncio.TaskGroup() as puts:
         while not done():
             puts.create_task(put())
-            # Writes that arrive together would share one entry.
+            # Space the writes out to grow the log, because writes that arrive together share one entry.
             await asyncio.sleep(0.012)

@@ -21,17 +21,18 @@ from raftkv.tools.lab.cluster import LabCluster
 
 CALL_SECONDS = 2.5
 PAUSE_SECONDS = 0.15
-"""Mean pause of a client between two operations, for each member of the cluster."""
+"""Mean pause of a client between operations. It is multiplied by the cluster's size, to limit the total rate."""
 REGISTER_OPERATIONS = 200
 """Number of operations after which the register moves to a new key."""
 AUDIT_SECONDS = 1.0
+"""Pause between audits. An audit reads the receipts from the leader to find lost writes."""
 AUDITED_WRITES = 5000
 """Number of acknowledged writes, the newest ones, that each audit looks for."""
 _NOT_SERVING = ("starting", "non-member", "learner")
 
 
 class Traffic:
-    """Records the tracks `operation`, `checks` and `traffic`."""
+    """The lab's workload and its checks. It records the journal's tracks `operation`, `checks` and `traffic`."""
 
     def __init__(self, cluster: LabCluster) -> None:
         self.calls = 0
@@ -139,7 +140,8 @@ class Traffic:
         self._checks["writes"] += 1
 
     def _check(self, key: str, history: list[Access]) -> None:
-        # An unanswered write that nobody has read may never take effect. Each of these would double the search.
+        # Leave out unanswered writes whose value nobody has read. It is valid to assume that they never took effect,
+        # and each would double the search.
         seen = {access.seen for access in history}
         verdict = linearizable([access for access in history if access.returned < FOREVER or access.value in seen])
         self._checks["operations"] += 1

@@ -17,7 +17,7 @@ export function problems(run) {
   return found.length ? found : failingWrites(run);
 }
 
-/** This catches the causes that the lab does not know, such as authentication that the user has enabled. */
+/** Report failing writes. This catches causes unknown to the lab, such as authentication that the user enabled. */
 function failingWrites(run) {
   const puts = run.between("operation", run.time - RECENT_SECONDS, run.time).filter(({ kind }) => kind === "put");
   const latest = Object.values(Object.groupBy(puts, ({ member }) => member)).map((ones) => ones.at(-1));

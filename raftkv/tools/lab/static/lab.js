@@ -12,7 +12,7 @@ import { Tour } from "./tour.js";
 const LATENCY_SECONDS = 10;
 const reducedMotion = matchMedia("(prefers-reduced-motion)");
 
-/** `controls` is null in an exported run. */
+/** Build the lab's page. `controls` is null in an exported run. */
 export function labPage({ signal }, run, controls) {
   const tour = new Tour(run, controls);
   const timeline = new Timeline(run, Boolean(controls));
@@ -85,7 +85,7 @@ function status(run) {
 }
 
 function faults(run, controls) {
-  // Only a scene can end its own faults, and disabled buttons would be too pale to read.
+  // During a scene, show faults as badges: the user may not end them, and disabled buttons are too pale to read.
   const label = (fault) => (controls && !controls.locked ? controls.faultButton(fault) : badge(fault.label, "bad"));
   const caused = run.faults.map(label);
   const found = problems(run).map((text) => badge(text, "warn"));

@@ -92,7 +92,7 @@ export class Timeline {
     );
     this.chart.ariaLabel = lanes.map(({ summary }) => summary).join(" ");
     update(this.tools, this.buttons());
-    // A screen reader would announce every step of a slider that has the focus.
+    // Do not move the slider while it has the focus, because a screen reader would announce every step.
     if (document.activeElement !== slider)
       Object.assign(slider, { min: Math.floor(run.start), max: run.end, value: run.time });
   }
@@ -145,7 +145,7 @@ export class Timeline {
     };
   }
 
-  /** One path for each family, because there can be thousands of messages. */
+  /** Draw the messages with one SVG path for each `family`, because there can be thousands. */
   messages() {
     const line = (message) => {
       const [from, to] = [this.y(message.from), this.y(message.to)];
