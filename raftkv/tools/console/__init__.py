@@ -1,4 +1,14 @@
-"""A browser UI for any etcd v3 cluster. It reaches the cluster through `raftkv.client`; see docs/guides/console.md."""
+"""A browser UI for any etcd v3 cluster. It reaches the cluster through `raftkv.client`; see docs/guides/console.md.
+
+site       the web server, which exposes Python functions to the page as JSON calls
+overview   the call for the health of the members
+keys       the calls that browse, edit and watch keys
+tree       lists keys as folders
+values     converts keys and values to and from text
+listings   the calls for leases, locks, users and roles
+diagnosis  the calls for the Doctor and Space pages
+static/    the page itself, beginning with main.js
+"""
 
 from pathlib import Path
 
@@ -25,7 +35,15 @@ def connect(
     tls: ClientTls | None = None,
     objects: ObjectFormat | None = None,
 ) -> None:
-    """From now on, show the cluster that `client` reaches at `endpoints`. `objects` shows values as YAML."""
+    """Register the console's calls for a cluster, replacing those of an earlier `connect`.
+
+    Args:
+        site: the result of `console_pages`.
+        client: client of the cluster. The caller closes it.
+        endpoints: addresses that the overview prefers to the members' advertised URLs.
+        tls: TLS settings of `client`, for HTTP requests such as /metrics.
+        objects: shows stored objects as YAML; None: all values are shown as text or hexadecimal.
+    """
     keys, listings, diagnosis = KeyBrowser(client, objects), Listings(client), Diagnosis(client, tls)
     site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.save, keys.delete, keys.changes)
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)

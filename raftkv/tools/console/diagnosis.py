@@ -18,7 +18,7 @@ PROGRESS_SECONDS = 0.2
 
 
 class Diagnosis:
-    """Methods raise the client's errors."""
+    """Runs the analyses of `raftctl doctor` and `raftctl du` for the page. Methods may raise `ClientError`."""
 
     def __init__(self, client: AsyncClient, tls: ClientTls | None) -> None:
         self._client = client

@@ -19,7 +19,10 @@ BATCH_CHANGES = 10_000
 
 
 class KeyBrowser:
-    """Methods raise `SiteError` or the client's errors. Revision 0 is the current one."""
+    """Reads, edits and watches keys for the page.
+
+    In reads, revision 0 means the current revision. Methods may raise `SiteError` or `ClientError`.
+    """
 
     def __init__(self, client: AsyncClient, objects: ObjectFormat | None) -> None:
         self._client = client
@@ -49,7 +52,7 @@ class KeyBrowser:
                 return {"versions": versions, "end": "compacted"}
             if not found.items:
                 return {"versions": versions, "end": "created"}
-            # The mod revision itself may be compacted, so the page must ask for this version as it was found.
+            # `readAt` is the revision at which the page can read this version. Its mod revision may be compacted.
             versions.append(_version(found.items[0]) | {"readAt": found.revision})
             revision = found.items[0].revision - 1
         return {"versions": versions, "end": "more"}
@@ -61,7 +64,11 @@ class KeyBrowser:
         return await asyncio.to_thread(diff, old, new, self._objects)
 
     async def save(self, key: str, text: str, revision: int) -> None:
-        """Write a key if its mod revision is still `revision`; 0: if it does not exist. It keeps its lease."""
+        """Write a key if its mod revision is still `revision`; 0: if it does not exist. It keeps its lease.
+
+        Raises:
+            SiteError: the key has changed, or the text is invalid.
+        """
         stored = await self._client.get(key_bytes(key))
         if (stored.revision if stored else 0) != revision:
             raise _conflict(revision)
@@ -72,7 +79,11 @@ class KeyBrowser:
             raise _conflict(revision) from None
 
     async def delete(self, key: str, revision: int) -> None:
-        """Delete a key if its mod revision is still `revision`."""
+        """Delete a key if its mod revision is still `revision`.
+
+        Raises:
+            SiteError: the key has changed.
+        """
         try:
             await self._client.delete(key_bytes(key), if_revision=revision)
         except Conflict:
@@ -85,7 +96,8 @@ class KeyBrowser:
             while True:
                 events = (await watch.next_batch()).events
                 await asyncio.sleep(BATCH_SECONDS)
-                # An error stays with the watch, and is raised after these changes have been sent.
+                # Send the changes collected so far even if the watch fails. The next `next_batch` raises the error
+                # again.
                 with contextlib.suppress(ClientError):
                     while len(events) < BATCH_CHANGES and await watch.wait(0):
                         events += (await watch.next_batch()).events

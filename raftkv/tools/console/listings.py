@@ -16,7 +16,10 @@ SHOWN_KEYS = 3
 
 
 class Listings:
-    """Methods raise the client's errors. IDs are hexadecimal text, because JavaScript's numbers have only 53 bits."""
+    """Lists leases, locks, users and roles for the page. Methods may raise `ClientError`.
+
+    IDs are hexadecimal text, because JavaScript's numbers have only 53 bits.
+    """
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client

@@ -10,12 +10,15 @@ from raftkv.tools.console.site import Json
 from raftkv.tools.doctor import pages
 
 PROBE_SECONDS = 2.0
-"""Time limit for each question to a member, so that a dead one does not hide the others."""
+"""Time limit for each request to a member, so that a dead member does not hold up the whole overview."""
 _ALARM = re.compile(r"alarm:\s*(\w+)")
 
 
 class Overview:
-    """Asks every member, at one of `endpoints` if possible: advertised URLs often do not work through a tunnel."""
+    """Collects the status of every member for the Overview page.
+
+    It prefers `endpoints` to the members' advertised URLs, which often do not work through a tunnel.
+    """
 
     def __init__(self, client: AsyncClient, endpoints: list[str], tls: ClientTls | None) -> None:
         self._client = client
@@ -23,7 +26,7 @@ class Overview:
         self._tls = tls
 
     async def overview(self) -> list[Json]:
-        """Return the members by name.
+        """Return the status of each member, sorted by name.
 
         Raises:
             ClientError: no member responds.
@@ -74,6 +77,6 @@ def _status(status: Status) -> Json:
         "size": status.db_size,
         "inUse": status.db_size_in_use,
         "quota": status.db_size_quota,
-        # The Alarm RPC would append an entry to the log each time.
+        # Parse the alarms from Status, because each Alarm RPC would append an entry to the Raft log.
         "alarms": _ALARM.findall(" ".join(status.errors)),
     }

@@ -55,7 +55,7 @@ class SiteError(Exception):
 
 
 class Site:
-    """An ASGI application."""
+    """An ASGI application that serves static files, JSON calls and streams below a random token."""
 
     def __init__(self) -> None:
         self.token = secrets.token_urlsafe(24)
@@ -78,7 +78,10 @@ class Site:
         self._calls |= {f"api/{function.__name__}": function for function in functions}
 
     def ticket(self) -> str:
-        """Return a path segment that redirects to the token once. Other users can read a browser's command line."""
+        """Return a single-use path segment that redirects to the URL with the token.
+
+        The browser is started with this instead of the token, because other users can read its command line.
+        """
         self._ticket = secrets.token_urlsafe(24)
         return self._ticket
 

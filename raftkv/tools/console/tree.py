@@ -1,8 +1,8 @@
 """Lists one level of the key space as a tree, without reading the keys below that level.
 
-The API has no folders. The listing reads a few keys, and when they end inside a folder, it counts that folder and
-continues after it. etcd counts all keys of a range even if the request has a limit, so most requests cover only the
-keys that begin like the last two children.
+The API has no folders, so a folder here is a prefix that ends with a slash. The listing reads a few keys. If the last
+one is inside a folder, it counts that folder's keys and skips past them. etcd counts all keys of a range even if the
+request has a limit, so most requests are narrowed to the common prefix of the last two children.
 """
 
 import time
@@ -16,11 +16,11 @@ from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.protocol.prefix import prefix_end
 
 PAGE_KEYS = 100
-"""Limit of one request, and the number of children after which a page ends."""
+"""Maximum number of keys in one response, and the number of children after which a page ends."""
 PAGE_SECONDS = 0.1
 """Time after which a page ends, so that the browser can show it."""
 MAX_DESCENT = 8
-"""Depth up to which a page includes that of its only folder."""
+"""Depth of a prefix, in slashes, from which `TreePage.inner` is no longer filled in."""
 
 
 class TreePage(NamedTuple):
@@ -38,15 +38,19 @@ class TreePage(NamedTuple):
 async def list_children(
     client: AsyncClient, prefix: bytes, start: bytes = b"", known: RangeResponse | None = None
 ) -> TreePage:
-    """Return the children of `prefix` in key order, beginning at the key `start`.
+    """Return a page of the folders and keys directly below a prefix, in key order.
 
-    `known` is the response to the first request, if the caller has it.
+    Args:
+        client: client of the cluster.
+        prefix: the prefix to list; empty: the top level.
+        start: `TreePage.next` of the previous page; empty for the first page.
+        known: the response to the first Range request, if the caller already has it.
 
     Raises:
         ClientError: a request fails.
     """
 
-    # `keys` and `count` of the client take a prefix, but this must skip from one folder to the next.
+    # Use raw Range requests: `keys` and `count` of the client take a prefix, but skipping a folder needs a range.
     async def read(key: bytes, range_end: bytes) -> RangeResponse:
         request = RangeRequest(key=key, range_end=range_end, limit=PAGE_KEYS, keys_only=True, revision=revision)
         return await client.call(rpcs.RANGE, request)
@@ -75,10 +79,10 @@ async def list_children(
             if before:
                 children[last] = await count(prefix + last, cursor)
             else:
-                # The first folder often holds all keys, so the rest is faster to count.
+                # The first folder often holds all keys, so it is faster to count those after it and subtract.
                 children[last] = found.count - await count(cursor, end)
             if not before and children[last] == found.count:
-                # The folder has the same keys, so etcd need not count them again.
+                # All keys are in this folder. List it from the same response, so that etcd need not count them again.
                 descend = not start and prefix.count(b"/") < MAX_DESCENT
                 inner = await list_children(client, prefix + last, known=found) if descend else None
                 return TreePage(children, b"", revision, inner)

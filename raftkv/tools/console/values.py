@@ -36,7 +36,11 @@ def key_text(key: str | bytes) -> str:
 
 
 def key_bytes(text: str) -> bytes:
-    """Return the key for a result of `key_text`."""
+    """Return the key for a result of `key_text`.
+
+    Raises:
+        SiteError: a character is above U+00FF.
+    """
     try:
         return text.encode("latin-1")
     except UnicodeEncodeError:
@@ -84,7 +88,7 @@ def diff(old: bytes | None, new: bytes | None, objects: ObjectFormat | None) -> 
     shown = {value: show(value, objects) for value in values}
     texts = {value: text for value, (_, text) in shown.items()}
     formatted = {value: text for value in values if shown[value][0] != "yaml" and (text := formatted_json(value))}
-    # Formatting would hide the difference between values that differ only in their spaces.
+    # Compare formatted JSON only if all values are JSON, and formatting does not hide a difference in whitespace.
     if len(set(formatted.values())) == len(texts):
         texts = formatted
     before, after = ([] if value is None else texts[value].split("\n") for value in (old, new))
@@ -92,7 +96,7 @@ def diff(old: bytes | None, new: bytes | None, objects: ObjectFormat | None) -> 
 
 
 def parse(text: str, stored: bytes, objects: ObjectFormat | None) -> bytes:
-    """Return the value for an edited text of `stored`.
+    """Convert edited text back to bytes. The text is in the form that `show` chose for the value `stored`.
 
     Raises:
         SiteError: the text is invalid.

@@ -21,7 +21,7 @@ export function valueBlock({ form, text }) {
   });
 }
 
-/** `lines` are those of a unified diff. */
+/** Return an element that shows the lines of a unified diff. */
 export function diffBlock(lines) {
   if (lines.length === 0) return html("p.empty", "The values are the same.");
   return block("Difference", lines, (line) => html(DIFF_TAGS[line[0]], line, "\n"));

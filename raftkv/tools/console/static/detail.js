@@ -24,14 +24,14 @@ export class KeyDetail {
     this.load(revision).then(() => revision && this.versions.length && this.compare(...this.versions));
   }
 
-  /** Reads take turns, so that an old response never replaces a newer one. */
+  /** Queue a `read` after the earlier ones, so that an old response never replaces a newer one. */
   load(revision = null) {
     this.stale = false;
     this.reading = this.reading.then(() => this.read(revision)).catch(this.report);
     return this.reading;
   }
 
-  /** Read the value, and the history up to `revision`. 0: up to now; null: the same, if the value has changed. */
+  /** Read the value, and the history up to `revision`. 0: up to now; null: like 0, but only if the value has changed. */
   async read(revision) {
     const { key, current: previous } = this;
     this.current = await call("value", { key });

@@ -53,7 +53,7 @@ function patch(node, wanted) {
 
 export const button = (label, onclick, attributes) => html("button", { type: "button", onclick, ...attributes }, label);
 
-/** `tone` is good, warn, bad, info or empty. */
+/** A small coloured label. `tone` is good, warn, bad, info or empty. */
 export const badge = (text, tone = "") => html(`span.badge.${tone}`, text);
 
 /** A titled section. `tools` appear beside the title. */

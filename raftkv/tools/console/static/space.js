@@ -20,7 +20,7 @@ export function spacePage({ query, signal, report }) {
     measuring?.abort();
     const current = (measuring = new AbortController());
 
-    // A stream would start afresh after its end, or after an error.
+    // Abort the stream once it ends or fails, because `subscribe` would restart it.
     function fail(error) {
       if (current.signal.aborted) return;
       report(error);
