@@ -1,5 +1,12 @@
-"""What `raftctl doctor`, `raftctl du` and the console find out about a cluster of raftkv or etcd. It only reads.
+"""Read-only diagnosis of a raftkv or etcd cluster, for `raftctl doctor`, `raftctl du` and the console.
 
-`gather` observes the members and returns `facts`. `rules` judges these without I/O, and returns a `report` with
-`remedies`. `usage` adds up keys and bytes by prefix. See docs/guides/troubleshooting.md.
+facts     the observations, as plain data
+gather    collects the facts; `pages` fetches /metrics, /readyz and certificates for it
+rules     turns facts into a report without I/O, using `availability`, `repairs`, `data`, `speed` and `backups`
+report    the findings, and the measurements of each member
+remedies  all the advice that a finding can give
+wording   formats numbers and lists
+usage     adds up keys and bytes by prefix
+
+See docs/guides/troubleshooting.md.
 """

@@ -31,8 +31,8 @@ def has_quorum(facts: Facts) -> bool:
 
 
 def _only_hidden(facts: Facts, one: MemberFacts) -> bool:
-    """Return whether a member that does not respond here still talks to the others."""
-    # A member that failed during the observation has also sent messages.
+    """Return whether a member is unreachable from this machine, but still sends Raft messages to its peers."""
+    # Exclude a member that responded at first: it may have sent its messages before it failed.
     return not one.seen.samples and not one.seen.before and bool(facts.listeners(one))
 
 
@@ -45,7 +45,7 @@ def quorum(facts: Facts) -> Iterator[Finding]:
     if has_quorum(facts):
         return
     if facts.unlisted:
-        # The others may be healthy, so a restore must not be suggested.
+        # Do not suggest a restore: the members that were not among the endpoints may be healthy.
         summary = "No given endpoint serves writes or linearizable reads. The cluster may have lost its quorum."
         evidence = [f"The member list is not available ({facts.unlisted}), so only the given endpoints were asked."]
         advice = advise(Remedy.ASK_ALL)
@@ -82,7 +82,7 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
             summary = f"Member {name} was added, but has never started."
             yield Finding("warning", "not-started", [name], summary, evidence, advice, commands)
             continue
-        # A proxy in front of a dead member closes the connection, which the client explains with TLS.
+        # Drop the client's hint about TLS: a proxy in front of a dead member also closes the connection.
         evidence = [f"{seen.endpoint or name}: {seen.error.partition(': if it uses TLS')[0]}."]
         if _only_hidden(facts, one):
             evidence.append(f"{listed(other.name for other in facts.listeners(one))} received its Raft messages.")
@@ -150,7 +150,7 @@ def membership(facts: Facts) -> Iterator[Finding]:
             summary = f"{one.name} is a learner: it does not vote, and serves no linearizable reads."
             commands = [f"raftctl member promote {one.member.id:x}"]
             yield Finding("note", "learner", [one.name], summary, [], advise(Remedy.PROMOTE), commands)
-    # The status has the version of etcd, which is the same in all versions of raftkv.
+    # Prefer the versions in the metrics: Status reports an etcd version, which is the same for all versions of raftkv.
     published = {one.name: one.seen.published_version for one in facts.members if one.seen.published_version}
     versions = published or {one.name: one.seen.status.version for one in facts.members if one.seen.status}
     if len(set(versions.values())) > 1:
@@ -160,7 +160,8 @@ def membership(facts: Facts) -> Iterator[Finding]:
         summary = "The members run different versions."
         yield Finding("note", "versions", [], summary, evidence, advise(Remedy.FINISH_UPGRADE))
     for seen in facts.strangers:
-        # An endpoint that is silent may be another name of a member that was reported already.
+        # Report a silent endpoint only if all members respond. Otherwise it may be an alias of a member that is already
+        # reported as down.
         if seen.id or all(one.seen.responds for one in facts.members):
             evidence = [
                 f"Member {seen.id:x} responds there, and is not in the member list." if seen.id else f"{seen.error}."

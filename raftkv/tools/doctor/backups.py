@@ -41,7 +41,7 @@ def old_backup(facts: Facts) -> Iterator[Finding]:
 
 
 def members_without_backup(facts: Facts) -> Iterator[Finding]:
-    """Report members that would not archive as leaders, although others do."""
+    """Report members that lack --backup-url although others have it. Archiving stops while such a member leads."""
     started = [one for one in facts.members if one.seen.is_raftkv and not one.seen.absent]
     archiving = [one.name for one in started if _AGE in one.seen.after]
     others = [one.name for one in started if _AGE not in one.seen.after]
@@ -55,7 +55,10 @@ def members_without_backup(facts: Facts) -> Iterator[Finding]:
 
 
 def _witness(facts: Facts) -> MemberFacts | None:
-    """Return the member that knows most about the archive. A member that is cut off knows nothing recent."""
+    """Return the member whose backup metrics to trust: the leader, or the serving member with the highest age.
+
+    Members that serve no reads are ignored, because they may be cut off and have stale metrics.
+    """
     if facts.leader and _AGE in facts.leader.seen.after:
         return facts.leader
     informed = [one for one in facts.members if one.seen.serves and _AGE in one.seen.after]

@@ -16,7 +16,7 @@ NEARLY_FULL = 0.8
 FREE_BYTES = 128 << 20
 """Unused space in a store that is worth a defragmentation, if it is also more than half of the store."""
 NEVER_COMPACTED, NOT_COMPACTED = 100_000, 1_000_000
-"""Number of retained revisions that is reported if there has been no compaction, and if there has been one."""
+"""Retained revisions that cause a warning: for a store that was never compacted, and for any other store."""
 KEPT_REVISIONS = 1000
 """Number of revisions that a suggested compaction leaves for watchers."""
 _SHRINK_OR_RAISE = (Remedy.COMPACT, Remedy.DELETE_KEYS, Remedy.RAISE_QUOTA)
@@ -38,7 +38,10 @@ def size_bytes(seen: Observation) -> int | None:
 
 
 def _alarmed(facts: Facts, kind: str) -> set[int]:
-    """Return the IDs in the alarms of a kind. A member that is cut off may still have alarms that were cleared."""
+    """Return the IDs of the members that have an alarm of this kind.
+
+    If there is a leader, only its list counts, because a member that is cut off may still list cleared alarms.
+    """
     asked = [facts.leader] if facts.leader else facts.members
     return {member for one in asked for member, found in one.seen.alarms if found == kind}
 
@@ -129,7 +132,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
         return
     compacted = max(0, int(seen.after.total("etcd_debugging_mvcc_compact_revision")))
     keys, retained = seen.after.total("etcd_debugging_mvcc_keys_total"), seen.status.revision - compacted
-    # Revisions that only created keys are not history that a compaction could remove.
+    # Also require two revisions per key, because a compaction cannot remove those that only created keys.
     if retained >= max(NOT_COMPACTED if compacted else NEVER_COMPACTED, 2 * keys):
         yield Finding(
             "warning",
@@ -148,7 +151,8 @@ def _fingerprints(seen: Observation) -> Iterator[tuple[Hashable, str]]:
         found = seen.hash
         position = (found.revision, max(found.compact_revision, 0), seen.status.version.rpartition(".")[0])
         yield position, f"the hash {found.hash} at revision {found.revision:,}"
-    # Status does not read its two numbers at one instant, so they belong together only if neither has changed.
+    # Status does not read the applied index and the revision atomically, so use the pair only if neither changed during
+    # the observation.
     states = {(one.status.raft_applied_index, one.status.revision) for one in seen.samples}
     if len(seen.samples) > 2 and len(states) == 1 and seen.serves:
         index, revision = states.pop()
@@ -200,7 +204,8 @@ def _differs(facts: Facts, suspects: list[MemberFacts], evidence: list[str], *, 
             advice = advise(Remedy.RESTART_TO_REPAIR, Remedy.REPLACE_UNREPAIRED)
         commands += ["raftctl alarm disarm"] * (alarmed and quorum)
     else:
-        # A replaced member would copy the leader, which may be wrong. And without the alarm, clients would read it.
+        # Advise neither replacing members nor disarming the alarm. A replaced member would copy the leader's data,
+        # which may be wrong, and without the alarm clients would read that data.
         summary = "The members have different data, and it is not clear which is right."
         advice = advise(Remedy.RESTORE_CHOSEN)
         commands = [

@@ -9,7 +9,7 @@ from raftkv.client._core.cluster import KeyHash
 from raftkv.tools.doctor.pages import MetricsPage
 
 MIN_READS = 5
-"""Number of reads from which the fastest one says something about a link."""
+"""Minimum number of successful reads needed to estimate the latency of a link from the fastest one."""
 CA_CERTIFICATE = "CA certificate"
 """The `Certificate.use` of the authority that the client trusts."""
 NEEDS_ROOT = "only a user with the role root may request hashes"
@@ -58,7 +58,7 @@ class Observation:
     after: MetricsPage = field(default_factory=MetricsPage)
     """The metrics at the end. Those at the beginning are `before`."""
     unready: list[str] = field(default_factory=list)
-    """The reasons that /readyz gives, apart from its linearizable read."""
+    """Reasons for the failed checks of /readyz, excluding the check `linearizable_read`."""
     hash: KeyHash | None = None
     certificates: list[Certificate] = field(default_factory=list)
 
@@ -69,19 +69,22 @@ class Observation:
 
     @property
     def id(self) -> int:
-        """ID of the member; 0: unknown. The metrics have it even if no quorum is left to log in."""
+        """ID of the member; 0: unknown. Falls back to /metrics, which needs no login and therefore no quorum."""
         if self.status:
             return self.status.member_id
         return next((int(labels["server_id"], 16) for labels, _ in self.after.samples("etcd_server_id")), 0)
 
     @property
     def responds(self) -> bool:
-        """Whether the process responded at the end, to anything."""
+        """Whether the process answered /metrics or Status at the end of the observation."""
         return bool(self.after or (self.samples and not self.error))
 
     @property
     def absent(self) -> bool:
-        """Whether a member of raftkv ran without its data at the end. Its metrics then lack its ID."""
+        """Whether a raftkv member was running without its data at the end: starting, repairing or rejoining.
+
+        In these states, its metrics lack the member ID.
+        """
         return "raftkv_member_state" in self.after and "etcd_server_id" not in self.after
 
     @property
@@ -106,17 +109,23 @@ class Observation:
 
     @property
     def waits_for_space(self) -> bool:
-        """Whether a lack of disk space keeps the member from following the log. A damaged one may still follow it."""
+        """Whether a lack of disk space keeps the member from following the log.
+
+        A member that lacks space only for a repair may still follow the log with its damaged store.
+        """
         return bool(self.missing_bytes) and (self.absent or set(self.missing_bytes) != {"repair"})
 
     @property
     def drain_evidence(self) -> list[str]:
-        """The evidence that the member sends its clients to the others; empty if it does not."""
+        """A line for `Finding.evidence` if the member is draining its clients; otherwise empty."""
         return ["It drains its clients to the other members."] if self.after.total("raftkv_draining_clients") else []
 
     @property
     def serves(self) -> bool:
-        """Whether a read succeeded in the second half. One failure may only be an election."""
+        """Whether the member serves linearizable reads.
+
+        One success in the second half of the reads is enough, because a failure may only be due to an election.
+        """
         return self.responds and not self.absent and any(not read.error for read in self.reads[len(self.reads) // 2 :])
 
     @property
@@ -140,7 +149,7 @@ class Observation:
 
     @property
     def alarms(self) -> set[tuple[int, str]]:
-        """The member ID and the kind of each alarm. The Alarm RPC would append an entry to the log."""
+        """The member ID and kind of each alarm. They come from Status, because the Alarm RPC writes to the log."""
         found = _ALARM.findall(" ".join(self.status.errors)) if self.status else []
         return {(int(member), kind) for member, kind in found}
 
@@ -170,13 +179,13 @@ class Facts:
     seconds: float
     """Length of the observation."""
     now: float
-    """Unix time at its end."""
+    """Unix time at the end of the observation."""
     unlisted: str = ""
     """Why no member list was available. Each given endpoint then stands for a member."""
     strangers: list[Observation] = field(default_factory=list)
     """Given endpoints at which no member of this cluster responded."""
     certificates: list[Certificate] = field(default_factory=list)
-    """Those of the client."""
+    """The client's own certificate and CA certificate."""
     unhashed: str = ""
     """Why the hashes of the members were not requested, or not all were returned."""
 

@@ -1,4 +1,4 @@
-"""Observes all members at the same time, so that one that hangs costs a single timeout and hides no other."""
+"""Collects the facts. Members are observed concurrently, so that a hung member does not hold up the others."""
 
 import asyncio
 import contextlib
@@ -33,7 +33,7 @@ OBSERVE_SECONDS = 3.0
 ROUNDS = 7
 """Number of Status calls and of reads for each member, spread over the observation."""
 HASHED_BYTES = 64 << 20
-"""Size up to which stores are hashed without being asked to. A hash reads every value."""
+"""Largest store that is hashed without --hash. Hashing is costly, because it reads every value."""
 _PASSING = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.DATA_LOSS, Code.UNKNOWN)
 """Codes of errors that come from the state of the cluster, and not from the caller's settings."""
 
@@ -42,7 +42,7 @@ class Observer:
     """Observes the cluster of a client. Each request may take the client's timeout."""
 
     def __init__(self, client: AsyncClient, tls: ClientTls | None) -> None:
-        """`tls` is what the client was created with."""
+        """`tls` must be the TLS settings of `client`. They are needed for HTTP requests and certificates."""
         self._client = client
         self._tls = tls
 
@@ -85,7 +85,10 @@ class Observer:
         return facts
 
     async def _members(self) -> tuple[list[Member], ClientError | None]:
-        """Return the members, or why they are unknown. Without a quorum nobody can log in, but /metrics still works."""
+        """Return the members, or an empty list and the error if the cluster is in no state to list them.
+
+        Such an error does not end the diagnosis: logging in needs a quorum, but /metrics works without one.
+        """
         try:
             return sorted(await self._client.admin.members(), key=lambda member: member.name), None
         except ClientError as error:
@@ -95,7 +98,10 @@ class Observer:
             return [], error
 
     def _endpoint_of(self, member: Member) -> str:
-        """Return the advertised endpoint to use; empty if there is none. A token never leaves TLS."""
+        """Return the advertised endpoint at which to observe a member; empty if none is usable.
+
+        If all given endpoints use TLS, this one must too, so that the auth token is never sent unencrypted.
+        """
         given, usable = self._client.endpoints, []
         for url in member.client_urls:
             with contextlib.suppress(ValueError):
@@ -161,7 +167,7 @@ class Observer:
         return first is not None or bool(seen.after)
 
     async def _hash(self, serving: Sequence[Observation], *, hash_all: bool) -> str:
-        """Request the hashes at a revision that all have applied. Return why some are missing, if so."""
+        """Store each member's hash at a revision that all have applied. Return why hashes are missing, if any are."""
         statuses = [one.status for one in serving if one.status]
         if len(statuses) < 2:
             return ""
@@ -182,7 +188,7 @@ class Observer:
         return next(filter(None, await asyncio.gather(*map(ask, serving))), "")
 
     async def _peer_certificates(self, member: Member) -> list[Certificate]:
-        # With TLS 1.3, a server sends its certificate before it refuses a client that has none.
+        # No client certificate is needed: with TLS 1.3, a server sends its own before it refuses the client.
         urls = [url for url in member.peer_urls if url.startswith(HTTPS)]
         return await self._certificates("peer certificate", urls[:1], ClientTls())
 
@@ -201,13 +207,14 @@ class Observer:
                 if file:
                     chain = x509.load_pem_x509_certificates(Path(file).read_bytes())
                     validities = [_validity(use, str(file), one) for one in chain]
-                    # A chain needs all its certificates. A bundle may keep a CA that was replaced.
+                    # A chain expires with its earliest certificate. For a CA bundle take the latest, because the bundle
+                    # may still contain a CA that was replaced.
                     found.append((max if file is tls.ca else min)(validities, key=lambda one: one.ends))
         return found
 
 
 def _url(endpoint: str) -> str:
-    # With TLS settings, the client would take host:port for https://.
+    # Make http:// explicit, because a client with TLS settings treats a bare host:port as https://.
     return endpoint if endpoint.startswith((HTTPS, "unix:")) else f"http://{endpoint}"
 
 

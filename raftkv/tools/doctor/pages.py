@@ -39,7 +39,14 @@ class MetricsPage:
 
 
 async def get(endpoint: str, path: str, tls: ClientTls | None, seconds: float) -> str | None:
-    """Return the body of a page, whatever its HTTP status; empty if the connection fails, and None after `seconds`."""
+    """Return the body of a page, whatever its HTTP status; empty if the connection fails, and None on a timeout.
+
+    Args:
+        endpoint: client endpoint of the member.
+        path: path and query, such as /metrics.
+        tls: TLS settings; None: use TLS only for an https:// endpoint.
+        seconds: time limit for connecting and reading together.
+    """
     try:
         async with asyncio.timeout(seconds):
             reader, writer, host = await _connect(endpoint, tls)

@@ -33,7 +33,8 @@ def shortened_logs(facts: Facts) -> Iterator[Finding]:
     """Report members that may have lost acknowledged entries, and the election that waits because of them."""
     missing = [one for one in voters(facts) if one.seen.absent or not (one.seen.responds or works(facts, one))]
     present = [one for one in voters(facts) if one not in missing]
-    # Accepting a loss is dangerous, so it is suggested only where it leads to a leader.
+    # Accepting a loss is dangerous, so suggest it only if it would allow an election: a majority is present, but only
+    # when the recovering members are counted.
     majority = len(voters(facts)) // 2 + 1
     waits = not has_quorum(facts) and sum(not one.seen.recovering for one in present) < majority <= len(present)
     learners = [one.name for one in facts.members if one.member.is_learner and not one.seen.responds]

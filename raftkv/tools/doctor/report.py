@@ -23,7 +23,7 @@ class Finding:
     evidence: list[str]
     advice: Advice
     commands: list[str] = field(default_factory=list)
-    """Commands that follow the advice, in order."""
+    """Shell commands that carry out the advice, in order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,14 +32,14 @@ class MemberReport:
 
     name: str
     id: str
-    """Hexadecimal."""
+    """The member ID in hexadecimal."""
     endpoint: str
     role: str
     """leader, follower or learner; empty: unknown."""
     severity: Severity | None
-    """That of its worst problem; None: it has none."""
+    """Severity of the member's worst problem; None: it has no problem."""
     state: str
-    """The code of that problem, or "healthy"."""
+    """`Finding.code` of the member's worst problem, or "healthy"."""
     read_seconds: float | None
     """Duration of the fastest linearizable read."""
     sync_seconds: float | None

@@ -1,4 +1,4 @@
-"""Judges what was observed. It has no I/O and no clock, so equal facts give equal reports."""
+"""Applies all rules to the facts. Rules use neither I/O nor a clock, so equal facts give equal reports."""
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
@@ -12,7 +12,7 @@ from raftkv.tools.doctor.wording import duration, listed, plural
 EXPIRY_SECONDS = 30 * 86400
 """Time before its expiry from which a certificate is reported."""
 EXPIRY_SHARE = 0.2
-"""The same as a share of its lifetime, if that is less. Short-lived certificates are renewed late by design."""
+"""Cap on `EXPIRY_SECONDS`, as a share of a certificate's lifetime. Short-lived ones are renewed late by design."""
 
 
 def certificates(facts: Facts) -> Iterator[Finding]:
@@ -69,7 +69,7 @@ RULES = (
     availability.membership,
     blind_spots,
 )
-"""Causes come before their effects, because the first problem of a member is shown as its state."""
+"""All rules. Causes come before their effects, because the first of a member's worst problems becomes its state."""
 
 
 def judge(facts: Facts) -> Report:
@@ -87,7 +87,7 @@ def judge(facts: Facts) -> Report:
     elif not facts.unlisted:
         # A recovering member cannot help to replace a leader that has failed.
         electors = sum(availability.works(facts, one) and not one.seen.recovering for one in voters)
-        # A read has proved that there is a quorum, even if fewer voters are known to work.
+        # Clamp at 0: a read has proved that there is a quorum, even if fewer voters are known to work.
         tolerated = max(0, electors - (len(voters) // 2 + 1))
         more = "more " if working < len(voters) else ""
         failures = plural(tolerated, f"{more}failure") if tolerated else f"no {more}failures"

@@ -23,7 +23,7 @@ MIN_SYNC_SECONDS = 0.5
 LAG_SECONDS = 1.0
 """Time after its commit by which every member should have applied an entry."""
 ELECTIONS, ELECTION_SECONDS = 4, 900.0
-"""Number of leader changes that is too many for this time."""
+"""Rate of leader changes that causes a warning: `ELECTIONS` in `ELECTION_SECONDS`."""
 MAX_HEARTBEAT_MS = 5000
 """Longest heartbeat interval that is suggested: a tenth of the longest election timeout that members accept."""
 
@@ -88,7 +88,10 @@ def disks(facts: Facts) -> Iterator[Finding]:
 
 
 def _entries_behind(seen: Observation, leader: Observation) -> int:
-    """Return how many entries a member lacks that were committed long enough ago; 0 unless it always lacked some."""
+    """Return how many entries a member has not applied `LAG_SECONDS` after the leader committed them.
+
+    Only a persistent lag counts: the result is 0 unless at least two samples can be judged, and all of them lag.
+    """
     behind = []
     for sample in seen.samples:
         due = [one.status.raft_index for one in leader.samples if one.time + one.seconds <= sample.time - LAG_SECONDS]
@@ -124,7 +127,7 @@ def _peer_seconds(seen: Observation) -> float:
 
 
 def _load_seconds(facts: Facts) -> float:
-    """Return how much of a round trip may be due to busy processors. They delay Status as much as a Raft message."""
+    """Estimate the part of a round trip that is due to CPU load, which delays Status as much as a Raft message."""
     typical = [
         median(sample.seconds for sample in one.seen.samples)
         for one in facts.members
@@ -141,7 +144,8 @@ def links(facts: Facts) -> Iterator[Finding]:
     def waits_for_disk(seen: Observation) -> bool:
         return bool(seen.stalled or _slow_now(seen) or _entries_behind(seen, leader.seen))
 
-    # A round trip within the heartbeat interval is intended. etcd does not report its interval.
+    # Accept a round trip up to the configured heartbeat interval. etcd does not report its interval, so the default is
+    # assumed.
     limit = max(SLOW_SECONDS, leader.seen.after.total("raftkv_heartbeat_interval_seconds")) + _load_seconds(facts)
     for one in facts.members:
         seconds = _peer_seconds(one.seen) - (0 if one is leader else _peer_seconds(leader.seen))
@@ -150,7 +154,7 @@ def links(facts: Facts) -> Iterator[Finding]:
             continue
         other = "a majority" if one is leader else f"the leader, {leader.name},"
         evidence = [f"Even its fastest linearizable read waited {duration(seconds)} for that round trip."]
-        # A quarter more, rounded up to 100 ms, so that jitter does not bring the finding back.
+        # Suggest 1.25 round trips, rounded up to 100 ms, so that jitter does not bring the finding back.
         heartbeat = min(100 * math.ceil(12.5 * seconds), MAX_HEARTBEAT_MS)
         # The timeout is raised first, because followers with the old one would not wait for the rarer heartbeats.
         advice = advise(Remedy.FASTER_LINK, Remedy.FIT_TIMERS, election=10 * heartbeat, heartbeat=heartbeat)
@@ -161,13 +165,13 @@ def links(facts: Facts) -> Iterator[Finding]:
 
 
 def elections(facts: Facts) -> Iterator[Finding]:
-    """Report frequent changes of the leader. An old series of them ceases to count as the members keep running."""
+    """Report frequent leader changes. Their count is judged against uptime, so an old burst stops counting."""
     name = "etcd_server_leader_changes_seen_total"
     found: list[tuple[Severity, str]] = []
     for one in facts.members:
         metrics = one.seen.after
         started = metrics.total("process_start_time_seconds")
-        # The first leader that a member sees is counted too.
+        # Subtract 1, because the metric also counts the first leader that a member sees.
         changes, uptime = metrics.total(name) - 1, max(0.0, facts.now - started)
         if (recent := one.seen.increase(name)) >= max(2, ELECTIONS * facts.seconds / ELECTION_SECONDS):
             found.append(("warning", f"{one.name} saw {recent:.0f} new leaders within {facts.seconds:g} s."))

@@ -19,7 +19,7 @@ BATCH_KEYS = 256
 
 @dataclass(slots=True)
 class Usage:
-    """The keys with one prefix, or a single key."""
+    """The number and size of the keys with one prefix, or the size of a single key."""
 
     prefix: bytes
     keys: int = 0
@@ -30,7 +30,7 @@ class Usage:
     children: list["Usage"] = field(default_factory=list)
     """The largest entries one level down, the largest first."""
     omitted: int = 0
-    """Number of smaller entries. They count in the sums."""
+    """Number of smaller entries left out of `children`. They still count in `keys`, `size` and `history`."""
 
     def rest(self) -> "Usage":
         """Return the sums of the omitted entries."""
@@ -40,7 +40,11 @@ class Usage:
 
 
 class Tally:
-    """Takes keys in ascending order. It keeps only the entries that it may list, however many keys there are."""
+    """Builds a tree of `Usage` from keys that are added in ascending order.
+
+    It lists `depth` levels below `prefix`, and the `top` largest children of each entry. It discards the other entries
+    as it goes, so its memory does not grow with the number of keys.
+    """
 
     def __init__(self, prefix: bytes, depth: int = DEPTH, top: int = TOP) -> None:
         self.prefix = prefix
@@ -52,7 +56,14 @@ class Tally:
         """The entries that contain the last key, outermost first."""
 
     def add(self, key: bytes, size: int, history: int = 0, *, exists: bool = True) -> None:
-        """Count a key, whose name and value have `size` bytes together."""
+        """Count a key towards each of its prefixes.
+
+        Args:
+            key: a key that begins with `prefix`, and sorts after all keys added so far.
+            size: bytes of the current key and value together.
+            history: bytes of its earlier versions.
+            exists: False for a deleted key, which has only history.
+        """
         end, level = len(self.prefix), 1
         while level <= self._depth and end < len(key):
             # A leading slash is not a level of its own.
@@ -68,7 +79,7 @@ class Tally:
         innermost.history += history
 
     def result(self) -> Usage:
-        """Return the usage of the prefix, after the last key."""
+        """Return the usage of the whole prefix. Call this after adding the last key."""
         self._close(1)
         return self._trim(self._open[0])
 
@@ -96,8 +107,8 @@ async def scan(client: AsyncClient, tally: Tally) -> AsyncGenerator[tuple[int, i
         Compacted: that revision was compacted meanwhile.
         ClientError: a request failed.
     """
-    # etcd visits every key of a range to count them, even if the request has a limit. So long pages of keys come first,
-    # and divide the prefix into short ranges whose values are read without a limit.
+    # etcd counts every key of a range even if the request has a limit, so many small pages would be slow. List only the
+    # keys in large pages, and use them to read the values in short ranges that need no limit.
     first, end = key_range(None, prefix=tally.prefix)
     pages = Pages(RangeRequest(key=first, range_end=end, keys_only=True))
     done, total, batch = 0, 0, 1
