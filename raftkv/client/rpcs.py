@@ -35,7 +35,14 @@ class Rpc(Generic[Q, A]):
 def etcd_rpc(
     method: str, request: type[Q], response: type[A], repeatable: bool = False, leader: bool = True
 ) -> Rpc[Q, A]:
-    """Describe a method of etcd's API, given as Service/Method."""
+    """Describe a method of etcd's API.
+
+    Args:
+        method: Service/Method, such as "KV/Range".
+        request, response: the classes of its messages.
+        repeatable: whether a request without a response may be sent again.
+        leader: whether a member without a leader should refuse the request immediately.
+    """
     return Rpc(f"/etcdserverpb.{method}", request, response, repeatable, leader)
 
 

@@ -83,15 +83,26 @@ class AsyncConnections:
         await self._follower.join()
 
     async def call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None) -> A:
-        """Make a unary call; with `endpoint`, only to that one."""
+        """Make a unary call.
+
+        Args:
+            rpc, request: the method and its message.
+            timeout: seconds for all attempts together; None: the client's timeout.
+            endpoint: the only endpoint to try; None: any.
+        """
         return await self._send(self._transport.call, rpc, request, self._attempts(rpc.repeatable, timeout, endpoint))
 
     async def call_stream(
         self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None
     ) -> AsyncGenerator[A, None]:
-        """Make a call whose response is a stream. `timeout` limits all of it; None: only the search for an endpoint.
+        """Make a call whose response is a stream.
 
         The call is not repeated after its first response, which the caller may have used.
+
+        Args:
+            rpc, request: the method and its message.
+            timeout: seconds for the whole stream; None: only the search for an endpoint is limited.
+            endpoint: the only endpoint to try; None: any.
         """
         attempts = self._attempts(rpc.repeatable, timeout, endpoint)
         deadline = math.inf if timeout is None else attempts.deadline
@@ -127,6 +138,10 @@ class AsyncConnections:
         self, target: str, rpc: Rpc[Q, A], token: str, deliver: Callable[[BidiStream[Q, A], A | StatusError], None]
     ) -> BidiStream[Q, A]:
         """Open a bidirectional stream to an endpoint that `connect` has returned.
+
+        Args:
+            target, token: the endpoint and the authentication token from `connect`.
+            rpc, deliver: as for `BidiStream`.
 
         Raises:
             StatusError: its channel was closed in the meantime.

@@ -38,7 +38,14 @@ def _keep(task: asyncio.Task[None]) -> asyncio.Task[None]:
 
 
 class BidiStream(Generic[Q, A]):
-    """A bidirectional stream. It passes each response to `deliver`, and then the status that it ended with."""
+    """A bidirectional stream that passes its responses to a callback.
+
+    Args:
+        channel: the channel to open it on.
+        rpc: the method to call.
+        metadata: gRPC metadata of the call.
+        deliver: called with the stream and each response, and finally with the status that ended the stream.
+    """
 
     def __init__(
         self,
@@ -167,7 +174,14 @@ class Transport:
             await channel.close()
 
     async def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
-        """Make a unary call."""
+        """Make a unary call.
+
+        Args:
+            target: an endpoint that was passed to `configure`.
+            rpc, request: the method and its message.
+            seconds: time limit of the call.
+            metadata: gRPC metadata of the call.
+        """
         call = object()
         try:
             while not gates.ASYNC.admits(call):
@@ -190,7 +204,14 @@ class Transport:
     async def read(
         self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
     ) -> AsyncGenerator[A, None]:
-        """Make a call whose response is a stream."""
+        """Make a call whose response is a stream.
+
+        Args:
+            target: an endpoint that was passed to `configure`.
+            rpc, request: the method and its message.
+            seconds: time limit of the whole stream.
+            metadata: gRPC metadata of the call.
+        """
         entry, call = object(), None
         try:
             while not gates.ASYNC.admits(entry):
@@ -219,7 +240,12 @@ class Transport:
         metadata: Metadata,
         deliver: Callable[[BidiStream[Q, A], A | StatusError], None],
     ) -> BidiStream[Q, A]:
-        """Open a bidirectional stream."""
+        """Open a bidirectional stream.
+
+        Args:
+            target: an endpoint that was passed to `configure`.
+            rpc, metadata, deliver: as for `BidiStream`.
+        """
         call = object()
         try:
             if not gates.ASYNC.admits(call):

@@ -61,7 +61,10 @@ def is_response(code: Code, message: str) -> bool:
 def explain(target: str, code: Code, message: str, *, certificate: bool = False) -> str:
     """Return why `target` could not be reached, with the remedy if there is a usual one.
 
-    `certificate` says whether the client has one of its own.
+    Args:
+        target: the endpoint that was tried.
+        code, message: the status that gRPC reported.
+        certificate: whether the client has a certificate of its own.
 
     Example:
         >>> explain("a:1", Code.UNAVAILABLE, "failed to connect to all addresses; last error: Connection refused")

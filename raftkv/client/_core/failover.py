@@ -83,7 +83,16 @@ class Attempts:
         timeout: float,
         dial_timeout: float = math.inf,
     ) -> None:
-        """`timeout` limits the call, `dial_timeout` each search for an endpoint. `only`: use no other endpoint."""
+        """Set the deadlines of a call.
+
+        Args:
+            rotation: the client's endpoints, shared by all its calls.
+            only: the only endpoint to try; None: any in `rotation`.
+            repeatable: whether a request without a response may be sent again.
+            now: time at which the call begins.
+            timeout: seconds for the whole call.
+            dial_timeout: seconds for each search for an endpoint.
+        """
         self._rotation = rotation
         self._only = only
         self._repeatable = repeatable
@@ -148,6 +157,11 @@ class Attempts:
 
     def call_failed(self, target: str, code: Code, message: str, now: float) -> float:
         """Record how a request failed. Return the seconds to wait before it is sent again.
+
+        Args:
+            target: the endpoint that was tried.
+            code, message: the status that gRPC reported.
+            now: time of the failure.
 
         Raises:
             ClientError: it must not be sent again.

@@ -50,7 +50,13 @@ def lease_id(lease: AnyLease) -> int:
 
 
 def put_request(scope: Scope[Any], key: AnyKey, value: object, lease: AnyLease) -> pb.PutRequest:
-    """Return the request that writes a key."""
+    """Return the request that writes a key.
+
+    Args:
+        scope: adds the namespace's prefix to the key, and encodes the value.
+        key, value: what to write, as the caller gave them.
+        lease: the lease to attach, or its ID; None: no lease.
+    """
     request = pb.PutRequest(key=scope.key(key), value=scope.encode(value))
     if lease is not None:
         request.lease = lease_id(lease)

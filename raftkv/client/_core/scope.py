@@ -40,6 +40,12 @@ def key_range(
 ) -> tuple[bytes, bytes]:
     r"""Return etcd's `key` and `range_end` for one key, for [key, end), or for all keys with a prefix.
 
+    Args:
+        key: the only key, or the first of the range; None if `prefix` is given.
+        end: exclusive end of the range; `NO_END`: the end of the namespace.
+        prefix: prefix of the keys, instead of `key` and `end`.
+        namespace: prefix to which the other arguments are relative.
+
     Raises:
         TypeError: there is neither a key nor a prefix, or there are both.
         ValueError: `end` is empty.

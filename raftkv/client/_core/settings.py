@@ -59,7 +59,16 @@ def configure(
     tls: ClientTls | None,
     follow_members: bool,
 ) -> Settings:
-    """Check the arguments of `Client`, which describes them and their errors."""
+    """Check the arguments of `Client`, which describes them and their errors.
+
+    Args:
+        endpoints: addresses of members; None: read them from the environment, with any missing login and TLS settings.
+        timeout: default seconds for a call.
+        dial_timeout: seconds for each search for an endpoint; None: no separate limit.
+        user, password, token: a login or an authentication token; empty: not given.
+        tls: TLS settings, whose files are read here to check them.
+        follow_members: whether to also use the endpoints that the members advertise.
+    """
     # Explicit endpoints may be another cluster, which must not receive the password from the environment.
     if endpoints is None:
         endpoints = _variable("ENDPOINTS") or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT

@@ -44,6 +44,15 @@ class MirrorView(Mapping[str, V]):
         revision: int,
         changed: int,
     ) -> None:
+        """Create a view. Programs get one from a mirror.
+
+        Args:
+            scope: prefix and codec of the mirrored keys.
+            base: entries by key, shared with earlier views.
+            recent: the changes since `base`; None marks a deleted key.
+            revision: revision of the store that the view shows.
+            changed: revision of the last change.
+        """
         self._scope = scope
         self._base = base
         """Shared with earlier views, so that a change does not copy all keys."""

@@ -55,6 +55,14 @@ class Holder(Generic[V]):
     """What is held, for messages."""
 
     def __init__(self, session: Session, scope: Scope[V], name: AnyKey, lease: Lease) -> None:
+        """Create a holder without sending a request. Programs get one from a lock, an election or a queue.
+
+        Args:
+            session: the client's session.
+            scope: prefix and codec of the namespace.
+            name: name of what is held. The holder's key is NAME/LEASE, with the lease ID in hexadecimal.
+            lease: the lease of that key.
+        """
         self._session = session
         # After a fork the session has other connections. The child must not use those for this holder.
         self._connections = session.connections

@@ -90,7 +90,14 @@ class _Channel:
 
 
 class BidiStream(Generic[Q, A]):
-    """A bidirectional stream. It passes each response to `deliver`, and then the status that it ended with."""
+    """A bidirectional stream that passes its responses to a callback.
+
+    Args:
+        channel: the channel to open it on.
+        rpc: the method to call.
+        metadata: gRPC metadata of the call.
+        deliver: called with the stream and each response, and finally with the status that ended the stream.
+    """
 
     def __init__(
         self,
@@ -207,7 +214,14 @@ class Transport:
             _close([channel], _CLOSE_SECONDS)
 
     def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
-        """Make a unary call."""
+        """Make a unary call.
+
+        Args:
+            target: an endpoint that was passed to `configure`.
+            rpc, request: the method and its message.
+            seconds: time limit of the call.
+            metadata: gRPC metadata of the call.
+        """
         gate, call = gates.READS if rpc.repeatable else gates.WRITES, object()
         while True:
             channel, begun = None, time.monotonic()
@@ -231,7 +245,14 @@ class Transport:
     def read(
         self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
     ) -> Generator[A, None, None]:
-        """Make a call whose response is a stream."""
+        """Make a call whose response is a stream.
+
+        Args:
+            target: an endpoint that was passed to `configure`.
+            rpc, request: the method and its message.
+            seconds: time limit of the whole stream.
+            metadata: gRPC metadata of the call.
+        """
         data, deadline = request.SerializeToString(), time.monotonic() + seconds
 
         def start() -> Any:
@@ -253,7 +274,12 @@ class Transport:
         metadata: Metadata,
         deliver: Callable[[BidiStream[Q, A], A | StatusError], None],
     ) -> BidiStream[Q, A]:
-        """Open a bidirectional stream. The main thread must not call this."""
+        """Open a bidirectional stream. The main thread must not call this.
+
+        Args:
+            target: an endpoint that was passed to `configure`.
+            rpc, metadata, deliver: as for `BidiStream`.
+        """
         call = object()
         try:
             _enter(gates.READS, call)

@@ -50,6 +50,14 @@ class AsyncElection(Generic[V]):
     """An election to campaign in or to observe, compatible with `etcdctl elect`. Several tasks may share it."""
 
     def __init__(self, session: AsyncSession, scope: Scope[V], name: AnyKey, ttl: int) -> None:
+        """Create an election without sending a request. Programs use `AsyncClient.election`.
+
+        Args:
+            session: the client's session.
+            scope: prefix and codec of the namespace.
+            name: name of the election within the namespace.
+            ttl: TTL of each candidate's lease, in seconds.
+        """
         self._session = session
         self._scope = scope
         self._name = name

@@ -157,7 +157,15 @@ class AsyncRegistration(Generic[V]):
     async def start(
         cls, session: AsyncSession, scope: Scope[V], key: AnyKey, value: V | str, ttl: int, timeout: float | None
     ) -> Self:
-        """Return a registration once its key exists. Programs use `AsyncClient.register`, which lists the errors."""
+        """Return a registration once its key exists. Programs use `AsyncClient.register`, which lists the errors.
+
+        Args:
+            session: the client's session.
+            scope: prefix and codec of the namespace.
+            key, value: what to register.
+            ttl: TTL of the key's lease, in seconds.
+            timeout: seconds to wait for the first write; None: three times the client's timeout.
+        """
         registrar = _Registrar(session, scope.key(key), scope.encode(value), ttl)
         try:
             await session.repeat(lambda limit: registrar.write(limit, replace=True), session.deadline(timeout))

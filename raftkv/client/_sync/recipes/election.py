@@ -51,6 +51,14 @@ class Election(Generic[V]):
     """An election to campaign in or to observe, compatible with `etcdctl elect`. Several threads may share it."""
 
     def __init__(self, session: Session, scope: Scope[V], name: AnyKey, ttl: int) -> None:
+        """Create an election without sending a request. Programs use `Client.election`.
+
+        Args:
+            session: the client's session.
+            scope: prefix and codec of the namespace.
+            name: name of the election within the namespace.
+            ttl: TTL of each candidate's lease, in seconds.
+        """
         self._session = session
         self._scope = scope
         self._name = name

@@ -41,6 +41,17 @@ class Job(Holder[V]):
         attempt: int,
         token: int,
     ) -> None:
+        """Wrap a claim that has succeeded. Programs get a job from its queue.
+
+        Args:
+            session: the client's session.
+            scope: prefix and codec of the namespace.
+            queue: prefix of the queue's keys within the namespace.
+            job: the stored job, with its key relative to `queue`.
+            lease: the lease of this claim.
+            attempt: number of claims of the job, including this one.
+            token: the fencing token, which is the revision of the claim.
+        """
         self.id = job.key.removeprefix("jobs/")
         """The ID that `put` returned. It is the same for each attempt."""
         super().__init__(session, scope, queue + b"owners/" + self.id.encode(), lease)

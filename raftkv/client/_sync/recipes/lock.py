@@ -28,6 +28,15 @@ class Lock:
     """
 
     def __init__(self, session: Session, scope: Scope[Any], name: AnyKey, ttl: int, timeout: float | None) -> None:
+        """Create a lock without acquiring it. Programs use `Client.lock`.
+
+        Args:
+            session: the client's session.
+            scope: prefix and codec of the namespace.
+            name: name of the lock within the namespace.
+            ttl: TTL of each acquisition's lease, in seconds.
+            timeout: default seconds to wait for the lock; None: no limit.
+        """
         self._session = session
         self._scope = scope
         self._name = name

@@ -158,7 +158,15 @@ class Registration(Generic[V]):
     def start(
         cls, session: Session, scope: Scope[V], key: AnyKey, value: V | str, ttl: int, timeout: float | None
     ) -> Self:
-        """Return a registration once its key exists. Programs use `Client.register`, which lists the errors."""
+        """Return a registration once its key exists. Programs use `Client.register`, which lists the errors.
+
+        Args:
+            session: the client's session.
+            scope: prefix and codec of the namespace.
+            key, value: what to register.
+            ttl: TTL of the key's lease, in seconds.
+            timeout: seconds to wait for the first write; None: three times the client's timeout.
+        """
         registrar = _Registrar(session, scope.key(key), scope.encode(value), ttl)
         try:
             session.repeat(lambda limit: registrar.write(limit, replace=True), session.deadline(timeout))
