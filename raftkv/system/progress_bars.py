@@ -24,7 +24,14 @@ class ProgressBars:
         return self._display is not None
 
     def show(self, doing: str, done: int = 0, total: int | None = None, detail: str = "") -> None:
-        """Update the line that begins with `doing`. Without `total`, its bar shows only that the work goes on."""
+        """Update the line of an activity, adding it if it is new.
+
+        Args:
+            doing: label at the start of the line, which also identifies it.
+            done: amount completed, in the unit of `total`.
+            total: amount of all the work; None: the bar shows only that the work goes on.
+            detail: text beside the bar.
+        """
         if self._display is None:
             return
         if doing not in self._tasks:
