@@ -53,6 +53,11 @@ def _client_commands(command: click.Command, name: str, parent: click.Context | 
                 yield from _client_commands(inner, word, context)
 
 
+def _global_flags() -> Iterator[str]:
+    text = subprocess.check_output([sys.executable, "-m", "raftctl", "options"], text=True)
+    yield _help("## Global flags of raftctl", text)
+
+
 def _metrics() -> Iterator[str]:
     """Scrape a real member that has every optional metric."""
     with (
@@ -86,6 +91,7 @@ def _rpcs() -> Iterator[str]:
 _PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "raftkv --help": _server_commands,
     "raftctl --help": partial(_client_commands, raftctl, "raftctl"),
+    "raftctl options": _global_flags,
     "metrics": _metrics,
     "rpcs": _rpcs,
     **{name: partial(_module, name) for name in _MODULES},

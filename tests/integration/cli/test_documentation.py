@@ -73,7 +73,7 @@ def test_examples_with_output(live: str) -> None:
         assert normalized(done.stdout) == normalized(printed), command
 
 
-def test_the_readme_starts_and_uses_a_member_without_flags(tmp_path: Path) -> None:
+def test_the_front_page_starts_and_uses_a_member_without_flags(tmp_path: Path) -> None:
     """The default ports are free in a new network namespace. Its processes end with the shell."""
     isolated = ["unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "sh", "-ec"]
     if not (shutil.which("unshare") and shutil.which("ip")):
