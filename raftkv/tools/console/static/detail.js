@@ -31,7 +31,7 @@ export class KeyDetail {
     return this.reading;
   }
 
-  /** Read the value, and the history up to `revision`. 0: up to now; null: like 0, but only if the value has changed. */
+  /** Read the value, and the history up to `revision`. 0: up to now; null: like 0, if the value has changed. */
   async read(revision) {
     const { key, current: previous } = this;
     this.current = await call("value", { key });
