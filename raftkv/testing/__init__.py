@@ -16,7 +16,7 @@ In reading order:
     links, namespaces, proxies   the interface of a network with faults, and its two implementations
     pipe, tap, messages          how a proxy applies faults to bytes and to single Raft messages
     workload, checkers           clients that record their operations, and checks of what they recorded
-    command, layout, supervisor  the `raftkv cluster` command
+    command, layout, supervisor  the command "raftkv cluster"
     waiting, loop_thread         waiting for a condition, and an event loop in a thread
 """
 
