@@ -55,7 +55,7 @@ def main(options: argparse.Namespace) -> int:
             seconds=options.seconds,
             requests=options.requests,
             keys=10_000,
-            patience=0,
+            wait_idle_seconds=0,
             tls=(options.tls,),
             contenders=(sources(f"A ({options.a})", first), sources(f"B ({options.b})", second)),
         )

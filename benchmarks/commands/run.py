@@ -92,7 +92,7 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         seconds=arguments.seconds or (0.3 if quick else 1.5),
         requests=arguments.requests,
         keys=10_000 if quick else 100_000,
-        patience=arguments.wait_idle,
+        wait_idle_seconds=arguments.wait_idle,
         contenders=tuple(ENGINES[name] for name in names),
         tls=tuple(setting == "on" for setting in arguments.tls),
         curve=CURVE if arguments.plots is not None else (),

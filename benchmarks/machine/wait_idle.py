@@ -14,8 +14,8 @@ OTHERS_SHARE_MAX = 0.1
 WINDOW_SECONDS = 0.5
 
 
-class Patience:
-    """Limits how long a run is delayed. `servers_seconds` returns the CPU time of all servers."""
+class IdleWaiter:
+    """Waits up to `seconds` for an idle machine. `servers_seconds` returns the CPU time of all servers."""
 
     def __init__(self, seconds: float, servers_seconds: Callable[[], float]) -> None:
         self._deadline = time.monotonic() + seconds

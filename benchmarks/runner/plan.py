@@ -26,7 +26,7 @@ class Plan:
     """Number of requests in a run, instead of as many as fit into `seconds`."""
     keys: int
     """Number of keys of 1 KiB in benchmarks with many keys."""
-    patience: float
+    wait_idle_seconds: float
     """Maximum delay of a run in seconds while other processes use the machine."""
     contenders: tuple[Contender, ...]
     """Ratios are relative to the first."""

@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 
 from benchmarks.generators.load import Load
-from benchmarks.machine.wait_idle import Patience
+from benchmarks.machine.wait_idle import IdleWaiter
 from benchmarks.runner.cell import Cell, Place
 from benchmarks.runner.plan import Plan
 from benchmarks.scenarios.job import Job
@@ -72,14 +72,14 @@ class Runner:
 
     def _run(self, cell: Cell, engine: Engine, job: Job, requests: int) -> None:
         """Run a job on one engine and record the result. Repeat the run if other processes disturbed it."""
-        patience = Patience(self.plan.patience, self._own_cpu_seconds)
+        waiter = IdleWaiter(self.plan.wait_idle_seconds, self._own_cpu_seconds)
         while True:
             settle(*self.engines)
-            patience.wait()
+            waiter.wait()
             endpoint, term, used = engine.leader().endpoint, engine.term(), engine.cpu_seconds()
             sample = job.run(endpoint, requests)
             used = engine.cpu_seconds() - used
-            others, valid = patience.judge()
+            others, valid = waiter.judge()
             cell.add_elections(engine.kind, engine.term() - term)
             if valid:
                 cell.add_run(engine.kind, requests, sample, used, others)

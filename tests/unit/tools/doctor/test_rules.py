@@ -9,6 +9,7 @@ import pytest
 from raftkv.client import Member, Status
 from raftkv.client._core.cluster import KeyHash
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observation, ReadProbe, Sample
 from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.report import Finding
@@ -293,7 +294,7 @@ def test_a_slow_leader_should_transfer_leadership_and_its_links_are_not_blamed(w
 def test_a_stalled_disk(world: World) -> None:
     world.metric(2, "raftkv_disk_stalled", 0, 1)
     world.metric(2, "raftkv_draining_clients", 0, 1)
-    world.seen[2].reads = [ReadProbe(0, "raftkv: this member sends its clients to the others")] * 7
+    world.seen[2].reads = [ReadProbe(0, DRAIN_MESSAGE)] * 7
     assert world.found() == ["warning stalled-disk m2"]
     assert "It drains its clients to the other members." in world.findings()[0].evidence
     assert judge(world.facts()).tolerated_failures == 0
