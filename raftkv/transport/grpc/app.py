@@ -11,7 +11,7 @@ does. Most handlers finish before that, and a proposal cannot be withdrawn.
 
 import asyncio
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Deadlines, Disconnected, TaskCancelScope, deadline_of
@@ -284,16 +284,16 @@ class App:
         reservation = ByteReservation(self._load)
         try:
             while (event := await receive()).get("more_body", False):
-                messages += deframer.feed(event["body"])
-                reservation.resize(reservation.bytes + len(event["body"]))
+                _add_only_message(messages, deframer.feed(event["body"]))
+                reservation.resize(deframer.waiting_bytes + sum(map(len, messages)))
         finally:
             reservation.resize(0)
         if event["type"] == "http.disconnect":
             raise Disconnected
-        messages += deframer.feed(event.get("body", b""))
+        _add_only_message(messages, deframer.feed(event.get("body", b"")))
         deframer.finish()
-        if len(messages) != 1:
-            raise StatusError(Code.INTERNAL, f"grpc: a unary call has one request message, not {len(messages)}")
+        if not messages:
+            raise StatusError(Code.INTERNAL, "grpc: a unary call has one request message, but this one has none")
         return messages[0]
 
     async def _stream(
@@ -360,6 +360,14 @@ def _context(
     timeout = headers.get(b"grpc-timeout")
     deadline = None if timeout is None else deadline_of(timeout)
     return Context(scope["headers"], scope.get("client"), deadline, scope.get(CERTIFICATE_USER, ""), cancel_scope, push)
+
+
+def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:
+    """Append the request of a unary call to `messages`, and refuse a second one before any more are inflated."""
+    for message in arrived:
+        if messages:
+            raise StatusError(Code.INTERNAL, "grpc: a unary call has one request message, but this one has several")
+        messages.append(message)
 
 
 def _stopping() -> StatusError:

@@ -2,6 +2,7 @@
 
 import struct
 import zlib
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
@@ -91,13 +92,17 @@ class Deframer:
         self._encoding = encoding
         self._max_bytes = max_bytes
 
-    def feed(self, data: bytes) -> list[bytes]:
-        """Add bytes, and return the messages that they complete."""
+    def feed(self, data: bytes) -> Iterable[bytes]:
+        """Add bytes, and return the messages that they complete.
+
+        A compressed message is inflated only when the iteration reaches it. One chunk can hold hundreds that each
+        inflate to the maximum size, so the caller must be able to stop or pause in between.
+        """
         buffer = self._buffer
         if not buffer and (message := single_message(data, self._max_bytes)) is not None:
             return [message]
         buffer += data
-        messages = []
+        messages, flags = [], []
         offset = 0
         while len(buffer) - offset >= PREFIX_BYTES:
             compressed, length = _PREFIX.unpack_from(buffer, offset)
@@ -106,11 +111,11 @@ class Deframer:
             end = offset + PREFIX_BYTES + length
             if end > len(buffer):
                 break
-            message = bytes(memoryview(buffer)[offset + PREFIX_BYTES : end])
-            messages.append(self._inflate(message, compressed) if compressed else message)
+            messages.append(bytes(memoryview(buffer)[offset + PREFIX_BYTES : end]))
+            flags.append(compressed)
             offset = end
         del buffer[:offset]
-        return messages
+        return map(self._inflate, messages, flags) if any(flags) else messages
 
     @property
     def inflates(self) -> bool:
@@ -128,6 +133,8 @@ class Deframer:
             raise StatusError(Code.INTERNAL, "grpc: the stream ended inside a message")
 
     def _inflate(self, message: bytes, flag: int) -> bytes:
+        if not flag:
+            return message
         if flag != 1:
             raise StatusError(Code.INTERNAL, f"grpc: received unexpected payload format {flag}")
         if self._encoding in (b"", b"identity"):

@@ -51,7 +51,7 @@ def test_malformed_frames_are_refused(encoding: bytes, body: bytes, code: Code, 
     deframer = Deframer(encoding, 100)
 
     def read() -> None:
-        deframer.feed(body)
+        list(deframer.feed(body))
         deframer.finish()
 
     with pytest.raises(StatusError) as caught:
@@ -121,19 +121,19 @@ def compressed(data: bytes) -> bytes:
 
 
 def test_compressed_and_uncompressed_messages_may_be_mixed() -> None:
-    assert Deframer(b"gzip", 100).feed(compressed(b"a" * 90) + frame(b"b", 9)) == [b"a" * 90, b"b"]
+    assert list(Deframer(b"gzip", 100).feed(compressed(b"a" * 90) + frame(b"b", 9))) == [b"a" * 90, b"b"]
 
 
 def test_the_limit_applies_after_decompression() -> None:
     with pytest.raises(StatusError, match="after decompression larger than max"):
-        Deframer(b"gzip", 10_000).feed(compressed(b"\0" * 1_000_000))
+        list(Deframer(b"gzip", 10_000).feed(compressed(b"\0" * 1_000_000)))
 
 
 @pytest.mark.parametrize("damage", [lambda packed: packed[:-3], lambda packed: packed + b"more"])
 def test_truncated_and_overlong_gzip_is_refused(damage: object) -> None:
     packed = damage(gzip.compress(b"a" * 50))  # type: ignore[operator]
     with pytest.raises(StatusError, match="failed to decompress"):
-        Deframer(b"gzip", 100).feed(b"\x01" + len(packed).to_bytes(4, "big") + packed)
+        list(Deframer(b"gzip", 100).feed(b"\x01" + len(packed).to_bytes(4, "big") + packed))
 
 
 def test_units_of_timeouts() -> None:

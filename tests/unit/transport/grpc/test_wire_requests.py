@@ -75,6 +75,12 @@ def test_a_unary_call_has_exactly_one_request_message(body: bytes) -> None:
     assert (code, "one request message" in text) == (Code.INTERNAL, True), text
 
 
+def test_a_unary_call_is_refused_before_its_third_message_is_inflated() -> None:
+    """Many small messages could otherwise inflate to far more than the limit on bytes in flight."""
+    body = message(gzip.compress(b"a"), 1) * 2 + message(b"not gzip", 1)
+    assert "one request message" in grpc_status(ask(ECHO, body, GZIP))[1]
+
+
 def test_a_server_streaming_call_needs_a_request_message() -> None:
     assert grpc_status(ask("/test.Service/Count", b""))[0] == Code.INTERNAL
 
