@@ -17,7 +17,7 @@ MAX_UNREAD_ABOVE_LIMIT = 8
 class UnreadResponses:
     """The complete responses of one HTTP/2 connection that wait for the client to read them.
 
-    A stream is reset if the client reads none of its response for `STALLED_RESPONSE_SECONDS`.
+    A stream is reset if the client reads none of its response between two checks, `STALLED_RESPONSE_SECONDS` apart.
 
     Invariants:
     1. The timer runs whenever a response waits.
@@ -31,8 +31,8 @@ class UnreadResponses:
         self._loop = loop
         self._load = load
         self._reset = reset
-        self._unsent_bytes: dict[Stream, int] = {}
-        """The waiting responses, and their unsent bytes at the last check."""
+        self._unsent_bytes: dict[Stream, int | None] = {}
+        """The waiting responses, and their unsent bytes when the timer was started; None for those added since."""
         self._above_limit: set[Stream] = set()
         """The waiting responses that count towards `MAX_UNREAD_ABOVE_LIMIT`."""
         self._timer: asyncio.TimerHandle | None = None
@@ -50,7 +50,8 @@ class UnreadResponses:
             self._above_limit.add(stream)
         stream.counted_bytes += UNREAD_STREAM_BYTES
         load.bytes += UNREAD_STREAM_BYTES
-        self._watch(stream)
+        # A timer that is already running may fire at once, so its check must not count against this response.
+        self._watch(stream, size if self._timer is None else None)
         return True
 
     def discard(self, stream: Stream) -> None:
@@ -63,8 +64,8 @@ class UnreadResponses:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _watch(self, stream: Stream) -> None:
-        self._unsent_bytes[stream] = stream.unsent_bytes
+    def _watch(self, stream: Stream, unsent_bytes: int | None) -> None:
+        self._unsent_bytes[stream] = unsent_bytes
         if self._timer is None:
             self._timer = self._loop.call_later(limits.STALLED_RESPONSE_SECONDS, self._check_progress)
 
@@ -75,4 +76,4 @@ class UnreadResponses:
             if stream.unsent_bytes == before and stream.unsent:
                 self._reset(stream, ErrorCode.CANCEL)
             elif stream.unsent:
-                self._watch(stream)
+                self._watch(stream, stream.unsent_bytes)

@@ -119,6 +119,19 @@ def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch:
     run(scenario)
 
 
+def test_a_response_is_not_reset_by_the_timer_of_an_earlier_one() -> None:
+    async def scenario() -> None:
+        client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=ServerLoad())
+        client.send(client.headers(1, GET), client.headers(3, GET))
+        await run_iterations()
+        for stream in (1, 3):
+            client.connection._unread._check_progress()
+            await run_iterations()
+            assert client.resets() == [(stream, frames.ErrorCode.CANCEL)]
+
+    run(scenario)
+
+
 def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_limits, "STALLED_RESPONSE_SECONDS", 0.2)
 
