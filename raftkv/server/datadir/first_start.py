@@ -4,11 +4,12 @@ The store is created before the log, so a log proves that both are complete. A l
 missing, and that the store is not ahead of the log.
 """
 
+import contextlib
 import errno
 import logging
 import os
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
@@ -212,10 +213,8 @@ def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
     )
     contents.entries = [entry for entry in contents.entries if matches and entry[1] > index]
     contents.snapshot = index, term, encode_conf_state(stored_conf_state(store.backend))
-    try:
+    with _explaining_write_errors():
         wal.write([wal.encode(None, (), snapshot=contents.snapshot, restored=not matches)])
-    except WalError as error:
-        raise StartError(f"{error}: check the disk and its free space") from error
     logger.warning("the log continues from the store, which has applied the entries up to %d", index)
 
 
@@ -233,7 +232,7 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, membershi
         member: this member's ID.
 
     Raises:
-        WalError: the log cannot be written.
+        StartError: the log cannot be written.
     """
     changes = [log_pb2.ConfChange.FromString(entry[3]) for entry in contents.entries if entry[2] and entry[3]]
     # The last change in the log counts: the store may lag.
@@ -248,6 +247,15 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, membershi
     entry = Entry(term, last + 1, EntryKind.CONF_CHANGE, data)
     contents.hard_state = (term, voted_for, last + 1)
     contents.entries.append((term, last + 1, EntryKind.CONF_CHANGE, data))
-    wal.write([wal.encode(contents.hard_state, [entry])])
+    with _explaining_write_errors():
+        wal.write([wal.encode(contents.hard_state, [entry])])
     logger.warning("--force-new-cluster: member %x continues alone after entry %d", member, last)
     return True
+
+
+@contextlib.contextmanager
+def _explaining_write_errors() -> Iterator[None]:
+    try:
+        yield
+    except WalError as error:
+        raise StartError(f"{error}: check the disk and its free space") from error

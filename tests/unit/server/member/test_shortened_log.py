@@ -1,4 +1,4 @@
-"""A log that has lost its end continues from the store."""
+"""How a start changes the log: to continue from the store after a lost tail, or to force a new cluster."""
 
 import contextlib
 import errno
@@ -7,10 +7,12 @@ from pathlib import Path
 import pytest
 
 from raftkv.raft import Entry, EntryKind
+from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import set_applied_position
 from raftkv.server.config import StartError
+from raftkv.server.config.flags import parse
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.first_start import DamagedStore, check_store_follows, continue_from_store
+from raftkv.server.datadir.first_start import DamagedStore, check_store_follows, continue_from_store, force_new_cluster
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
@@ -103,3 +105,20 @@ def test_a_log_that_could_not_continue_from_the_store_does_so_once_the_disk_has_
         start(full=True)
     start(full=False)
     assert Wal.open(disk, "/wal", SEGMENT_BYTES)[1].snapshot[:2] == (5, 1)
+
+
+def test_a_new_cluster_that_could_not_be_forced_can_be_once_the_disk_has_room() -> None:
+    disk = FaultyDisk()
+    Wal.create(disk, "/wal", b"member", SEGMENT_BYTES).close()
+
+    def start(*, full: bool) -> bool:
+        wal, contents = Wal.open(disk, "/wal", SEGMENT_BYTES)
+        with contextlib.closing(wal):
+            wal.repair()
+            if full:
+                disk.fail("write", errno.ENOSPC)
+            return force_new_cluster(parse([], {}), wal, contents, Membership(Store(Backend())), 1)
+
+    with pytest.raises(StartError, match="check the disk and its free space"):
+        start(full=True)
+    assert start(full=False)
