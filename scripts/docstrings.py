@@ -111,7 +111,7 @@ def argument_problems(tree: ast.Module, required: bool) -> Iterator[tuple[int, s
             yield function.lineno, f"add `Args:` to {function.name}, with: {', '.join(expected)}"
 
 
-def check(path: Path, require_args: bool) -> list[tuple[int, str]]:
+def check(path: Path) -> list[tuple[int, str]]:
     """Return the line and the remedy of each problem in a file."""
     source = path.read_text(encoding="utf-8")
     if source.startswith(GENERATED):
@@ -119,20 +119,19 @@ def check(path: Path, require_args: bool) -> list[tuple[int, str]]:
     tree = ast.parse(source, path)
     found = [(first + number, remedy) for first, text in docstrings(tree) for number, remedy in problems(text)]
     in_product = any(path.resolve().is_relative_to(ROOT / directory) for directory in PRODUCT)
-    return sorted([*found, *argument_problems(tree, require_args and in_product)])
+    return sorted([*found, *argument_problems(tree, in_product)])
 
 
 def main() -> int:
     """Print the problems, and return 1 if there are any."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("paths", nargs="*", type=Path, help="files and directories to check (default: all)")
-    parser.add_argument("--args", action="store_true", help="also report missing `Args:` sections")
     options = parser.parse_args()
     found = [
         f"{os.path.relpath(file)}:{line}: {remedy}"
         for path in options.paths or [ROOT / directory for directory in DIRECTORIES]
         for file in (sorted(path.rglob("*.py")) if path.is_dir() else [path])
-        for line, remedy in check(file, options.args)
+        for line, remedy in check(file)
     ]
     print(*found, sep="\n", end="\n" if found else "", file=sys.stderr)
     return 1 if found else 0
