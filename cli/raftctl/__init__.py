@@ -15,7 +15,7 @@ ranges          fetches large ranges
 startup         waits for a cluster that is starting
 discovery       finds endpoints in DNS
 golang          Go's text forms of numbers and strings
-restore_points  parses --time
+times           parses --time
 progress        progress bars for slow calls
 signals         cleanup on termination
 """

@@ -13,9 +13,9 @@ from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import UINT, CommandGroup, GoType, switch
 from raftctl.progress import waiting
-from raftctl.restore_points import parse_time
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
+from raftctl.times import parse_time
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.wording import plural
 

@@ -12,12 +12,12 @@ from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, Command, GoType, switch
 from raftctl.golang import raw
 from raftctl.printers import write_line
-from raftctl.restore_points import parse_time
 from raftctl.revert import sources
 from raftctl.revert.diff import describe
 from raftctl.revert.plan import Selection, make_plan, split
 from raftctl.revert.writing import write
 from raftctl.session import session
+from raftctl.times import parse_time
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.wording import plural

@@ -11,7 +11,7 @@ from raftkv.system import sockets
 from raftkv.testing import ActiveFault, Cluster, Damage, Envelope, MemberProcess, Program, until
 from raftkv.tools.console.site import Json
 from raftkv.tools.lab import probe
-from raftkv.tools.lab.journal import EventLog
+from raftkv.tools.lab.event_log import EventLog
 from raftkv.tools.lab.messages import describe_message
 
 LINK_SECONDS = 0.12

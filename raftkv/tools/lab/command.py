@@ -13,8 +13,8 @@ from raftkv.tools.console import connect, console_pages
 from raftkv.tools.console.site import Site, bind, run_until_signal, serve
 from raftkv.tools.lab.cluster import LabCluster
 from raftkv.tools.lab.controls import MAX_MEMBERS, MIN_MEMBERS, Controls, in_background
+from raftkv.tools.lab.event_log import EventLog
 from raftkv.tools.lab.export import standalone_page
-from raftkv.tools.lab.journal import EventLog
 from raftkv.tools.lab.tour import SCENES
 from raftkv.tools.lab.traffic import Traffic
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import pytest
 from pyrage.x25519 import Identity
 
-from raftctl.restore_points import parse_time
+from raftctl.times import parse_time
 from raftkv.backup.archive import Catalog, format_time, open_bucket
 from raftkv.backup.snapshot import EtcdFile, range_of_file
 from raftkv.client import Put

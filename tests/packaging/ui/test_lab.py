@@ -12,7 +12,7 @@ from playwright.sync_api import Locator, Page, expect
 
 from raftkv.client import Client
 from raftkv.testing import until
-from raftkv.tools.lab import journal as journal_module
+from raftkv.tools.lab import event_log
 from raftkv.tools.lab.tour import SCENES
 from tests.packaging.ui.browser import check_usable, figure, named, serving
 from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, having, journal, overflowing, press, request
@@ -302,8 +302,8 @@ def test_the_documentation_lists_the_scenes() -> None:
 
 
 def test_the_journal_drops_old_events_but_not_current_states(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal_module, "KEPT_SECONDS", 0)
-    recorded = journal_module.EventLog()
+    monkeypatch.setattr(event_log, "KEPT_SECONDS", 0)
+    recorded = event_log.EventLog()
     for track, term in (("m0", 1), ("m0", 2), ("m1", 3), ("m1", 3)):
         recorded.set(track, {"term": term})
     first, second = recorded.since(-1)

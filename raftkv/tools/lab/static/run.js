@@ -1,4 +1,4 @@
-// The events of a run (see journal.py), and the moment of it that the page shows.
+// The events of a run (see event_log.py), and the moment of it that the page shows.
 
 /** How far the live view stays behind the newest batch, so that it moves smoothly between batches. */
 const LAG_SECONDS = 0.1;
