@@ -226,7 +226,7 @@ def _print_notes(notes: Sequence[str]) -> None:
 
 def _print_spans(spans: Sequence["Span"]) -> None:
     for span in spans:
-        base_backups = plural(span.base_backups, "base backup", "base backups")
+        base_backups = plural(span.base_backups, "base backup")
         print(f"Timeline {span.timeline}: {base_backups}, {golang.humanize(span.size_bytes)}")
         print(f"  from {span.first}\n  to   {span.last}")
 

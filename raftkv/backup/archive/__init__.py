@@ -32,15 +32,15 @@ from raftkv.backup.archive.catalog import Catalog, Span
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.exporting import Exported, export
 from raftkv.backup.archive.names import RestorePoint, format_time
-from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
+from raftkv.backup.archive.options import ArchiveEnvironment, ArchiveOptions
 from raftkv.backup.archive.targets import Target
 from raftkv.backup.archive.urls import open_bucket
 from raftkv.backup.archive.verifying import Verified, verify
 
 __all__ = [
+    "ArchiveEnvironment",
     "ArchiveError",
     "ArchiveOptions",
-    "ArchivePorts",
     "Archiver",
     "BlockDecoder",
     "BlockEncoder",

@@ -21,7 +21,7 @@ from raftkv.backup.archive.catalog import Catalog
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.maintenance import ArchiveMaintenance
 from raftkv.backup.archive.names import CHANGES, MICROSECONDS, ArchiveSegment, RestorePoint, changes_from, new_timeline
-from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
+from raftkv.backup.archive.options import ArchiveEnvironment, ArchiveOptions
 from raftkv.backup.archive.status import ArchiveStatus
 from raftkv.pb import log_pb2
 from raftkv.replica.archive_source import ArchiveSource, is_timeline_marker
@@ -50,7 +50,12 @@ class Archiver:
     """
 
     def __init__(
-        self, source: ArchiveSource, bucket: Bucket, encoder: BlockEncoder, options: ArchiveOptions, ports: ArchivePorts
+        self,
+        source: ArchiveSource,
+        bucket: Bucket,
+        encoder: BlockEncoder,
+        options: ArchiveOptions,
+        environment: ArchiveEnvironment,
     ) -> None:
         """Create an archiver, which is idle until `start`.
 
@@ -59,17 +64,17 @@ class Archiver:
             bucket: the storage of the archive.
             encoder: compresses and encrypts blocks.
             options: limits and intervals.
-            ports: threads, clock and randomness.
+            environment: threads, clock and randomness.
         """
         self.status = ArchiveStatus()
         self._source = source
         self._bucket = bucket
         self._encoder = encoder
         self._options = options
-        self._ports = ports
+        self._environment = environment
         self._loop = asyncio.get_running_loop()
         self._backlog = Backlog(source.index, options.backlog_bytes)
-        self._uploaded = RestorePoint(0, 0, ports.now_us())
+        self._uploaded = RestorePoint(0, 0, environment.now_us())
         """The last entry that is archived or lost, according to the markers and to this member's uploads."""
         self._time_us = 0
         self._term = 0
@@ -116,7 +121,7 @@ class Archiver:
     @property
     def age_seconds(self) -> float:
         """Age of the oldest write that this member does not know to be restorable; 0 if there is none."""
-        uploaded, now_us = self._uploaded, self._ports.now_us()
+        uploaded, now_us = self._uploaded, self._environment.now_us()
         lost_us = uploaded.time_us if self._backlog.start > uploaded.index else now_us
         exposed_us = (self._maintenance or self._source.marker).exposed_since_us or now_us
         waiting = self._backlog.first_write(uploaded.index)
@@ -132,7 +137,7 @@ class Archiver:
     # On every member
 
     def _applied(self, changes: EntryChanges) -> None:
-        self._time_us = max(self._ports.now_us(), self._time_us + 1)
+        self._time_us = max(self._environment.now_us(), self._time_us + 1)
         self._backlog.add(changes, self._time_us, self._loop.time())
         if changes.term != self._term:
             self._term = changes.term
@@ -171,7 +176,7 @@ class Archiver:
         name = ArchiveSegment(timeline, CHANGES, entries[0].changes.applied_index, entries[-1].point).name
         blocks = encode_changes(timeline, entries, hashes, self._options.block_bytes)
         await in_thread(
-            self._ports.upload_thread, lambda: self._bucket.put(name, b"".join(map(self._encoder.encode, blocks)))
+            self._environment.upload_thread, lambda: self._bucket.put(name, b"".join(map(self._encoder.encode, blocks)))
         )
 
     async def _warn(self) -> None:
@@ -201,7 +206,7 @@ class Archiver:
             self._bucket,
             self._encoder,
             self._options,
-            self._ports,
+            self._environment,
             self.status,
             uploaded=lambda: self._uploaded.index,
         )
@@ -219,7 +224,7 @@ class Archiver:
         marker.term = term
         if marker.timeline:
             listing = await in_thread(
-                self._ports.upload_thread, partial(self._bucket.list, changes_from(marker.timeline, first))
+                self._environment.upload_thread, partial(self._bucket.list, changes_from(marker.timeline, first))
             )
             if not Catalog(listing).timeline(marker.timeline).changes:
                 marker.lacks_until = self._backlog.start if self._backlog.start > marker.index else 0
@@ -233,8 +238,8 @@ class Archiver:
                 "beginning a new timeline",
                 marker.timeline,
             )
-        now_us = self._ports.now_us()
-        timeline = new_timeline(now_us, self._ports.rng)
+        now_us = self._environment.now_us()
+        timeline = new_timeline(now_us, self._environment.rng)
         return log_pb2.TimelineMarker(
             term=term, timeline=timeline, index=self._source.index, time_us=now_us, exposed_since_us=now_us
         )
@@ -274,11 +279,8 @@ class Archiver:
             changed = bool(self._hashes) or marked != (self._writes, maintenance.exposed_since_us)
             due = self._loop.time() - marked_at >= (options.marker_seconds if changed else options.idle_seconds)
             if self._source.leads(term) and (due or self._unmarked_bytes > options.backlog_bytes // 8):
-                marked_at, marked, self._unmarked_bytes = (
-                    self._loop.time(),
-                    (self._writes, maintenance.exposed_since_us),
-                    0,
-                )
+                marked_at, marked = self._loop.time(), (self._writes, maintenance.exposed_since_us)
+                self._unmarked_bytes = 0
                 marker = log_pb2.TimelineMarker(
                     term=term,
                     timeline=self._timeline,
@@ -305,6 +307,6 @@ class Archiver:
             self._hashes.append(hashing.result())
             self._hash_at = started + max(self._options.hash_seconds, HASH_PAUSE * (self._loop.time() - started))
 
-        if (hashing := self._source.hash(self._ports.store_thread)) is not None:
+        if (hashing := self._source.hash(self._environment.store_thread)) is not None:
             last.hashed, self._hashed, self._hash_at = True, (self._writes, self.status.base_backups), math.inf
             hashing.add_done_callback(done)

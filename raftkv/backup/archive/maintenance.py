@@ -20,7 +20,7 @@ from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span, Timeline
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
 from raftkv.backup.archive.names import CHANGES, ArchiveSegment, BaseBackup, RestorePoint
-from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
+from raftkv.backup.archive.options import ArchiveEnvironment, ArchiveOptions
 from raftkv.backup.archive.status import ArchiveStatus
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.runtime.background import in_thread
@@ -46,7 +46,7 @@ class ArchiveMaintenance:
         bucket: Bucket,
         encoder: BlockEncoder,
         options: ArchiveOptions,
-        ports: ArchivePorts,
+        environment: ArchiveEnvironment,
         status: ArchiveStatus,
         *,
         uploaded: Callable[[], int],
@@ -58,7 +58,7 @@ class ArchiveMaintenance:
             bucket: the storage of the archive.
             encoder: compresses and encrypts blocks.
             options: limits and intervals.
-            ports: threads, clock and randomness.
+            environment: threads, clock and randomness.
             status: counts events, and retries failed work.
             uploaded: returns the index of the newest change in the archive.
         """
@@ -66,7 +66,7 @@ class ArchiveMaintenance:
         self._bucket = bucket
         self._encoder = encoder
         self._options = options
-        self._ports = ports
+        self._environment = environment
         self._status = status
         self._uploaded = uploaded
         marker = source.marker
@@ -113,7 +113,7 @@ class ArchiveMaintenance:
         uploaded = self._uploaded()
         timeline, spans, leftovers = await self._call(self._survey)
         self._status.verified_us = max((one.last.time_us for one in timeline.verified), default=0)
-        now_us = self._ports.now_us()
+        now_us = self._environment.now_us()
         covered = bool(spans) and spans[-1].last.index >= uploaded
         if not covered:
             self._expose(spans[-1].last.time_us if spans else now_us)
@@ -144,14 +144,14 @@ class ArchiveMaintenance:
         return timeline, timeline.spans(), retention.merged(timeline)
 
     def _call(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        return in_thread(self._ports.maintenance_thread, work)
+        return in_thread(self._environment.maintenance_thread, work)
 
     # Base backups
 
     async def _take_base_backup(self) -> None:
         packer = await self._source.pack_store()
-        tables = await self._source.read(self._ports.store_thread, packer.tables)
-        point = RestorePoint(applied_position(tables)[0], stored_revision(tables), self._ports.now_us())
+        tables = await self._source.read(self._environment.store_thread, packer.tables)
+        point = RestorePoint(applied_position(tables)[0], stored_revision(tables), self._environment.now_us())
         base = self._attempted = BaseBackup(self._timeline, point, -(-packer.size_bytes // self._options.object_bytes))
         for number, name in enumerate(base.names):
             await self._upload_part(packer, base, name, number * self._options.object_bytes)
@@ -161,7 +161,7 @@ class ArchiveMaintenance:
 
     async def _upload_part(self, packer: Packer, base: BaseBackup, name: str, offset: int) -> None:
         options = self._options
-        data = await self._source.read(self._ports.store_thread, partial(packer.read, options.object_bytes))
+        data = await self._source.read(self._environment.store_thread, partial(packer.read, options.object_bytes))
         blocks = encode_chunks(base, offset, data, options.block_bytes)
         upload = partial(self._bucket.put, name, await self._call(lambda: b"".join(map(self._encoder.encode, blocks))))
         for _ in range(PART_ATTEMPTS - 1):

@@ -35,7 +35,7 @@ class ArchiveOptions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ArchivePorts:
+class ArchiveEnvironment:
     """Threads, clock and randomness. A slow archive holds up only the first two threads."""
 
     upload_thread: Blocking

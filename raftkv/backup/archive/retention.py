@@ -22,9 +22,8 @@ def base_backup_is_due(timeline: Timeline, now_us: int, options: ArchiveOptions)
     """Return whether the newest base backup of a timeline is too old, or too many changes follow it."""
     newest = timeline.base_backups[-1]
     since_bytes = sum(one.size_bytes for one in timeline.changes if one.last.index > newest.point.index)
-    old = (
-        now_us - newest.point.time_us >= min(options.base_backup_seconds, options.retention_seconds / 2) * MICROSECONDS
-    )
+    max_age_seconds = min(options.base_backup_seconds, options.retention_seconds / 2)
+    old = now_us - newest.point.time_us >= max_age_seconds * MICROSECONDS
     return old or since_bytes >= max(options.base_backup_after_bytes, CHANGES_PER_BASE_BACKUP * newest.size_bytes)
 
 

@@ -10,8 +10,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.store.auth import import_auth
 from raftkv.store.engine import Backend
-from raftkv.store.lease import load_leases
-from raftkv.store.mvcc import Importer, Store, load_bump, load_revision
+from raftkv.store.lease import write_leases
+from raftkv.store.mvcc import Importer, Store, write_bump, write_revision
 from raftkv.store.mvcc.interval import Interval, contains, interval
 
 ALL_KEYS: Interval = (b"", None)
@@ -40,7 +40,7 @@ def convert(file: EtcdFile, backend: Backend, span: Interval = ALL_KEYS, progres
         if number % _TELL_RECORDS == 0:
             progress(min(done, file.size_bytes), file.size_bytes)
         if not kv.key and main <= file.compacted_revision:
-            load_bump(backend, main)
+            write_bump(backend, main)
         if not kv.key or not contains(span, kv.key):
             continue
         if deleted:
@@ -49,10 +49,10 @@ def convert(file: EtcdFile, backend: Backend, span: Interval = ALL_KEYS, progres
             importer.version(main, sub, kv)
         if backend.pending_bytes >= FLUSH_BYTES:
             backend.flush()
-    load_leases(backend, file.leases)
+    write_leases(backend, file.leases)
     if file.auth_enabled or file.users or file.roles:
         import_auth(backend, enabled=file.auth_enabled, revision=file.auth_revision, users=file.users, roles=file.roles)
-    load_revision(backend, revision, file.compacted_revision)
+    write_revision(backend, revision, file.compacted_revision)
     backend.flush()
     progress(file.size_bytes, file.size_bytes)
 

@@ -146,7 +146,7 @@ class Applier:
         An entry cannot be skipped, so passing the error on would stop this member for a repair.
         """
         error = job.error if isinstance(job, ColdRead) else None
-        if error is not None and error.may_pass and failures < len(REREAD_SECONDS):
+        if error is not None and error.may_be_transient and failures < len(REREAD_SECONDS):
             self._loop.call_later(REREAD_SECONDS[failures], self._fail_stop.run, lambda: self._run(job, failures + 1))
         else:
             self._continue()

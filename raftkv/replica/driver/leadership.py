@@ -48,8 +48,8 @@ class Leadership:
         self._waiters: dict[asyncio.Future[None], bool] = {}
         """Futures that complete when a leader is known; True: they have no time limit."""
 
-    async def wait(self, *, patient: bool = True) -> None:
-        """Wait until a leader is known. Unless `patient`, give up after three election timeouts without one.
+    async def wait(self, *, indefinitely: bool = True) -> None:
+        """Wait until a leader is known. Give up after three leaderless election timeouts, unless `indefinitely`.
 
         Raises:
             NoLeader: there has been no leader for too long.
@@ -57,7 +57,7 @@ class Leadership:
         """
         if not self._node.leader:
             future = self._loop.create_future()
-            self._waiters[future] = patient
+            self._waiters[future] = indefinitely
             try:
                 await future
             finally:
@@ -107,8 +107,8 @@ class Leadership:
         self.calls.clear()
         for end in ends:
             end(self._leaderless_error())
-        for future, patient in self._waiters.items():
-            if not patient and not future.done():
+        for future, indefinitely in self._waiters.items():
+            if not indefinitely and not future.done():
                 future.set_exception(self._leaderless_error())
 
     def stream_error(self) -> errors.EtcdError | None:

@@ -87,7 +87,7 @@ class Responder(ResultListener):
             raise errors.Timeout from None
         except StoreDamaged as error:
             # Report an unknown outcome: the write has been applied, and DATA_LOSS would suggest that it failed.
-            if error.may_pass:
+            if error.may_be_transient:
                 raise errors.Timeout from None
             self._on_damage(error)
             raise errors.Stopped from None

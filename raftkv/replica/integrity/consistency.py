@@ -30,7 +30,7 @@ PEER_HASH_STATE = "/raftkvpb.Peer/HashState"
 CALL_SECONDS = 30.0
 PAUSE_SECONDS = (0.25, 30.0)
 """Shortest and longest pause between attempts to compare."""
-PATIENT_ATTEMPTS = 7
+ATTEMPTS_BEFORE_ALARM = 7
 """Number of attempts that wait for missing voters when the others disagree. They take about half a minute."""
 
 
@@ -173,7 +173,7 @@ class ConsistencyChecker:
                     text = "compared with %d of %d voters at index %d"
                     logger.log(log_level, text, heard, len(found.voters), found.applied_index)
                     return
-                if found.undecided and (heard == len(found.voters) or attempt >= PATIENT_ATTEMPTS):
+                if found.undecided and (heard == len(found.voters) or attempt >= ATTEMPTS_BEFORE_ALARM):
                     await self._raise_alarms(found)
                     return
             except StatusError as error:

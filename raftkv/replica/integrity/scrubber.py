@@ -86,7 +86,7 @@ class Scrubber:
         """
         damage = await self._verify_damaged()
         for pause in REREAD_SECONDS:
-            if damage is None or not damage.may_pass:
+            if damage is None or not damage.may_be_transient:
                 break
             await asyncio.sleep(pause)
             damage = await self._verify_damaged()

@@ -91,7 +91,9 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Ca
         if not status.leader and requires_leader(context):
             # Clients resume their watches after losing a member, that is, during an election. etcd's client would give
             # up a watch that ended with `NoLeader`, so this error is only sent after three election timeouts.
-            return respond_after(partial(replica.leadership.wait, patient=False), partial(stream, request, context))
+            return respond_after(
+                partial(replica.leadership.wait, indefinitely=False), partial(stream, request, context)
+            )
         if auth.enabled and restricted:
             return respond_after(partial(authorize, replica, rule, context), partial(handler, request, context))
         responses: AsyncIterator[bytes | FramedMessages] = handler(request, context)

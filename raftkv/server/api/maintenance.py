@@ -109,7 +109,7 @@ class MaintenanceService:
             StatusError: UNAVAILABLE, if there is a quorum, but this member does not receive its entries.
         """
         try:
-            await self._replica.leadership.wait(patient=False)
+            await self._replica.leadership.wait(indefinitely=False)
             await self._replica.consensus.linearizable()
         except (errors.NoLeader, errors.Timeout) as error:
             if self._replica.consensus.behind_leader:

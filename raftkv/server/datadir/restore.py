@@ -33,7 +33,7 @@ from raftkv.server.datadir.known_peers import FILE as KNOWN_PEERS
 from raftkv.server.datadir.known_peers import write_known_peers
 from raftkv.store.engine import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
 from raftkv.store.lease import LeaseStore
-from raftkv.store.mvcc import Store, load_bump
+from raftkv.store.mvcc import Store, write_bump
 from raftkv.store.wal import Wal, WalError
 from raftkv.system import resources
 from raftkv.system.disk import OsDisk
@@ -202,7 +202,7 @@ def _take_over(
         if store.revision > REVISION_MAX:
             raise OfflineError(f"--bump-revision {bump_revision} is too large")
         store.compact(store.revision)
-        load_bump(store.backend, store.revision)
+        write_bump(store.backend, store.revision)
     if lost := sum(map(len, leases.orphans.values())):
         restored.notes.append(f"{lost} keys refer to leases that are not in the snapshot: they will not expire")
     restored.revision, restored.keys = store.revision, store.count(ALL_KEYS)

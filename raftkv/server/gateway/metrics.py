@@ -178,7 +178,7 @@ class Metrics:
         yield gauge("raftkv_store_damaged", "1 if a file of the store is damaged.", backend.damage is not None)
         yield missing_space(components.low_space.missing_bytes())
         yield counter("raftkv_store_scrubs_total", "Completed background scrubs.", components.scrubber.scrubs)
-        yield counter("raftkv_store_scrubbed_bytes_total", "Bytes read by them.", components.scrubber.scrubbed_bytes)
+        yield counter("raftkv_store_scrubbed_bytes_total", "Bytes read by scrubs.", components.scrubber.scrubbed_bytes)
         installing = components.node.installing
         yield gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a snapshot is installed.", installing)
         for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):
@@ -219,11 +219,8 @@ class Metrics:
         yield histogram(f"{prefix}_total_duration_milliseconds", "Durations of whole compactions.", totals)
 
     def _watches_and_leases(self) -> Iterator[str]:
-        watches, leases, stored = (
-            self._components.api.hub.count(),
-            self._components.api.leases,
-            self._components.state.leases,
-        )
+        watches = self._components.api.hub.count()
+        leases, stored = self._components.api.leases, self._components.state.leases
         yield gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", watches.streams)
         yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watches.watchers)
         yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Unsynced watchers.", watches.unsynced)

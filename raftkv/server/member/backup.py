@@ -4,7 +4,7 @@ import random
 import time
 from collections.abc import Callable
 
-from raftkv.backup.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, BlockEncoder, open_bucket
+from raftkv.backup.archive import ArchiveEnvironment, ArchiveError, ArchiveOptions, Archiver, BlockEncoder, open_bucket
 from raftkv.backup.archive.names import MICROSECONDS
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
@@ -40,7 +40,7 @@ class Backup:
         """
         if self._bucket is None:
             return
-        ports = ArchivePorts(
+        environment = ArchiveEnvironment(
             upload_thread=thread("backup-upload"),
             maintenance_thread=thread("backup-maintenance"),
             store_thread=thread("backup-store"),
@@ -48,7 +48,7 @@ class Backup:
             rng=random.SystemRandom(),
         )
         archiver = self._archiver = Archiver(
-            replica.components.archive_source, self._bucket, self._encoder, self._options, ports
+            replica.components.archive_source, self._bucket, self._encoder, self._options, environment
         )
         archiver.start()
 

@@ -180,7 +180,7 @@ class MemberLifecycle:
             await self._host.blocking(partial(markers.check_no_conflict, disk, data_dir))
         await self._host.blocking(partial(rejoin.check_not_interrupted, disk, data_dir))
         if self._config.initial_cluster_state == "new":
-            await self._host.blocking(partial(markers.check_may_found, disk, data_dir))
+            await self._host.blocking(partial(markers.check_may_bootstrap, disk, data_dir))
         also_check = None
         if self._may_rejoin and not await self._host.blocking(partial(data_dir.has_log, disk)):
             await self._check_first_start()
@@ -313,7 +313,7 @@ class MemberLifecycle:
 
     async def _recover(self, cause: BaseException) -> None:
         """Do the work of the states repairing and rejoining, in a resource scope of its own."""
-        await self._end_run()
+        await self._release_resources()
         await self._host.refuse_clients()
         if isinstance(cause, DataLost):
             await self._rejoin(cause)
@@ -324,9 +324,9 @@ class MemberLifecycle:
             # ordinary repair.
             quarantine = partial(quarantine_differing_store, self._host.disk, self._data_dir, str(cause))
             logger.warning("the store that differed is quarantined in %s", await self._host.blocking(quarantine))
-        await self._end_run()
+        await self._release_resources()
 
-    async def _end_run(self) -> None:
+    async def _release_resources(self) -> None:
         await self._scope.end()
         self._host.collect_garbage()
 

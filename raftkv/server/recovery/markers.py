@@ -77,7 +77,7 @@ def check_markers(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
         raise StateDiffers("the state of this member has differed from that of a majority")
 
 
-def check_may_found(disk: Disk, data_dir: DataDir) -> None:
+def check_may_bootstrap(disk: Disk, data_dir: DataDir) -> None:
     """Raise DataLost if there is a `took-part` marker but no log: the member must not bootstrap a new cluster.
 
     A member that joins an existing cluster needs no such check. That cluster may have given it a new ID.

@@ -8,8 +8,8 @@ a leader without entries that this member helped to commit. So it first asks the
 - `unsure`: I am being repaired and lack that record, so I can neither confirm nor deny it.
 
 One `took_part` of a member that is not empty refuses the start. Otherwise `may_start` decides whether enough members
-have answered, or `may_found` with --auto-rejoin, or `may_join` in an existing cluster; docs/decisions/0001 explains the
-rules.
+have answered, or `may_bootstrap` with --auto-rejoin, or `may_join` in an existing cluster; docs/decisions/0001
+explains the rules.
 """
 
 import asyncio
@@ -62,7 +62,7 @@ def may_join(voters: int, answers: Collection[Acquaintance]) -> bool:
     return sum(not (answer.empty or answer.unsure) for answer in answers) > voters - (voters // 2 + 1)
 
 
-def may_found(voters: int, answers: Collection[Acquaintance]) -> bool:
+def may_bootstrap(voters: int, answers: Collection[Acquaintance]) -> bool:
     """Like `may_start`, for an initial member of a cluster in which any number of members may have lost their data.
 
     An empty member may be one of those, so its denial does not count. The cluster is new only if all members are empty.
@@ -81,7 +81,7 @@ async def check_rejoin(
     """Ask the other voters until this member, which has no data, may take part, however long it takes.
 
     Args:
-        config: the member's settings, which select `may_start`, `may_join` or `may_found`.
+        config: the member's settings, which select `may_start`, `may_join` or `may_bootstrap`.
         identity: the IDs with which this member would start.
         voters: the voters to ask. This member is skipped.
         call: calls another member by its URL.
@@ -97,7 +97,7 @@ async def check_rejoin(
     joins = config.initial_cluster_state == "existing"
     # --auto-rejoin needs the stricter rule, because no operator looks at an empty directory before the start.
     cautious = config.auto_rejoin and not joins
-    enough = may_join if joins else may_found if cautious else may_start
+    enough = may_join if joins else may_bootstrap if cautious else may_start
 
     async def ask(peer: NodeId) -> Acquaintance | str:
         """Return the answer of a member, or why there is none."""

@@ -225,7 +225,7 @@ class Backend(Tables):
             if previous is None:
                 files.disk.rename(files.path(RECEIVED), files.path(MANIFEST))
             else:
-                previous.files.give_way()
+                previous.files.supersede()
             self._received = False
             failpoint("snapshot-moved")
         # Sync even if nothing was renamed: the process that wrote the manifest may have died before its own sync.

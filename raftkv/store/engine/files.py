@@ -67,7 +67,7 @@ class StoreDamaged(StatusError):
         )
 
     @property
-    def may_pass(self) -> bool:
+    def may_be_transient(self) -> bool:
         """Whether the damage may be transient: the disk reported an I/O error instead of returning wrong data."""
         return isinstance(self.__cause__, OSError)
 
@@ -219,7 +219,7 @@ class Files:
             file.sync()
         return path
 
-    def give_way(self) -> None:
+    def supersede(self) -> None:
         """Rename the received manifest over this generation's, and stop `commit` from ever overwriting it.
 
         A flush of this generation that is in progress skips its own rename, but still removes obsolete files and

@@ -47,7 +47,7 @@ class Lease(AttachedKeys):
         return self.remaining_ttl or self.ttl
 
 
-def load_leases(backend: Backend, leases: Iterable[tuple[int, int, int]]) -> None:
+def write_leases(backend: Backend, leases: Iterable[tuple[int, int, int]]) -> None:
     """Store leases (id, TTL, remaining TTL) in an empty backend, before a `LeaseStore` is opened on it."""
     grants = 0
     for grants, (lease_id, ttl, remaining_ttl) in enumerate(leases, 1):

@@ -25,7 +25,7 @@ from raftkv.store.mvcc.hashing import (
 from raftkv.store.mvcc.importer import Importer
 from raftkv.store.mvcc.keyspace import RevisionRegression
 from raftkv.store.mvcc.ranges import RangePart, RangeStream
-from raftkv.store.mvcc.records import load_bump, load_revision, stored_compaction
+from raftkv.store.mvcc.records import stored_compaction, write_bump, write_revision
 from raftkv.store.mvcc.store import Body, Store
 from raftkv.store.mvcc.txn import TxnExecutor
 from raftkv.store.mvcc.view import StoreReplacedError
@@ -46,7 +46,7 @@ __all__ = [
     "etcd_history_sizes",
     "hash_as_etcd",
     "hash_history",
-    "load_bump",
-    "load_revision",
     "stored_compaction",
+    "write_bump",
+    "write_revision",
 ]

@@ -10,14 +10,14 @@ COMPACTED = b"compacted"
 _BUMPED = b"bumped"
 
 
-def load_revision(backend: Backend, revision: int, compacted_revision: int) -> None:
+def write_revision(backend: Backend, revision: int, compacted_revision: int) -> None:
     """Store the current revision and the compacted revision (-1: never compacted)."""
     backend.put(META, CURRENT, NUMBER.pack(revision))
     if compacted_revision >= 0:
         backend.put(META, COMPACTED, NUMBER.pack(compacted_revision))
 
 
-def load_bump(backend: Backend, revision: int) -> None:
+def write_bump(backend: Backend, revision: int) -> None:
     """Store the revision to which a restore has raised the store, in place of any earlier one."""
     backend.put(META, _BUMPED, NUMBER.pack(revision))
 

@@ -113,7 +113,7 @@ class Remedy(Enum):
     # Backups, certificates, and what could not be examined
     OPEN_ARCHIVE = (
         "Read the cause in the leader's log, and make --backup-url reachable and writable for every member. Archiving "
-        "then resumes by itself. A large first copy may only need more time."
+        "then resumes by itself. A large first base backup may only need more time."
     )
     SAVE_SNAPSHOT = "Until then, save a snapshot:"
     SAME_BACKUP_FLAGS = "Give all members the same --backup-… flags, restarting one member at a time. Then verify:"

@@ -1,4 +1,4 @@
-"""A cluster that is slow enough to watch, and that records its members, messages and faults in a journal."""
+"""A cluster that is slow enough to watch, and that records its members, messages and faults in an event log."""
 
 import asyncio
 import contextlib
@@ -29,14 +29,14 @@ _NOTICE_SECONDS = 30.0
 
 
 class LabCluster(Cluster):
-    """A test cluster with slow links, which records its members, messages and faults in `journal`.
+    """A test cluster with slow links, which records its members, messages and faults in `event_log`.
 
     Run `record` as a task before calling `start`.
     """
 
-    def __init__(self, members: int, journal: EventLog) -> None:
+    def __init__(self, members: int, event_log: EventLog) -> None:
         super().__init__(members, flags=_FLAGS, program=Program.python(probe.__name__), start=False)
-        self.journal = journal
+        self.event_log = event_log
         self._links_of: dict[ActiveFault, list[tuple[str, str]]] = {}
         self._labels: dict[ActiveFault, str] = {}
         self._reports: dict[MemberProcess, Json] = {}
@@ -46,7 +46,7 @@ class LabCluster(Cluster):
 
     def state(self, member: str) -> Json:
         """Return what a member reported last. Its role may also be down, starting, paused or repairing."""
-        return self.journal.states.get(member) or _NO_DATA | {"role": "starting"}
+        return self.event_log.states.get(member) or _NO_DATA | {"role": "starting"}
 
     def names(self, *without: str) -> list[str]:
         """Return the names of all members except these."""
@@ -82,10 +82,10 @@ class LabCluster(Cluster):
         Raises:
             TimeoutError: the member does not find it.
         """
-        began = self.journal.now()
+        began = self.event_log.now()
 
         def found() -> bool:
-            return any(event["track"] == member and event.get("damaged") for event in self.journal.since(began))
+            return any(event["track"] == member and event.get("damaged") for event in self.event_log.since(began))
 
         def attempt() -> Damage | None:
             damage = self.damage(member)
@@ -148,7 +148,7 @@ class LabCluster(Cluster):
                 faults = list(map(self._describe, self.faults))
                 names = [member.name for member in members]
                 settings = {"latency": LINK_SECONDS, "tick": TICK_MS / 1000}
-                self.journal.set("cluster", {"members": names, "faults": faults, "alarms": self.alarms(), **settings})
+                self.event_log.set("cluster", {"members": names, "faults": faults, "alarms": self.alarms(), **settings})
 
     def _take_report(self, report: Json) -> None:
         # Record deaths first. A killed leader is replaced so quickly that the page could otherwise show its successor
@@ -159,7 +159,7 @@ class LabCluster(Cluster):
         for member in self.members:
             if member.pid == report["pid"]:
                 # The election timer has its own track, so that each tick does not record the whole state again.
-                self.journal.set(f"timer {member.name}", {"ticks": report.pop("timer", None)})
+                self.event_log.set(f"timer {member.name}", {"ticks": report.pop("timer", None)})
                 # Merge with the last report: a member under repair reports no Raft state, but keeps its log, term and
                 # vote.
                 self._reports[member] = self._reports.get(member, _NO_DATA) | report
@@ -175,7 +175,7 @@ class LabCluster(Cluster):
             state["role"] = "paused"
         elif state.get("pid") != member.pid:
             state["role"] = "starting"
-        self.journal.set(member.name, state)
+        self.event_log.set(member.name, state)
 
     def _describe(self, fault: ActiveFault) -> Json:
         links = self._links_of.get(fault, [])
@@ -188,4 +188,4 @@ class LabCluster(Cluster):
         delays = sum(fault.kind == "delay" and link in self._links_of.get(fault, ()) for fault in self.faults)
         seconds = LINK_SECONDS + delays * DELAY_SECONDS
         way = {"from": link[0], "to": link[1], "fate": envelope.fate, "seconds": seconds}
-        self.journal.add("message", way | describe_message(envelope.message))
+        self.event_log.add("message", way | describe_message(envelope.message))

@@ -53,11 +53,11 @@ def lab(members: int, listen: str, no_browser: bool) -> None:
 
 async def _run(members: int, listener: socket.socket, *, browser: bool) -> None:
     async def export() -> str:
-        return standalone_page(site.files, journal.batch())
+        return standalone_page(site.files, event_log.batch())
 
-    journal = EventLog()
-    journal.set("tour", {"scenes": [scene._asdict() | {"script": None} for scene in SCENES]})
-    with LabCluster(members, journal) as cluster:
+    event_log = EventLog()
+    event_log.set("tour", {"scenes": [scene._asdict() | {"script": None} for scene in SCENES]})
+    with LabCluster(members, event_log) as cluster:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(cluster.record())
             await in_background(cluster.start)
@@ -66,7 +66,7 @@ async def _run(members: int, listener: socket.socket, *, browser: bool) -> None:
             controls = Controls(cluster, traffic)
             site = console_pages()
             site.add_files(Path(__file__).with_name("static"), "lab/")
-            site.add_calls(journal.events, export, controls.act, controls.undo, controls.play, controls.cancel)
+            site.add_calls(event_log.events, export, controls.act, controls.undo, controls.play, controls.cancel)
             site.add_calls(controls.traffic, controls.write)
             tasks.create_task(follow_members(site, lambda: cluster.endpoints))
             print(f"For your own clients: export RAFTCTL_ENDPOINTS={cluster.endpoints}")

@@ -57,7 +57,7 @@ class EventLog:
             return [event for event in self._expired.values() if event["time"] > moment] + newest_first[::-1]
 
     def batch(self, after: float = -1) -> Json:
-        """Return the events after a time, and the period that the journal covers."""
+        """Return the events after a time, and the period that the event log covers."""
         return {"start": max(0, self.now() - KEPT_SECONDS), "events": self.since(after), "end": self.now()}
 
     async def events(self) -> AsyncIterator[Json]:

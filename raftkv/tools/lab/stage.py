@@ -17,7 +17,7 @@ ATTEMPTS = 3
 
 T = TypeVar("T")
 Observations = Generator[str | tuple[str, float], None, None]
-"""A running script. It yields a text for each observed event, optionally with its journal time (default: now)."""
+"""A running script. It yields a text for each observed event, optionally with its time in the log (default: now)."""
 
 
 class Cancelled(Exception):
@@ -51,7 +51,7 @@ class Stage:
         self.cluster = cluster
         self.traffic = traffic
         self.state = cluster.state
-        self.now = cluster.journal.now
+        self.now = cluster.event_log.now
         self.wait(lambda: not cluster.damaged())
         for member in cluster.names():
             self.caught_up(member)
@@ -81,7 +81,7 @@ class Stage:
 
     def events(self, **fields: object) -> list[Json]:
         """Return the events of this scene so far that have these fields."""
-        return [event for event in self.cluster.journal.since(self.began) if fields.items() <= event.items()]
+        return [event for event in self.cluster.event_log.since(self.began) if fields.items() <= event.items()]
 
     def event(self, where: Callable[[Json], object] = bool, **fields: object) -> Json:
         """Wait for the first event of this scene that has these fields and satisfies `where`."""
@@ -105,7 +105,7 @@ class Stage:
 
 
 def perform(scene: Scene, cluster: LabCluster, traffic: Traffic, cancelled: threading.Event) -> None:
-    """Heal the cluster and run a scene, recording its progress in the journal's track `scene`.
+    """Heal the cluster and run a scene, recording its progress in the event log's track `scene`.
 
     Args:
         scene: the scene to run, up to `ATTEMPTS` times.
@@ -116,16 +116,16 @@ def perform(scene: Scene, cluster: LabCluster, traffic: Traffic, cancelled: thre
     Raises:
         SiteError: the scene fails.
     """
-    journal = cluster.journal
+    event_log = cluster.event_log
     state: Json = {"title": scene.title, "running": True}
 
     def report(**changes: object) -> None:
         state.update(changes)
-        journal.set("scene", dict(state))
+        event_log.set("scene", dict(state))
 
     try:
         for attempt in range(1, ATTEMPTS + 1):
-            report(attempt=attempt, began=journal.now(), observed=[])
+            report(attempt=attempt, began=event_log.now(), observed=[])
             if cluster.faults or cluster.alarms() or not all(member.running() for member in cluster.members):
                 cluster.heal()
             with contextlib.suppress(TimeoutError), traffic.switched(on=True):
@@ -133,7 +133,7 @@ def perform(scene: Scene, cluster: LabCluster, traffic: Traffic, cancelled: thre
                 report(began=stage.began)
                 with contextlib.closing(scene.script(stage)) as script:
                     for seen in script:
-                        text, time = (seen, journal.now()) if isinstance(seen, str) else seen
+                        text, time = (seen, event_log.now()) if isinstance(seen, str) else seen
                         report(observed=[*state["observed"], {"time": time, "text": text}])
                         stage.check()
                 return

@@ -32,13 +32,13 @@ _NOT_SERVING = ("starting", "non-member", "learner")
 
 
 class Traffic:
-    """The lab's workload and its checks. It records the journal's tracks `operation`, `checks` and `traffic`."""
+    """The lab's workload and its checks. It records the event log's tracks `operation`, `checks` and `traffic`."""
 
     def __init__(self, cluster: LabCluster) -> None:
         self.calls = 0
         """Number of operations in progress."""
         self._cluster = cluster
-        self._journal = cluster.journal
+        self._event_log = cluster.event_log
         self._numbers = itertools.count()
         self._history: list[Access] = []
         self._receipts: deque[str] = deque(maxlen=AUDITED_WRITES)
@@ -57,11 +57,11 @@ class Traffic:
     @property
     def on(self) -> bool:
         """Whether the clients begin operations by themselves."""
-        return bool(self._journal.states["traffic"]["on"])
+        return bool(self._event_log.states["traffic"]["on"])
 
     def switch(self, *, on: bool) -> None:
         """Start or stop the clients. Operations in progress continue, and so do the audits."""
-        self._journal.set("traffic", {"on": on})
+        self._event_log.set("traffic", {"on": on})
 
     @contextlib.contextmanager
     def switched(self, *, on: bool) -> Iterator[None]:
@@ -115,7 +115,7 @@ class Traffic:
         key, history = f"/lab/registers/{number // REGISTER_OPERATIONS:04}", self._history
         access = Access(kind, time.monotonic_ns(), FOREVER, b"%d" % number)
         history.append(access)
-        event: Json = {"member": member, "kind": kind, "began": self._journal.now(), "outcome": "ok"}
+        event: Json = {"member": member, "kind": kind, "began": self._event_log.now(), "outcome": "ok"}
         self.calls += 1
         try:
             if kind == "put":
@@ -128,7 +128,7 @@ class Traffic:
             event |= {"outcome": "failed" if definite else "unknown", "error": str(error)}
             if definite:
                 history.remove(access)
-        self._journal.add("operation", event)
+        self._event_log.add("operation", event)
         self._check(key, history)
         self.calls -= 1
         return event
@@ -148,13 +148,13 @@ class Traffic:
         self._checks["undecided"] |= verdict is None
         if verdict is False:
             self._checks["violation"] = key
-        self._journal.set("checks", dict(self._checks))
+        self._event_log.set("checks", dict(self._checks))
 
     async def _audit(self, member: MemberProcess) -> None:
-        began, expected = self._journal.now(), set(self._receipts)
+        began, expected = self._event_log.now(), set(self._receipts)
         if expected:
             async with AsyncClient(member.endpoint, timeout=CALL_SECONDS) as client:
                 found = await client.range(min(expected), max(expected) + "\0")
             self._lost |= expected - {item.key for item in found.items}
             self._checks |= {"lost": len(self._lost), "audited": began}
-            self._journal.set("checks", dict(self._checks))
+            self._event_log.set("checks", dict(self._checks))

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from raftkv.backup.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, BlockEncoder, Catalog
+from raftkv.backup.archive import ArchiveEnvironment, ArchiveError, ArchiveOptions, Archiver, BlockEncoder, Catalog
 from raftkv.backup.archive.names import MICROSECONDS
 from raftkv.backup.archive.status import ArchiveStatus
 from raftkv.protocol.status import StatusError
@@ -107,7 +107,7 @@ class Archivers:
         if self._stopped:
             return
         start_us = EPOCH_US + int(self._rng.uniform(-1, 1) * self._skew_seconds * MICROSECONDS)
-        ports = ArchivePorts(
+        environment = ArchiveEnvironment(
             upload_thread=BucketThread(self.bucket, process.loop, self._rng).run,
             maintenance_thread=BucketThread(self.bucket, process.loop, self._rng).run,
             store_thread=SimulatedThread(process.machine, process.loop, "archive", lambda _: None).run,
@@ -115,7 +115,7 @@ class Archivers:
             rng=self._rng,
         )
         replica, source = process.replica, process.replica.components.archive_source
-        archiver = self.archivers[replica] = Archiver(source, self.bucket, BlockEncoder(), self.options, ports)
+        archiver = self.archivers[replica] = Archiver(source, self.bucket, BlockEncoder(), self.options, environment)
         archiver.status = _ObservedStatus(self._fail)
         archiver.start()
         source.subscribe(partial(self._note_entry, replica))

@@ -93,17 +93,17 @@ class FaultyBucket:
         if self._fails("put"):
             if self._rng.random() < 0.4:
                 self._scheduler.after(self._rng.choice((0.0, 0.3, 3.0)), self._store, name, data)
-            raise ArchiveError(f"the upload of {name} has timed out")
+            raise ArchiveError(f"upload of {name} timed out")
         self._store(name, data)
 
     def get(self, name: str) -> bytes:
         if self._fails("get"):
-            raise ArchiveError(f"the download of {name} has timed out")
+            raise ArchiveError(f"download of {name} timed out")
         return self.contents.get(name)
 
     def list(self, after: str = "") -> dict[str, int]:
         if self._fails("list"):
-            raise ArchiveError("the listing has timed out")
+            raise ArchiveError("listing timed out")
         listing = self.contents.list() if self._stale is None else self._stale
         return {name: size for name, size in listing.items() if name > after}
 
@@ -114,7 +114,7 @@ class FaultyBucket:
             self.contents.delete(deleted)
             self._on_delete(before)
         if fails:
-            raise ArchiveError("the deletion has timed out")
+            raise ArchiveError("deletion timed out")
 
 
 class BucketThread:

@@ -124,7 +124,7 @@ class Machine(Hardware):
         options: Options,
         scheduler: Scheduler,
         network: SimulatedNetwork,
-        supervisor: MachineOwner,
+        owner: MachineOwner,
     ) -> None:
         """Create a machine with an empty disk and no process.
 
@@ -134,16 +134,16 @@ class Machine(Hardware):
             options: the seed and the limits of the run.
             scheduler: the source of virtual time.
             network: the links of the cluster.
-            supervisor: the cluster, to which the machine reports what its processes do.
+            owner: the cluster, to which the machine reports what its processes do.
         """
         super().__init__(
-            number, DataDir(config.data_dir), options, scheduler, lambda: supervisor.kill_and_restart(number, 0.5)
+            number, DataDir(config.data_dir), options, scheduler, lambda: owner.kill_and_restart(number, 0.5)
         )
         self.config = config
         self.url = config.initial_advertise_peer_urls[0]
         """The only address at which other members reach this one."""
         self.network = network
-        self.supervisor = supervisor
+        self.owner = owner
         self.running: Process | None = None
         """The current process, even while it starts, repairs or rejoins; None if there is none."""
         self.process: Process | None = None
@@ -196,10 +196,10 @@ class Machine(Hardware):
         self.is_sound()
         member = process.identity.member_id
         if (self.disk, member) in self.condemned:
-            self.supervisor.fail(f"I44: {member:x} runs again, although it has noticed that its data was rolled back")
+            self.owner.fail(f"I44: {member:x} runs again, although it has noticed that its data was rolled back")
         if member != self.rolled_back:
             self.rolled_back = 0
-        if member not in self.supervisor.replaced and not self.rolled_back:
+        if member not in self.owner.replaced and not self.rolled_back:
             self.unmounted = None
 
     def kill(self, *, power: bool) -> None:
@@ -226,10 +226,10 @@ class Machine(Hardware):
         """Return the function that calls the peer port at a URL, from `caller`."""
 
         async def call(url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
-            target = self.supervisor.at(url)
+            target = self.owner.at(url)
             if target is None:
                 raise ConnectionError(f"no machine is at {url}")
-            if path == PEER_VOTE and (self.rolled_back or self.supervisor.is_rolled_back(target)):
+            if path == PEER_VOTE and (self.rolled_back or self.owner.is_rolled_back(target)):
                 raise ConnectionError("this call carries Raft messages, which are lost during an unnoticed rollback")
             return await caller.call(target, path, [request], timeout, port="peer", metadata=metadata)
 
@@ -243,7 +243,7 @@ class Machine(Hardware):
     def rejoiner(self, caller: SimulatedCaller) -> Rejoiner:
         """Return the member's side of a rejoin, with this machine's flags. Its calls come from `caller`."""
         config = replace(self.config, initial_advertise_peer_urls=(self.url,))
-        return Rejoiner(config, self.call_url(caller), self.supervisor.urls)
+        return Rejoiner(config, self.call_url(caller), self.owner.urls)
 
     def snapshot_received(self, process: "Process") -> None:
         """Record that the process has received a snapshot completely."""
@@ -304,10 +304,10 @@ class Process(SimulatedHost):
     """
 
     def __init__(self, machine: Machine) -> None:
-        supervisor, options = machine.supervisor, machine.options
+        owner, options = machine.owner, machine.options
         self.machine = machine
         self.number = machine.number
-        self._supervisor = supervisor
+        self._owner = owner
         self._rng = random.Random(f"{machine.rng.getrandbits(64)}")
         loop = ProcessLoop(
             machine.scheduler,
@@ -315,11 +315,11 @@ class Process(SimulatedHost):
             rate=options.rates[self.number % options.nodes],
             offset=options.offsets[self.number % options.nodes],
             iteration_ns=machine.iteration_ns,
-            on_error=lambda problem: supervisor.fail(f"member {self.number}: {problem}"),
+            on_error=lambda problem: owner.fail(f"member {self.number}: {problem}"),
             after_iteration=self._after_iteration,
         )
-        super().__init__(machine, loop, supervisor.flags(machine), self._job_began)
-        self._caller = supervisor.caller(self.number, self.loop)
+        super().__init__(machine, loop, owner.flags(machine), self._job_began)
+        self._caller = owner.caller(self.number, self.loop)
         self.replacements: ReplacementCheck | None = None
         self.booting = True
         """Whether `start` has not returned yet."""
@@ -354,7 +354,7 @@ class Process(SimulatedHost):
 
     def stopped(self, reason: str, error: BaseException | None = None) -> None:
         """Report that this process stops by itself."""
-        self._supervisor.member_stopped(self.number, reason, error)
+        self._owner.member_stopped(self.number, reason, error)
 
     def known_members(self) -> peer_pb2.KnownMembers:
         """Return the members as this one describes them to a member that joins."""
@@ -369,7 +369,7 @@ class Process(SimulatedHost):
 
     def _after_iteration(self) -> None:
         if self is self.machine.process:
-            self._supervisor.after_iteration(self)
+            self._owner.after_iteration(self)
 
     def _state_changed(self) -> None:
         machine, state, cause = self.machine, self._current.state, self._current.cause
@@ -379,11 +379,11 @@ class Process(SimulatedHost):
             machine.rolled_back = 0
             machine.condemned.add((machine.disk, self.identity.member_id))
         if isinstance(cause, PowerCut):
-            self._supervisor.kill_and_restart(self.number, 0.5)
+            self._owner.kill_and_restart(self.number, 0.5)
         elif state is State.STOPPED:
             self.stopped(repr(cause) if self is machine.process else f"refused to start: {cause}", cause)
         else:
-            self._supervisor.member_left(self, state, cause)
+            self._owner.member_left(self, state, cause)
             machine.process = None
 
     def _outage_changed(self, outage: Outage | None) -> None:
@@ -392,7 +392,7 @@ class Process(SimulatedHost):
     def _accepted(self, message: Message) -> None:
         if not self.machine.rolled_back:
             self.machine.known_peers.setdefault(message.to, set()).add(message.sender)
-            self._supervisor.message_accepted(message)
+            self._owner.message_accepted(message)
         if self.replacements is not None:
             self.replacements.received(message)
 
@@ -403,7 +403,7 @@ class Process(SimulatedHost):
             known = KnownPeers(machine.disk.copy(machine.data_dir.path), machine.data_dir.path)
             for peer in sorted(machine.known_peers.get(member, set()) & membership.peers.keys()):
                 if peer not in known:
-                    self._supervisor.fail(f"I37: {member:x} has forgotten its known peer {peer:x}")
+                    self._owner.fail(f"I37: {member:x} has forgotten its known peer {peer:x}")
 
     def _check_repair(self) -> None:
         """Check the files, if a repair has replaced the store since the last call (I34)."""
@@ -411,9 +411,9 @@ class Process(SimulatedHost):
         if repairing is not None and repairing[0] != self._repairs.repairs:
             member = Identity.decode(repairing[1].identity).member_id
             try:
-                self._supervisor.repair_checks.repaired(member, machine.disk, machine.data_dir, repairing[1])
+                self._owner.repair_checks.repaired(member, machine.disk, machine.data_dir, repairing[1])
             except Violation as violation:
-                self._supervisor.fail(str(violation))
+                self._owner.fail(str(violation))
 
     # The host
 
@@ -428,12 +428,12 @@ class Process(SimulatedHost):
         try:
             result = work()
         except PowerCut:
-            self._supervisor.kill_and_restart(self.number, 0.5)
+            self._owner.kill_and_restart(self.number, 0.5)
             # Wait forever instead of raising: nothing may run in a dead process, not even exception handlers.
             await self.loop.create_future()
         if differing is not None and markers.DIFFERS not in machine.disk.list(store):
             quarantined = Quarantine(machine.disk, machine.data_dir.path).directories(DIFFERED)[-1]
-            self._supervisor.repair_checks.quarantined(machine.disk, quarantined, differing)
+            self._owner.repair_checks.quarantined(machine.disk, quarantined, differing)
         return result
 
     def repair_thread(self) -> Blocking:
@@ -459,7 +459,7 @@ class Process(SimulatedHost):
             self.number,
             identity,
             self._caller,
-            self._supervisor,
+            self._owner,
             on_wire=drawn.on_wire,
             connects=MEMBER_CHANGES in drawn.faults or config.auto_rejoin,
             on_accepted=self._accepted,
@@ -487,7 +487,7 @@ class Process(SimulatedHost):
         replica.components.availability.subscribe(self._outage_changed)
         self._check_known_peers(membership, contents)
         self.machine.replica_started(self)
-        self._supervisor.member_started(self)
+        self._owner.member_started(self)
         return replica, self.transport
 
     def _environment(self) -> Environment:

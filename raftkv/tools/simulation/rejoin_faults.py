@@ -17,7 +17,7 @@ from raftkv.tools.simulation.machine import Machine, Process
 from raftkv.tools.simulation.scheduler import SECOND
 from raftkv.tools.simulation.staged import fault
 
-PATIENT_ELECTIONS = 4
+REMOUNT_AFTER_ELECTIONS = 4
 """Election timeouts without a leader that can commit, after which the operator brings lost volumes back."""
 _ENDPOINT = -272
 
@@ -43,7 +43,7 @@ class RejoinFaults(LogFaults):
     def _find_volumes(self, leaderless: int) -> None:
         cluster = self._cluster
         lost = [machine for machine in cluster.machines if machine.unmounted is not None]
-        if leaderless >= PATIENT_ELECTIONS:
+        if leaderless >= REMOUNT_AFTER_ELECTIONS:
             for machine in lost:
                 self._remount(machine)
         elif lost:

@@ -24,7 +24,7 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import bootstrap
 from raftkv.server.datadir.identity import first_members
 from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
-from raftkv.server.recovery.rejoin_check import check_rejoin, may_found, may_join, may_start
+from raftkv.server.recovery.rejoin_check import check_rejoin, may_bootstrap, may_join, may_start
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import WalContents
@@ -199,10 +199,10 @@ def test_a_member_starts_after_enough_answers(voters: int, answers: list[Acquain
 def test_with_auto_rejoin_empty_answers_count_only_if_all_members_are_empty(
     voters: int, answers: list[Acquaintance], allowed: bool
 ) -> None:
-    assert may_found(voters, answers) is allowed
+    assert may_bootstrap(voters, answers) is allowed
 
 
-@pytest.mark.parametrize("enough", [may_start, may_join, may_found])
+@pytest.mark.parametrize("enough", [may_start, may_join, may_bootstrap])
 def test_a_member_that_is_unsure_does_not_count(enough: Callable[[int, list[Acquaintance]], bool]) -> None:
     unsure = Acquaintance(unsure=True)
     assert not enough(3, [unsure, STRANGER])

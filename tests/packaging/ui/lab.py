@@ -1,4 +1,4 @@
-"""Uses the lab's page, and reads its journal."""
+"""Uses the lab's page, and reads its event log."""
 
 import contextlib
 import http.client
@@ -19,7 +19,7 @@ SMALL_LAPTOP: ViewportSize = {"width": 1366, "height": 650}
 """The part of a screen of 768 rows that a browser leaves to the page."""
 
 
-def journal(url: str) -> list[Event]:
+def fetch_events(url: str) -> list[Event]:
     """Return all events so far."""
     return list(first_message(url + "api/events")["events"])
 

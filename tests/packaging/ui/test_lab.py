@@ -15,7 +15,7 @@ from raftkv.testing import until
 from raftkv.tools.lab import event_log
 from raftkv.tools.lab.tour import SCENES
 from tests.packaging.ui.browser import check_usable, figure, named, serving
-from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, having, journal, overflowing, press, request
+from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, press, request
 from tests.support.paths import ROOT
 from tests.support.raftctl import LONG_TIMEOUTS, raftctl
 
@@ -28,7 +28,7 @@ def url(browser: object) -> Iterator[str]:
             yield address
             pids = {
                 event["pid"]
-                for event in {event["track"]: event for event in journal(address)}.values()
+                for event in {event["track"]: event for event in fetch_events(address)}.values()
                 if "pid" in event
             }
         assert list(Path(directory).iterdir()) == []
@@ -36,12 +36,12 @@ def url(browser: object) -> Iterator[str]:
 
 
 def wait_for_event(url: str, **fields: object) -> None:
-    until(lambda: having(journal(url), **fields), f"an event has {fields}", pause=0.3)
+    until(lambda: having(fetch_events(url), **fields), f"an event has {fields}", pause=0.3)
 
 
 def state(url: str, member: str) -> Event:
     """Return the last state that a member reported itself."""
-    return until(lambda: [event for event in having(journal(url), track=member) if "id" in event], pause=0.3)[-1]
+    return until(lambda: [event for event in having(fetch_events(url), track=member) if "id" in event], pause=0.3)[-1]
 
 
 def select(page: Page, member: str) -> None:
@@ -88,12 +88,12 @@ def test_one_write_is_sent_and_inspected(page: Page, url: str) -> None:
     expect(page.locator(".member.leader .timer")).to_have_count(0)
     expect(page.locator(".member .timer").first).to_have_attribute("stroke-dasharray", re.compile(r"^([5-9]|1\d) "))
     press(page, "Stop traffic")
-    stopped = having(journal(url), track="traffic", on=False)[-1]["time"]
+    stopped = having(fetch_events(url), track="traffic", on=False)[-1]["time"]
     press(page, "Send one write")
     named(page, "button", "Inspect messages").click()
     # Each client would have begun several operations by then.
-    until(lambda: having(journal(url), track="checks")[-1]["audited"] > stopped + 2, pause=0.3)
-    [write] = [one for one in having(journal(url), track="operation") if one["began"] > stopped]
+    until(lambda: having(fetch_events(url), track="checks")[-1]["audited"] > stopped + 2, pause=0.3)
+    [write] = [one for one in having(fetch_events(url), track="operation") if one["began"] > stopped]
     assert (write["member"], write["kind"], write["outcome"]) == ("m0", "put", "ok")
     named(page, "group", "Messages").get_by_role("button", name="AppendEntries entry").first.click()
     expect(named(page, "group", "Message")).to_contain_text(re.compile(r"prev_log_index\d+.*\d+: put /lab/registers/"))
@@ -126,7 +126,7 @@ def test_an_alarm_is_shown_until_it_ends(page: Page, url: str) -> None:
     for member in ("m1", "m2"):
         press(page, f"End kill {member}")
     expect(faults).to_contain_text("No faults.")
-    until(lambda: having(journal(url), kind="put")[-1]["outcome"] == "ok", "writes succeed again", pause=0.3)
+    until(lambda: having(fetch_events(url), kind="put")[-1]["outcome"] == "ok", "writes succeed again", pause=0.3)
 
 
 def test_writes_that_fail_for_another_reason_are_shown(page: Page, url: str) -> None:
@@ -217,7 +217,7 @@ def test_a_damaged_member_waits_for_a_majority_and_is_repaired(page: Page, url: 
     for label in ("Damage disk", "Wipe disk"):
         press(page, label, 409)
         expect(page.get_by_role("alert")).to_contain_text("Let m1 repair its store first")
-    assert not having(journal(url), role="repairing")
+    assert not having(fetch_events(url), role="repairing")
     press(page, "End kill m2")
     expect(marked).to_have_count(0)
     expect(page.get_by_role("img", name=re.compile("m1: [^.]*then repairing, then"))).to_be_visible()
@@ -301,7 +301,7 @@ def test_the_documentation_lists_the_scenes() -> None:
     assert re.findall(r"^\| ([A-Z].*?) \|", tour, re.MULTILINE) == [scene.title for scene in SCENES]
 
 
-def test_the_journal_drops_old_events_but_not_current_states(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_event_log_drops_old_events_but_not_current_states(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_log, "KEPT_SECONDS", 0)
     recorded = event_log.EventLog()
     for track, term in (("m0", 1), ("m0", 2), ("m1", 3), ("m1", 3)):

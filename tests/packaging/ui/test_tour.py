@@ -17,7 +17,7 @@ from raftkv.testing import until
 from raftkv.tools.lab.stage import Scene
 from raftkv.tools.lab.tour import SCENES, term_at
 from tests.packaging.ui.browser import figure, named, serving
-from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, having, journal, overflowing, play
+from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, play
 
 
 class Claims:
@@ -170,7 +170,7 @@ def check(page: Page, url: str, scene: Scene) -> Claims:
     play(page, scene)
     assert overflowing(page, "html") == []
     expect(page.locator(".faults .bad")).to_have_count(0)
-    claims = Claims(journal(url))
+    claims = Claims(fetch_events(url))
     getattr(claims, scene.script.__name__)()
     expect(figure(page, "Linearizable")).to_have_text("Yes")
     expect(figure(page, "Lost writes")).to_have_text("0")
@@ -202,18 +202,20 @@ def test_a_scene_shows_what_it_says(page: Page, url: str, scene: Scene) -> None:
 
 def cancel(url: str, scene: Scene, begun: Callable[[], object]) -> None:
     """Cancel a scene once it has `begun`, and check that it leaves the cluster as it was."""
-    before = having(journal(url), track="cluster")[-1]
+    before = having(fetch_events(url), track="cluster")[-1]
     with ThreadPoolExecutor() as threads:
         played = threads.submit(call, url, "play", title=scene.title)
         until(begun, "the scene has begun")
         call(url, "cancel")
         played.result()
-    last = having(journal(url), track="scene")[-1]
+    last = having(fetch_events(url), track="scene")[-1]
     assert last["cancelled"]
     assert len(last["observed"]) < len(scene.look_for)
     unchanged = {"members": before["members"], "faults": []}
-    until(lambda: having(having(journal(url), track="cluster")[-1:], **unchanged), "the scene has ended its faults")
-    assert having(journal(url), track="traffic")[-1]["on"]
+    until(
+        lambda: having(having(fetch_events(url), track="cluster")[-1:], **unchanged), "the scene has ended its faults"
+    )
+    assert having(fetch_events(url), track="traffic")[-1]["on"]
 
 
 def test_a_scene_is_cancelled(page: Page, url: str) -> None:
@@ -221,7 +223,7 @@ def test_a_scene_is_cancelled(page: Page, url: str) -> None:
     page.goto(url)
     expect(page.get_by_text("No faults.")).to_be_visible()
     named(page, "navigation", "Scenes").get_by_role("button", name=SCENES[0].title).click()
-    states = {event["track"]: event for event in journal(url)}
+    states = {event["track"]: event for event in fetch_events(url)}
     follower = having(list(states.values()), role="follower")[0]
     os.kill(follower["pid"], signal.SIGSTOP)
     try:
@@ -241,7 +243,7 @@ def test_a_scene_is_cancelled(page: Page, url: str) -> None:
 )
 def test_a_cancelled_scene_ends_its_faults(url: str, scene: Scene) -> None:
     def begun() -> bool:
-        states = {event["track"]: event for event in journal(url)}
+        states = {event["track"]: event for event in fetch_events(url)}
         running = states.get("scene", {}).get("running")
         return bool(running and (states["cluster"]["faults"] or states["scene"]["observed"]))
 

@@ -216,15 +216,15 @@ def damage_becomes_a_result(original: Any) -> Any:
 
 
 @searched("I5", "I24", seeds=60, faults="overtaken-flush")
-@replaces(Files, "give_way")
+@replaces(Files, "supersede")
 def flushes_over_snapshot(original: Any) -> Any:
     """A flush of the previous store replaces the manifest of one that was received in the meantime."""
 
-    def give_way(self: Any) -> None:
+    def supersede(self: Any) -> None:
         original(self)
         self._replaced = False
 
-    return give_way
+    return supersede
 
 
 @searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash")

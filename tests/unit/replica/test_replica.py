@@ -136,7 +136,7 @@ def test_streams_that_require_a_leader_end_after_three_election_timeouts_without
         assert loop.time() - lost_at == pytest.approx(30.0, abs=1.1)
         assert [type(error) for error in ended] == [errors.NoLeader]
         with pytest.raises(errors.NoLeader):
-            await server.api.leadership.wait(patient=False)
+            await server.api.leadership.wait(indefinitely=False)
         await server.close()
 
     virtual.run(scenario())
@@ -149,9 +149,11 @@ def test_streams_that_require_a_leader_wait_for_the_first_one_until_a_timeout(
         server = member_of_three(tmp_path, [], write_immediately)
         server.start()
         with pytest.raises(errors.Timeout):
-            await server.api.leadership.wait(patient=False)
+            await server.api.leadership.wait(indefinitely=False)
         assert asyncio.get_running_loop().time() == pytest.approx(30.0, abs=1.1)
-        waiting = [asyncio.ensure_future(server.api.leadership.wait(patient=patient)) for patient in (True, False)]
+        waiting = [
+            asyncio.ensure_future(server.api.leadership.wait(indefinitely=unlimited)) for unlimited in (True, False)
+        ]
         await asyncio.sleep(0)
         server.inbox.receive(Heartbeat(2, 1, 1, 0, b""))
         await asyncio.gather(*waiting)
@@ -360,7 +362,7 @@ def test_a_wait_for_a_leader_ends_if_the_same_leader_returns_before_the_ready_lo
         server.inbox.receive(Heartbeat(2, 1, 1, 0, b""))
         await asyncio.sleep(0)
         loop.call_soon(server.inbox.receive, RequestVote(3, 1, 2, 0, 0, False, True))
-        waiting = asyncio.ensure_future(server.api.leadership.wait(patient=False))
+        waiting = asyncio.ensure_future(server.api.leadership.wait(indefinitely=False))
         loop.call_soon(server.inbox.receive, Heartbeat(2, 1, 3, 0, b""))
         await asyncio.wait_for(waiting, 5.0)
         await server.close()

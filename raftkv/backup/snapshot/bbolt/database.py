@@ -73,7 +73,7 @@ class Database:
         head = self._read(page_id * size, size)
         found, flags, count, overflow = pages.HEADER.unpack_from(head)
         if found != page_id:
-            raise DamagedFile(f"page {page_id} has the ID {found}")
+            raise DamagedFile(f"page {page_id} is corrupt: its header says page {found}")
         if page_id + overflow >= self._meta.high_water:
             raise DamagedFile(f"page {page_id} extends beyond the end of the file")
         if flags not in (pages.BRANCH, pages.LEAF):

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.backup.archive import (
+    ArchiveEnvironment,
     ArchiveError,
     ArchiveOptions,
-    ArchivePorts,
     Archiver,
     BlockDecoder,
     BlockEncoder,
@@ -108,7 +108,7 @@ class World:
         options = ReplicaOptions(tick_seconds=0.5, election_ticks=10)
         identity = Identity(cluster_id=1, member_id=1, cluster_token="")
         self.replica = assemble(identity, self._wal, contents, store, membership, environment, options)
-        own = ArchivePorts(
+        own = ArchiveEnvironment(
             upload_thread=self.upload_thread.run,
             maintenance_thread=Thread().run,
             store_thread=Thread().run,

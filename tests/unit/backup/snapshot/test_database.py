@@ -90,7 +90,7 @@ def one_leaf(count: int = 3) -> tuple[bytes, int]:
 
 
 REFUSED: dict[str, tuple[Callable[[bytes, int], bytes], str]] = {
-    "another page ID": (lambda data, at: patched(data, at, "<Q", 9), "has the ID 9"),
+    "another page ID": (lambda data, at: patched(data, at, "<Q", 9), "its header says page 9"),
     "meta page": (lambda data, at: patched(data, at + 8, "<H", 4), "has flags 0x4"),
     "free list": (lambda data, at: patched(data, at + 8, "<H", 0x10), "has flags 0x10"),
     "too many elements": (lambda data, at: patched(data, at + 10, "<H", 0xFFFF), "too small"),

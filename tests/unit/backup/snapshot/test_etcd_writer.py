@@ -20,7 +20,7 @@ from raftkv.replica.state.state_machine import set_applied_position
 from raftkv.store.auth import AuthStore
 from raftkv.store.engine import LEASES, Backend
 from raftkv.store.lease import LeaseStore
-from raftkv.store.mvcc import Store, etcd_history, etcd_history_sizes, load_bump
+from raftkv.store.mvcc import Store, etcd_history, etcd_history_sizes, write_bump
 from tests.support.store_steps import apply_delete, apply_put, open_backend
 from tests.unit.store.mvcc.requests import Requests
 
@@ -146,7 +146,7 @@ def test_the_sizes_of_the_history_are_known_without_reading_it() -> None:
     for size in (*range(100, 135), *range(16_360, 16_390)):
         apply_put(store, rpc_pb2.PutRequest(key=b"k", value=bytes(size)))
     apply_delete(store, rpc_pb2.DeleteRangeRequest(key=b"k"))
-    load_bump(store.backend, 1)
+    write_bump(store.backend, 1)
     view = store.view()
     expected = [(key, len(value)) for key, value in etcd_history(view)]
     assert [(key, len(value)) for key, value in etcd_history_sizes(view)] == expected

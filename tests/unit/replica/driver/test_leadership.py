@@ -14,19 +14,19 @@ from tests.support.replica.follower import (
 
 @pytest.mark.parametrize(("had_leader", "error"), [(False, errors.Timeout), (True, errors.NoLeader)])
 @in_virtual_time
-async def test_only_patient_callers_outlast_three_leaderless_elections(had_leader: bool, error: type) -> None:
+async def test_only_unlimited_waits_outlast_three_leaderless_elections(had_leader: bool, error: type) -> None:
     one = Follower()
     leadership = one.leadership
     if had_leader:
         leadership.changed(2)
         leadership.changed(0)
-    patient, impatient = (asyncio.create_task(leadership.wait(patient=flag)) for flag in (True, False))
+    unlimited, limited = (asyncio.create_task(leadership.wait(indefinitely=flag)) for flag in (True, False))
     for _ in range(30):
         await settle()
-        assert not impatient.done()
+        assert not limited.done()
         leadership.tick()
     await settle()
-    assert (type(impatient.exception()), patient.done()) == (error, False)
+    assert (type(limited.exception()), unlimited.done()) == (error, False)
     one.node.step(HEARTBEAT)
     leadership.changed(2)
-    await patient
+    await unlimited

@@ -11,7 +11,7 @@ from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState, set_applied_position
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import META, Backend
-from raftkv.store.mvcc import Importer, Store, load_revision
+from raftkv.store.mvcc import Importer, Store, write_revision
 from raftkv.store.mvcc.encoding import decode_kv
 from tests.support.replica.controlled import ALL, ColdDisk, put
 from tests.support.store_steps import open_backend, reclaim
@@ -85,7 +85,7 @@ def replayed(changes: list[EntryChanges]) -> Store:
                 backend.delete(table, key)
             else:
                 backend.put(table, key, item)
-    load_revision(backend, changes[-1].revision, -1)
+    write_revision(backend, changes[-1].revision, -1)
     store = Store(backend)
     set_applied_position(store, changes[-1].applied_index, changes[-1].term)
     return store
