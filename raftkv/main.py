@@ -265,7 +265,7 @@ async def _until_stopped(member: "MemberServer", asked: "asyncio.Future[None]") 
     await _first(died, asked, removed)
     if died.done():
         _die(member, died.result())
-    # The disk may also fail during the stop.
+    # Keep watching for a failure, because the disk may also fail during the shutdown.
     stopping = asyncio.ensure_future(member.stop())
     await _first(died, stopping)
     if died.done():

@@ -188,7 +188,7 @@ def _run() -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except Failure as error:
-        # The environment variable of --debug may itself be invalid.
+        # Ignore an invalid environment variable for --debug, so that the original error is still printed.
         with contextlib.suppress(Failure):
             if session["debug"]:
                 traceback.print_exception(error)

@@ -111,7 +111,7 @@ class _Spool:
     def _write(self, data: bytes) -> tuple[int, int] | None:
         # Return None to fall back to memory: like etcdctl, raftctl must work without a writable disk.
         with contextlib.suppress(OSError):
-            # Without a buffer, a failed write cannot affect later reads.
+            # Disable buffering: data left in the buffer by a failed write would make later reads fail too.
             self._file = self._file or tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
             offset = self._file.tell()
             if self._file.write(data) == len(data):

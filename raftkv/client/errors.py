@@ -180,7 +180,7 @@ _DEFINITE_MESSAGES = (
 
 @cache
 def _by_text() -> dict[str, type[errors.EtcdError]]:
-    # The code does not count, because etcd sends some of its errors with UNKNOWN, such as "too many requests".
+    # Match on the text alone, because etcd sends some errors, such as "too many requests", with the code UNKNOWN.
     return {kind.TEXT: kind for kind in errors.EtcdError.__subclasses__()}
 
 

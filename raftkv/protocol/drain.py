@@ -9,4 +9,4 @@ FAILOVER_HEADER_BYTES = 0x4B56
 grpcio cannot send a custom HTTP/2 setting, so an unusual value of a standard one serves as the marker.
 """
 DRAIN_MESSAGE = "raftkv: use another member"
-"""The beginning of the error message for such a client. The call was not processed."""
+"""The beginning of the error message for raftkv's client during a drain. The call was not processed."""

@@ -685,7 +685,8 @@ class RaftNode:
             if not precedes:
                 self._become_follower(self.term, NOBODY)
             elif rival.sender not in self._votes:
-                # The rival may have ignored our request, because it still trusted the leader then.
+                # Repeat our request: the rival may have ignored the first one, because it still trusted the leader
+                # then.
                 self._out.messages.append(self._vote_request(rival.sender, rival.term, pre_vote=True, transfer=False))
         return not precedes
 
@@ -707,7 +708,7 @@ class RaftNode:
             if message.pre_vote:
                 return True
         if isinstance(message, RequestVoteResponse) and message.pre_vote and message.granted:
-            # The pre-vote was granted for a term that we have not entered yet.
+            # Keep our term: a granted pre-vote carries the term that we asked about, and have not entered yet.
             return True
         from_leader = isinstance(message, AppendEntries | Heartbeat | InstallSnapshot)
         self._become_follower(message.term, message.sender if from_leader else NOBODY)

@@ -275,7 +275,7 @@ def _build_core(
     tokens = (
         SimpleTokens(TOKEN_TTL_SECONDS, asyncio.get_running_loop().time) if options.tokens is None else options.tokens
     )
-    # A lease runs from its renewal, so it needs the clock that advances within an event loop iteration.
+    # Avoid the event loop's clock, which may stand still within an iteration: a renewed lease would expire early.
     lessor = Lessor(clock=environment.clock, slack_seconds=options.election_seconds)
     state = ReplicatedState(
         store,
@@ -580,8 +580,9 @@ def _build_loops(
     ticker = Ticker(
         node,
         runtime.disk,
-        # `availability` ticks before `leadership`. Both may end watches, but clients resume them only after the error
-        # of an outage.
+        # Tick `availability` before `leadership`, because both can end the same watch. The first ends it with
+        # LeaderChanged, after which etcd's client resumes it elsewhere; after NoLeader from the second, the client
+        # gives up.
         (
             inputs.reads,
             requests.availability,

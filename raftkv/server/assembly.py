@@ -32,7 +32,7 @@ REQUEST_OVERHEAD_BYTES = 512 << 10
 """etcd accepts this much more than --max-request-bytes on the wire, so that it can respond with its own error."""
 PUBLISH_RETRY_SECONDS = 1.0
 CONFIRM_SECONDS = 0.5
-"""Interval at which a member looks for a higher cluster version to confirm."""
+"""Interval at which a member checks whether an upgrade of the cluster version awaits its confirmation."""
 REJOIN = "/raftkvpb.Peer/Rejoin"
 
 
@@ -207,12 +207,15 @@ async def publish(config: Config, replica: Replica, version: str = "") -> None:
 
 
 async def confirm_cluster_versions(replica: Replica) -> None:
-    """After `publish`, confirm each higher cluster version that all members offer, until this release's is in force."""
+    """Propose this member's confirmation of each higher cluster version that all members have published.
+
+    Call this after `publish`. It returns once the highest version that this release supports is in force.
+    """
     member, state = replica.node.id, replica.state
     versions = state.membership.versions
     while versions.in_force < cluster_version.SUPPORTED_VERSION:
-        # Check the offered version against this release: it may come from an earlier process of this member, whose
-        # publication was applied late.
+        # Never confirm a version that this release lacks. After a downgrade, the log may still apply a higher version
+        # that this member published before it restarted.
         if versions.awaits(member, state.term) and versions.offered <= cluster_version.SUPPORTED_VERSION:
             confirmation = log_pb2.ClusterVersionConfirmation(member_id=member, cluster_version=versions.offered)
             try:

@@ -116,7 +116,8 @@ class OsFile:
         view = memoryview(data)
         in_page = _PAGE_BYTES - offset % _PAGE_BYTES
         if failpoints.SETTING and len(view) > in_page and failpoints.is_armed(f"{self._purpose}-mid-write"):
-            # Linux checks for a fatal signal between the pages of a write.
+            # Stop at the first page boundary. A real SIGKILL can tear a write there, because Linux checks for fatal
+            # signals between pages.
             self._write(offset, view[:in_page])
             failpoints.inject(f"{self._purpose}-mid-write")
         self._write(offset, view)

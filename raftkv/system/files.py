@@ -214,6 +214,7 @@ def copy_owner(source: str, target: str) -> None:
     """Give a file the owner and the group of another one, if this process runs as root."""
     if sys.platform != "win32" and os.geteuid() == 0:
         original, current = os.stat(source), os.lstat(target)
-        # A member's own files never need this call, which the filter of the systemd unit forbids.
+        # Skip a needless chown, which the systemd unit's system call filter forbids. A member's own files never need
+        # one.
         if (current.st_uid, current.st_gid) != (original.st_uid, original.st_gid):
             os.chown(target, original.st_uid, original.st_gid, follow_symlinks=False)

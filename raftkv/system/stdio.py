@@ -35,7 +35,7 @@ class _Stream(io.RawIOBase):
 
     def __init__(self, original: TextIO | None, description: str) -> None:
         buffer = original and original.buffer
-        # Not the descriptor itself, because a console on Windows needs other system calls.
+        # Use Python's raw stream instead of the descriptor, because a console on Windows needs other system calls.
         self._raw: Any = getattr(buffer, "raw", buffer)
         self.name = getattr(original, "name", description)
         self._description = description
@@ -121,7 +121,7 @@ def run_command(command: Callable[[], int], *, prefix: str) -> int:
 
     def thread_failed(failure: threading.ExceptHookArgs) -> None:
         if isinstance(failure.exc_value, StreamError):
-            # The main thread may be blocked in a call that nothing can interrupt.
+            # Exit from this thread, because the main thread may be blocked in a call that nothing can interrupt.
             os._exit(report(failure.exc_value))
         previous_hook(failure)
 

@@ -17,7 +17,7 @@ def notify_ready() -> None:
         return
     try:
         with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as manager:
-            # The manager's queue may be full for a moment while the machine boots.
+            # Allow a long wait: the service manager's queue may be full while the machine boots.
             manager.settimeout(30)
             manager.sendto(b"READY=1", "\0" + address[1:] if address.startswith("@") else address)
     except OSError as error:

@@ -65,7 +65,7 @@ def _recorded(directory: Path) -> list[Ports]:
     entries = list(directory.iterdir()) if directory.exists() else []
     if entries and file not in entries:
         raise LayoutError(f"directory {directory} has files that are not from `raftkv cluster`: {_OTHER_DIRECTORY}")
-    # A first start that failed, for example because of a flag, has left only logs.
+    # Treat a directory without subdirectories as unused: a failed first start leaves logs, but no data directories.
     if not any(entry.is_dir() for entry in entries):
         return []
     try:

@@ -42,7 +42,7 @@ def decompress(value: bytes) -> bytes:
     size, stream = _split_length(body)
     inflater = zlib.decompressobj(_RAW_DEFLATE)
     try:
-        # With room for one more byte, zlib reaches the end of a stream that has the right length.
+        # Allow one extra byte of output, so that zlib reaches the end of a stream that has the right length.
         plain = inflater.decompress(stream, size + 1)
     except zlib.error as error:
         raise FrameError("a damaged compressed value") from error

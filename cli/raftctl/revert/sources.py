@@ -174,7 +174,7 @@ def from_archive(
     def progress(stage: str, done: int, total: int) -> None:
         bars.counter(stage, golang.humanize)(done, total)
 
-    # The files are not encrypted, so a signal must not leave them behind.
+    # Unwind on a signal, so that the scratch directory is removed: its files are not encrypted.
     with opened_archive(url) as bucket, unwinding_on_signals(), scratch_directory(None) as directory:
         path = os.path.join(directory, "snapshot.db")
         done = export(bucket, make_decoder(identity), Target(revision, time_us, timeline), path, progress=progress)

@@ -37,7 +37,7 @@ HELP_SECONDS = 1.0
 LATE_SECONDS, WARNING_SECONDS = 10.0, 60.0
 """Age of the backup at which the leader warns, and the pause between two warnings."""
 HASH_PAUSE = 1000
-"""Ratio of the pause between two hashes to the time that one takes. `verify` computes each of them again."""
+"""Pause between two state hashes, as a multiple of the time to compute one. `verify` computes each of them again."""
 
 
 class Archiver:
@@ -94,7 +94,7 @@ class Archiver:
         self._writes = 0
         """Number of uploads with a write."""
         self._unmarked_bytes = 0
-        """Size of the uploads since the last marker."""
+        """Bytes uploaded since the last timeline marker."""
         self._follow(source.marker)
 
     def start(self) -> None:
@@ -219,7 +219,7 @@ class Archiver:
                 task.cancel()
 
     async def _choose_timeline(self, term: int, first: int) -> log_pb2.TimelineMarker | None:
-        """Return the first marker of a term; None if this member no longer leads."""
+        """Return the first timeline marker to propose in a term; None if this member no longer leads."""
         marker = self._source.marker
         marker.term = term
         if marker.timeline:
@@ -274,8 +274,8 @@ class Archiver:
         options, marked_at, marked = self._options, self._loop.time(), (self._writes, maintenance.exposed_since_us)
         while True:
             await asyncio.sleep(options.upload_seconds)
-            # A pending hash also calls for a marker: it is uploaded with the next entry, and an idle cluster has no
-            # other entries.
+            # Count a pending state hash as a change. It is uploaded with the next log entry, and timeline markers are
+            # the only entries of an idle cluster.
             changed = bool(self._hashes) or marked != (self._writes, maintenance.exposed_since_us)
             due = self._loop.time() - marked_at >= (options.marker_seconds if changed else options.idle_seconds)
             if self._source.leads(term) and (due or self._unmarked_bytes > options.backlog_bytes // 8):

@@ -52,7 +52,8 @@ class Timeline:
                 changes = waiting.pop()
                 last = max(last, changes.last)
                 size_bytes += changes.size_bytes * (changes.last.index > first.index)
-            # A base backup may have a later time than the entries that follow it.
+            # Extend the span to the base backup's time, which may be later than the times of the entries that follow
+            # it.
             last = last._replace(time_us=max(last.time_us, base.point.time_us))
             spans[-1] = Span(self.id, first, last, base_backups + 1, size_bytes + base.size_bytes)
         return spans

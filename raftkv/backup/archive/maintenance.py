@@ -96,7 +96,8 @@ class ArchiveMaintenance:
         while True:
             self._wanted.clear()
             if await self._status.persist(self._round):
-                # An archive that is too slow for the writes must not be sent one base backup after another.
+                # Back off between consecutive base backups. An archive that cannot keep up with the writes would
+                # otherwise be sent one after another.
                 await asyncio.sleep(min(options.upload_seconds * (2 ** min(base_backups, 10) - 1), interval))
                 base_backups += 1
                 continue

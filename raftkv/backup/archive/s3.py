@@ -70,7 +70,7 @@ class S3Bucket:
     def list(self, after: str = "") -> dict[str, int]:
         with self._explained("list"):
             found = self._store.list(offset=after or None).collect()
-        # Subfolders may hold the archives of other clusters.
+        # Skip subfolders, which may hold the archives of other clusters.
         return dict(
             sorted((one["path"], one["size"]) for one in found if one["path"] > after and "/" not in one["path"])
         )

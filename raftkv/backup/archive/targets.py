@@ -63,7 +63,7 @@ def choose_span(catalog: Catalog, target: Target, url: str) -> Span:
 
 def _newest(catalog: Catalog, span: Span, target: Target, url: str) -> Span:
     """Return the span that ends last, unless the archive shows that the cluster went further."""
-    # Within a timeline, indexes are more reliable than clocks.
+    # Take the timeline's last span by log index, which is more reliable than the members' clocks.
     span = catalog.timelines[span.timeline].spans()[-1]
     for timeline in catalog.timelines.values():
         if target.timeline in (None, timeline.id) and timeline.changes:

@@ -154,7 +154,7 @@ class AsyncClient(AsyncNamespace[bytes]):
 
 
 def _checked(rpc: Rpc[Q, A], request: Q) -> Q:
-    # The server would read another message as this one, with unrelated fields.
+    # Check the type here, because the server cannot: it would decode any message as the expected one, by field number.
     if not isinstance(request, rpc.request):
         raise TypeError(f"{rpc.path} takes a {rpc.request.__name__} of raftkv.pb, not {type(request).__name__}")
     return request

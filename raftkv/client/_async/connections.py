@@ -157,7 +157,8 @@ class AsyncConnections:
             await self._transport.call(target, rpcs.PROBE, rpcs.PROBE.request(), deadline - time.monotonic(), ())
         except StatusError as status:
             if not causes.is_response(status.code, status.message):
-                # A timeout does not show that the TLS settings are wrong: the handshake may still succeed.
+                # Configure the channel again at the next probe, unless this one timed out. A timeout does not show that
+                # the TLS settings are wrong: the handshake may still succeed.
                 if status.code is not Code.DEADLINE_EXCEEDED:
                     self._working.discard(target)
                 tls = self.settings.tls
@@ -219,7 +220,7 @@ class AsyncConnections:
                 return target, token
             else:
                 token = await self.login.renew(lambda: self._authenticate(attempts), attempts.deadline)
-                # The login may have moved on to another endpoint.
+                # Start over if the login has failed over to another endpoint.
                 if attempts.target == target:
                     return target, token
 

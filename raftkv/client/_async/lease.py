@@ -27,7 +27,8 @@ class AsyncLease:
     """
 
     def __init__(self, session: AsyncSession, stream: AsyncLeaseStream, validity: Validity) -> None:
-        # The session must outlive the lease. After a fork it has another stream, so the lease keeps its own.
+        # Keep the session alive as long as the lease. Store the stream separately, because a fork replaces the
+        # session's.
         self._session = session
         self._stream = stream
         self._validity = validity
@@ -54,7 +55,8 @@ class AsyncLease:
             if lease_id:
                 raise
             granted = 0
-        # After a slow grant, during an election for example, little of the TTL could be relied on.
+        # Renew at once after a slow grant, as during an election. The TTL is counted from when the request was sent, so
+        # much of it is already used up.
         if time.monotonic() - sent >= granted / 3:
             sent = time.monotonic()
             renewal = rpc_pb2.LeaseKeepAliveRequest(ID=request.ID)
@@ -140,7 +142,7 @@ class AsyncLease:
         """
         deadline = Deadline(timeout)
         while not self.lost and deadline.remaining:
-            # Only leases that are kept alive are notified when the client is closed.
+            # Poll every second outside a `with` block: closing the client notifies only the leases that it keeps alive.
             until = min(deadline.at, self._validity.until, math.inf if self._entered else time.monotonic() + 1.0)
             await self._validity.changed.wait_for(lambda: self.lost, until)
         return self.lost

@@ -163,14 +163,16 @@ class AsyncLeaseStream(AsyncSharedStream[LeaseKeepAliveRequest, LeaseKeepAliveRe
                 return
 
     def _refused(self, error: ClientError) -> None:
-        # The first unanswered renewal has ended the stream. It waits, so that it does not starve the others.
+        # The server has refused the first unanswered renewal, which ends the stream. Postpone that lease, so that the
+        # others are renewed before it ends the next stream.
         if self._unanswered:
             lease, _ = self._unanswered.popleft()
             self._plan(lease, time.monotonic() + lease.ttl / 4)
             self._works = True
 
     def _pause(self) -> float:
-        # Each denied renewal ends a stream. With a pause after each, many of them would let the other leases expire.
+        # Reopen a working stream at once. Each denied renewal ends a stream, so pauses could add up until other leases
+        # expire.
         return 0.0 if self._works else super()._pause()
 
     def _failed(self, error: ClientError) -> None:
@@ -179,7 +181,7 @@ class AsyncLeaseStream(AsyncSharedStream[LeaseKeepAliveRequest, LeaseKeepAliveRe
             self._remove(lease)
 
     def _reset(self) -> None:
-        # The first renewal may have ended the stream, so it now goes last.
+        # Reschedule the unanswered renewals. The first one goes last, because it may be what ended the stream.
         now = time.monotonic()
         for index, (lease, _) in enumerate(self._unanswered):
             self._plan(lease, lease.due if index else now)

@@ -50,7 +50,7 @@ class Signal:
             timer = loop.call_later(min(seconds, _MAX_WAIT_SECONDS), _wake, waiter)
             self._waiters.add(waiter)
             try:
-                # A finalizer may have notified since the last check.
+                # Check again, because a finalizer may have called `notify` before the waiter was registered.
                 if not condition():
                     await waiter
             finally:

@@ -84,7 +84,7 @@ class BidiStream(Generic[Q, A]):
                 self.reader.get_loop().call_soon_threadsafe(self.close)
 
     async def _write(self) -> None:
-        # The reader reports the end of the stream.
+        # Ignore write errors, because `_read` reports why the stream has ended.
         with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
             while True:
                 await self._call.write(await self._requests.get())
@@ -100,11 +100,12 @@ class BidiStream(Generic[Q, A]):
             end = StatusError(error.code, error.message)
         finally:
             self.close()
-            # `grpc.aio` runs while any of its objects exists.
+            # Drop the call, because `grpc.aio` keeps running while any of its objects exists.
             self._call = None
             deliver(self, closed_for_fork() if self._interrupted else end)
             if self.reader.cancelling():
-                # The event loop is ending. The next one would log an error if it received the end of this call.
+                # The event loop is shutting down. Wait for grpcio to complete the call, or a later event loop would
+                # receive the completion and log an error.
                 await asyncio.sleep(_LINGER_SECONDS)
 
 
@@ -153,7 +154,8 @@ class Transport:
 
     def obstacle(self) -> str:
         """Return why this process cannot make calls; empty if it can."""
-        # `grpc.aio` does not restart its thread after a fork, and would take the notifications of the parent.
+        # Refuse calls in a forked child unless grpcio was stopped before the fork. `grpc.aio` does not restart its
+        # thread in the child, and would consume the parent's notifications.
         return forks.HOOK.inheritance.value
 
     def check_usable(self) -> None:

@@ -109,7 +109,7 @@ class Condition:
         raise TypeError("only the server can evaluate a condition: list all of them in txn(when=[a, b])")
 
     def compare(self, scope: Scope[Any]) -> Compare:
-        """Return the message for a namespace.
+        """Return this condition as etcd's Compare message, with the prefix and codec of `scope`.
 
         Raises:
             TypeError: the operand does not have the type of the field, or the server cannot order such values.

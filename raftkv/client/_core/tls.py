@@ -104,7 +104,7 @@ def _mismatch(certificate: File, key: File | None) -> bool:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(certificate, key)
     except ssl.SSLError as error:
-        # gRPC has another TLS library, which may accept what this one refuses for other reasons.
+        # Ignore all other errors: gRPC has its own TLS library, which may accept files that Python's refuses.
         return error.reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")
     return False
 

@@ -70,7 +70,8 @@ class MirrorView(Mapping[str, V]):
         entry = self._entry(key)
         if entry is None:
             raise KeyError(key)
-        # Decoding again raises a new error. A stored one would collect the tracebacks of all lookups.
+        # Decode an invalid value again, to raise a fresh error. A stored error would collect the tracebacks of all
+        # lookups.
         return entry.value if isinstance(entry, _Decoded) else self._scope.decode(key, entry.stored)
 
     def __contains__(self, key: object) -> bool:
@@ -96,7 +97,8 @@ class MirrorView(Mapping[str, V]):
         changes = {event.key: None if event.item is None else self._decode(event.item) for event in update.events}
         changed = update.revision if changes else self.changed
         view = MirrorView(self._scope, self._base, self._recent | changes, update.revision, changed)
-        # With n keys, a change then costs about the square root of n, for copying and for merging together.
+        # Merge the recent changes once they exceed sqrt(n) for n keys. Each update copies them and each merge copies
+        # all keys, so this keeps the amortized cost of a change at about sqrt(n).
         if len(view._recent) ** 2 > len(self._base):
             return MirrorView(self._scope, view._merged(), {}, update.revision, changed)
         return view

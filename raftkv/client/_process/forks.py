@@ -156,7 +156,7 @@ class ForkHook:
 
     def _finish_writes(self) -> bool:
         """Hold back new writes, and return whether the running ones have finished in time."""
-        # Reads go on for now, so that a lease can move to another member while a write is slow.
+        # Leave reads enabled for now, so that lease renewals can fail over while the fork waits for a slow write.
         gates.WRITES.close()
         return poll_until(lambda: not gates.WRITES.threads(), WRITE_SECONDS)
 
@@ -168,7 +168,8 @@ class ForkHook:
         this_thread = {threading.get_ident()}
         gates.READS.close()
         gates.ASYNC.close()
-        # If grpcio restarts its threads in the child, they often crash on a stream of `grpc.aio`.
+        # End all streams: if grpcio restarts its threads in the child, they often crash on an inherited `grpc.aio`
+        # stream.
         for client in self._live_clients():
             client.interrupt_streams()
         poll_until(lambda: not gates.READS.threads() and gates.ASYNC.threads() <= this_thread, GRACE_SECONDS)

@@ -27,7 +27,8 @@ class Gate:
     def admits(self, call: object) -> bool:
         """Register a call, and return whether it may begin. If not, it asks again after `POLL_SECONDS`."""
         self.calls[call] = thread = threading.get_ident()
-        # A signal handler that runs during the fork would otherwise wait for itself.
+        # Admit calls from the forking thread itself. A signal handler that runs there would otherwise wait for the fork
+        # that it has interrupted.
         if self._forking and thread not in self._forking:
             self.calls[call] = None
             return False

@@ -20,7 +20,8 @@ def release_locks(error: BaseException) -> None:
             with contextlib.suppress(RuntimeError, AttributeError):
                 lock.release()
         elif in_grpc and module == "contextlib":
-            # A generator holds a lock of the whole process, and would do so for as long as the exception exists.
+            # Close grpcio's interrupted context manager. Its generator holds a process-wide lock, and the traceback
+            # keeps it alive.
             generator = getattr(frame.f_locals.get("self"), "gen", None)
             if generator is not None:
                 generator.close()

@@ -28,7 +28,8 @@ def spawn(name: str, function: Callable[[], object]) -> None:
         RuntimeError: no thread can be started, for example because the interpreter is exiting.
     """
     if are_greenlets():
-        # A greenlet survives a fork. `threading` would forget it in the child, and then print an error when it ends.
+        # Bypass `threading`. A greenlet survives a fork, but `threading` would forget it in the child, and print an
+        # error when it ends.
         _thread.start_new_thread(function, ())
     else:
         _thread.start_new_thread(lambda: threading.Thread(target=function, name=name, daemon=True).start(), ())

@@ -64,7 +64,8 @@ class Holder(Generic[V]):
             lease: the lease of that key.
         """
         self._session = session
-        # After a fork the session has other connections. The child must not use those for this holder.
+        # Keep the current connections. A forked child's session gets new ones, which must not act for the parent's
+        # holder.
         self._connections = session.connections
         self._scope = scope
         self._name = key_bytes(name)
@@ -130,7 +131,8 @@ class Holder(Generic[V]):
         """
         try:
             self.check()
-            # From now on, the block keeps the holder alive. If an interrupt skips its end, the lease expires.
+            # Drop the session's reference, now that the `with` block has one. If an interrupt skips the end of the
+            # block, the holder can be garbage collected, and its lease expires.
             self._session.held.discard(self)
         except BaseException:
             self.__exit__(self.LOST)

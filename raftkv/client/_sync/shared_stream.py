@@ -139,7 +139,8 @@ class SharedStream(ABC, Generic[Q, A]):
         if stream is not self._stream:
             return
         if isinstance(message, StatusError) and message.message == FORKING:
-            # The member has not failed. The pause lets a series of forks pass without a connection for each.
+            # The stream was closed for a fork, so do not blame the member. Reopen it after a pause, to avoid
+            # reconnecting between consecutive forks.
             self._close()
             self._reopen_at = time.monotonic() + PAUSE_SECONDS
         elif isinstance(message, StatusError):

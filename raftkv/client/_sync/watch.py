@@ -30,7 +30,8 @@ class Watch(Generic[V]):
 
     def __init__(self, session: Session, scope: Scope[V], request: rpc_pb2.WatchCreateRequest) -> None:
         """Begin to create the watch. Without a `start_revision`, use `start`, which waits until it is active."""
-        # The session must outlive the watch. After a fork it has another stream, so the watch keeps its own.
+        # Keep the session alive as long as the watch. Store the stream separately, because a fork replaces the
+        # session's.
         self._session = session
         self._stream = session.watches
         self._scope = scope
@@ -79,7 +80,7 @@ class Watch(Generic[V]):
         self.close()
 
     def __iter__(self) -> Self:
-        # A loop that begins after the block would otherwise end at once, as if nothing had changed.
+        # Raise if the watch is closed. A loop over it would otherwise end at once, as if nothing had changed.
         self._check()
         return self
 
@@ -163,7 +164,7 @@ class Watch(Generic[V]):
 
         A signal handler can raise an exception after any call. So events are removed last, and without a call.
         """
-        # A child process inherits the reader, but not its thread.
+        # Check this first: in a forked child, `_reader` may name a thread that exists only in the parent.
         self._check()
         reader = current_owner()
         if self._reader not in (None, reader):

@@ -261,7 +261,7 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         try:
             status = self.connections.call(rpcs.STATUS, StatusRequest(), PROBE_SECONDS, self._target)
         except ClientError as error:
-            # Only versions with reliable progress require a permission for this call.
+            # A denial answers the question too: only versions with reliable progress require a permission for Status.
             if error.code is Code.PERMISSION_DENIED or rejects_token(error):
                 return True
             return None if is_transient(error) or error.code in (*BROKEN, Code.RESOURCE_EXHAUSTED) else False
@@ -279,7 +279,8 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
             self._progressed(response)
         elif (registration := current.active.get(response.watch_id)) is not None:
             self._take(registration, response)
-        # Refusals count as answers, unless the stream is replaced because of them.
+        # The stream works once every create request has a response. A refusal counts too, unless it makes us replace
+        # the stream.
         if self._stream and current.replace_at == math.inf and not self._unsent and not current.unconfirmed:
             self._succeeded()
 
@@ -312,7 +313,8 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         for registration in list(current.active.values()):
             watcher = registration.watcher
             wanted = watcher in self._wanting_progress
-            # etcd may confirm a watcher before it sends an older report, which says nothing about that watcher.
+            # Do not advance a watcher with a progress notification that was requested before it existed. etcd may send
+            # one after confirming the watcher, although it does not cover that watcher.
             may_be_older = current.progress_responses <= registration.progress_requests
             if may_be_older and watcher.place.next_revision <= revision <= registration.revision:
                 current.wants_progress |= wanted
@@ -345,7 +347,8 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         if current.replace_at < math.inf and rejects_token(error):
             return
         if self._new_token_may_help(error):
-            # The other watchers first get a last report, so that a recent compaction does not end them.
+            # Request progress before replacing the stream. The other watchers then resume from a recent revision, which
+            # is less likely to be compacted.
             current.wants_progress = True
             current.replace_at = time.monotonic() + (HEARTBEAT_SECONDS if current.active else 0.0)
         elif self._another_member_may_help(watcher, error):
@@ -358,7 +361,8 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
             return False
         self._exhausted.add(self._target)
         targets = self.connections.rotation.targets
-        # A watcher that was moved because of a new one goes back to the member that had room for it.
+        # Give up once all members have refused, unless this watcher was running before. It may have been moved for the
+        # sake of a new watcher, and can return to the member that had room for it.
         return not self._exhausted.issuperset(targets) or (watcher.created and len(targets) > 1)
 
     def _fail(self, watcher: Subscription, error: ClientError) -> None:

@@ -148,7 +148,7 @@ class Leadership:
         """
         node = self._node
         followers, limit = node.followers(), node.config.election_ticks
-        # A member that has just become unreachable may have as complete a log as any other, but cannot take over.
+        # Exclude unreachable voters: their logs may still be complete, but they cannot take over.
         candidates = sorted({*node.conf_state.voters} - {node.id, *self._silent})
         candidates = [voter for voter in candidates if among is None or voter in among]
         if node.role is Role.LEADER and candidates:

@@ -9,7 +9,7 @@ logger = logging.getLogger(__name__)
 FIRST_ELECTIONS = 5
 """Election timeouts without a leader before the log explains the wait."""
 REPEAT_ELECTIONS = 60
-"""Election timeouts between two such explanations."""
+"""Election timeouts between repeated log lines that explain why there is no leader."""
 
 
 class RecoveryLog:

@@ -30,7 +30,7 @@ rounds long, but a long link all of them."""
 SPACING_SECONDS = 0.002
 """Minimum time between the starts of overlapping rounds."""
 MAX_ROUNDS = 64
-"""Maximum number of rounds in flight."""
+"""Maximum number of ReadIndex rounds in flight."""
 _CONTEXT = struct.Struct(">QQ")
 
 
@@ -88,7 +88,7 @@ class LinearizableReads:
         self._long_rounds = 0
         """Number of long rounds since the last short one."""
         self._spacing = False
-        """Whether it is too early for another overlapping round."""
+        """Whether an overlapping ReadIndex round must still wait for `SPACING_SECONDS` to pass."""
         self._applying: list[tuple[int, list[Waiter]]] = []
         self.confirmed_index = 0
         """Read index of the last round that a quorum has confirmed."""

@@ -46,7 +46,7 @@ class StalledLeaderPolicy:
         node = self._node
         if node.role is not Role.LEADER or blocked_ticks < self._election_ticks:
             self._probe_index, self._attempts, self._pause_ticks = 0, [], 0
-            # A series of slow writes is explained once.
+            # Keep the flag while stalls recur, so that a series of slow writes causes only one warning.
             self._explained = self._explained and node.disk.stalled_recently
             return
         if self._pause_ticks:

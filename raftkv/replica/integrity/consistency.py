@@ -31,7 +31,7 @@ CALL_SECONDS = 30.0
 PAUSE_SECONDS = (0.25, 30.0)
 """Shortest and longest pause between attempts to compare."""
 ATTEMPTS_BEFORE_ALARM = 7
-"""Number of attempts that wait for missing voters when the others disagree. They take about half a minute."""
+"""Number of inconclusive comparisons before CORRUPT is raised without the missing voters: about half a minute."""
 
 
 class Comparison(NamedTuple):
@@ -93,12 +93,12 @@ class ConsistencyChecker:
         self._fail = fail
 
     async def answer(self, index: int) -> peer_pb2.StateHash:
-        """Return this member's hash at a check, with the errors of `StateHashes.at`."""
+        """Return this member's hash at a state check, with the errors of `StateHashes.at`."""
         found = await self._hashes.at(index)
         return peer_pb2.StateHash(version=found.version, digest=found.digest, damaged=self._is_damaged())
 
     async def compare(self, index: int, enough: Callable[[Comparison], object] = Comparison.majority) -> Comparison:
-        """Collect the hashes at a check until they are `enough`, and stop this member if it differs from a majority.
+        """Collect hashes at a state check until they are `enough`. Stop this member if it differs from a majority.
 
         Raises:
             StatusError: this member has no hash there.
@@ -139,7 +139,7 @@ class ConsistencyChecker:
             return None
 
     async def follow(self) -> None:
-        """Compare this member with the others at every check, until cancelled."""
+        """Compare this member's hash with those of its peers at every state check in the log, until cancelled."""
         while True:
             index = await self._hashes.next_check()
             try:

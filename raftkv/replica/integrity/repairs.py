@@ -65,7 +65,7 @@ class Repairs:
         in_thread: Callable[[Callable[[], bytes]], Awaitable[bytes]],
         fail: Callable[[StoreDamaged], None],
     ) -> None:
-        """Subscribe to the state checks of `state`.
+        """Subscribe to the state checks of `state`: the log entries at which all members hash their state.
 
         Args:
             node: the Raft node.
@@ -73,14 +73,14 @@ class Repairs:
             hashes: proposes state checks, and hashes the state at each.
             checker: compares hashes with the other members.
             lasting_damage: reads damaged files again, and returns the error if it persists.
-            flusher: flushes the store at a check, before it is sent.
-            outgoing: sends the store.
+            flusher: flushes the store at a state check, so that other members can confirm the hash of the copy sent.
+            outgoing: sends the store to a member that is repairing its own.
             space_check: checks that another member's store would fit on the disk.
             prepare_to_leave: drains clients and transfers leadership.
             stay: accepts clients again after `prepare_to_leave`.
             transfer_leadership: transfers leadership to one of the given members.
             in_thread: runs a disk read in a thread.
-            fail: stops this member for its repair.
+            fail: stops the replica, so that the member can replace its store.
         """
         self._node = node
         self._state = state
@@ -156,7 +156,7 @@ class Repairs:
         voters = self._node.conf_state
         if not voters.has_quorum({*voters.voters} - {self._node.id}):
             return False
-        # The store of another member is about as large as this one.
+        # Stay unless the replacement store would fit on the disk. It is about as large as this one.
         if not await self._space_check.make(self._state.store.backend.size_bytes):
             return False
         try:
@@ -195,7 +195,7 @@ class Repairs:
         return peer_pb2.StoredValue(value=await self._in_thread(partial(segment.read, row)))
 
     async def hash_at(self, index: int) -> peer_pb2.StateHash:
-        """Return this member's hash at a check, for another member.
+        """Return this member's hash at a state check, for another member.
 
         Raises:
             StatusError: `StateHashes.at` has no such hash, or this member is about to leave for a repair.
@@ -224,7 +224,8 @@ class Repairs:
             with self._flusher.postponed():
                 metadata = await self._flush_at_check()
                 self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
-                # Let the transfer start while flushes are postponed: its first step picks the last flush to send.
+                # Yield, so that the transfer's task starts while flushes are still postponed. It sends the store as of
+                # the latest flush, which must be the one at the state check whose hashes are compared below.
                 await asyncio.sleep(0)
         found = await self._checker.compare(metadata.index, lambda found: found.majority(without={to}))
         own = await self._checker.answer(metadata.index)

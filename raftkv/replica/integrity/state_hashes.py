@@ -42,7 +42,10 @@ class StateHashes:
         self._applied.set()
 
     async def check(self) -> int:
-        """Put a check into the log, and return its index once it is applied here. Errors are those of `propose`."""
+        """Propose a state check, the entry at which all members hash their state.
+
+        Return its index once it is applied here. Errors are those of `propose`.
+        """
         *_, encoded = await self._propose("state_check", b"", MEMBER)
         index = int.from_bytes(encoded, "big")
         # Wait for the end of the entry, which may hold further proposals after the check.
@@ -56,7 +59,7 @@ class StateHashes:
         return max(self._checks)
 
     async def at(self, index: int) -> StateHash:
-        """Return the hash at a check.
+        """Return the hash of the state as of the state check at this log index.
 
         Raises:
             StatusError: this member has not applied the check, has forgotten it, has compacted its history since, or

@@ -45,7 +45,7 @@ class AlarmOwners:
         return follows and node.id in node.conf_state.voters
 
     def doubt(self) -> None:
-        """Record that this member may need a snapshot."""
+        """Keep this member from raising NOSPACE until it accepts another entry, because it may need a snapshot."""
         self._doubted_at = self._node.log.last_index
 
     def tick(self) -> None:

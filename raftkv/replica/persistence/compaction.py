@@ -79,7 +79,7 @@ class CompactionTask:
             puts = store.counts.puts
             took = clock() - began
             times.compaction_pause_ms.observe(took * 1000)
-            # On a busy machine steps take longer, and so do the pauses.
+            # Pause in proportion to the step's duration, so that compaction slows down on a busy machine.
             blocked = store.compacting and store.compaction_blocked
             await asyncio.sleep(PAUSE_SECONDS_MAX if blocked else min(took * PAUSE, PAUSE_SECONDS_MAX))
         times.compacted(started, clock())
@@ -143,7 +143,7 @@ class AutoCompactor:
         while True:
             samples.append(self._store.revision)
             await asyncio.sleep(pause)
-            # Timers may fire slightly early.
+            # Allow a tenth of the pause as slack, because timers may fire slightly early.
             if now() >= due - pause / 10 and samples[0] > compacted and await self._compact("periodic", samples[0]):
                 compacted = samples[0]
                 due = now() + interval

@@ -94,7 +94,7 @@ class Quota:
         if self._volume is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
             self._jobs.run(self._wal_thread, self._measure, self._measured)
-        # After a restart, the disk may still be full although it has not been measured yet.
+        # Keep the alarm until the free space has been measured: after a restart, the disk may still be full.
         disk_known = self._volume is None or self._measured_bytes is not None
         if self._alarms.is_automatic(self._node.id) and disk_known and self._has_room():
             self._propose_once(lambda: clear_alarm(self._propose, self._node.id, "has space again"))

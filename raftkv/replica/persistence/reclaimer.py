@@ -112,8 +112,9 @@ class Reclaimer:
         finally:
             if backend is self._store.backend:
                 backend.end_rewrite(rewrite)
-        # Count the space that recent rewrites use, and free their old files before the disk fills. Many rewrites can
-        # run between two measurements of the disk, and the flush that removes their old files needs space itself.
+        # A rewrite takes extra space until flushes have freed its old files. Add that space up here, because many
+        # rewrites can run between two measurements of the disk. Flush before the disk is full, because a flush needs
+        # space too.
         flusher = self._flusher
         self._copies = [(flush, size) for flush, size in self._copies if flush > flusher.completed]
         if rewrite.written is not None:

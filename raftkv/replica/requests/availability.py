@@ -78,7 +78,7 @@ class Availability:
         cut_off, left_behind = self._is_cut_off(), self._is_left_behind()
         self._term = node.term
         outage = Outage.CUT_OFF if cut_off else Outage.STALLED if left_behind else None
-        # A lack of space is an outage at once, because the member applies nothing until somebody frees space.
+        # Drain clients without a grace period if the disk lacks space: the member applies nothing until some is freed.
         if outage is None and self._disk.shortage:
             outage = Outage.NO_ROOM
         # Keep the clients if the other voters cannot form a quorum alone, because they could not serve them either.

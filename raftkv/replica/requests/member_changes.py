@@ -328,7 +328,8 @@ class MemberChanges:
             raise errors.MemberNotLearner
         if not found.name or self._matched(member) < READY_SHARE * self._node.log.last_index:
             raise errors.LearnerNotReady
-        # A voter without space would not help a quorum, or would stop all puts with its alarm.
+        # Refuse a learner that lacks disk space or a snapshot. It would not help a quorum, and as a voter with a full
+        # disk it could stop all puts with NOSPACE.
         progress = self._node.followers()[member]
         if progress.disk_full or progress.needs_snapshot(self._node.log.snapshot_index):
             raise errors.LearnerNotReady

@@ -61,7 +61,8 @@ def _place(membership: Membership, request: RejoinRequest) -> NodeId:
         raise ReplacementRefused(
             RejoinResponse.NOT_A_MEMBER, f"member {found.ID:x} is named {found.name}, not {request.name}"
         )
-    # The learner's messages would go to the listed address, so a copy of the data elsewhere must not take the place.
+    # Refuse a caller at other URLs, such as one with a copy of the data. Messages for the new learner would go to the
+    # listed URLs, and never reach it.
     if request.peer_urls and not listed_at([found], request.peer_urls):
         raise ReplacementRefused(RejoinResponse.NOT_A_MEMBER, f"member {found.ID:x} is at {','.join(found.peerURLs)}")
     return found.ID

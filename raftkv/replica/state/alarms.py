@@ -128,7 +128,7 @@ class Alarms:
         return rpc_pb2.AlarmResponse(alarms=alarms).SerializeToString()
 
     def _apply_automatic(self, request: rpc_pb2.AlarmRequest) -> list[rpc_pb2.AlarmMember]:
-        # An operator may have raised the alarm since the member made its proposal.
+        # Leave an operator's alarm alone. It may have been raised after the member made this proposal.
         if self.is_on(NOSPACE, request.memberID) and not self.is_automatic(request.memberID):
             return []
         return self.apply(request, automatic=True)

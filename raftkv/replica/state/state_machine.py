@@ -239,7 +239,8 @@ class ReplicatedState:
         self.leases.replace(leases)
         self.membership.load()
         self._load()
-        # Cancel any state check of the abandoned entry: its listeners would see the state at another index.
+        # The snapshot may have interrupted an entry that asks for a state hash. Drop those callbacks: they would see
+        # the snapshot's state instead of the state at that entry.
         self._after_entry = [then for then in self._after_entry if then not in self._check_listeners]
         self._end_entry()
 
@@ -321,7 +322,7 @@ class ReplicatedState:
         self.membership.versions.confirm(confirmation, self._applying.term)
 
     def _check_state(self, request: log_pb2.StateCheck) -> bytes:
-        """Schedule the check listeners for the end of the entry in progress, and return its encoded index."""
+        """Have the state check's listeners called after the current entry, and return that entry's encoded index."""
         self._after_entry += self._check_listeners
         return (self.index + 1).to_bytes(8, "big")
 

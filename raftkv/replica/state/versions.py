@@ -85,7 +85,7 @@ class Versions:
         self._start_again()
 
     def publish(self, attributes: log_pb2.MemberAttributes) -> None:
-        """Apply what a current member has published at its start."""
+        """Record the release and the cluster version that a current member has published at its start."""
         member, version, number = attributes.member_id, attributes.version, attributes.cluster_version
         self._published.pop(member, None)
         if version or number:

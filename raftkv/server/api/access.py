@@ -144,7 +144,7 @@ async def check_user(replica: ReplicaApi, user: Caller) -> None:
     try:
         replica.state.auth.check_user(user)
     except errors.PermissionDenied:
-        # This member may not have applied the creation of the user yet.
+        # Catch up and check again: this member may not have applied the creation of the user yet.
         await replica.consensus.linearizable()
         replica.state.auth.check_user(user)
 

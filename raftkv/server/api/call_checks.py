@@ -89,8 +89,8 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Ca
         if method.kind is Kind.BIDI:
             end_without_leader(replica, context)
         if not status.leader and requires_leader(context):
-            # Clients resume their watches after losing a member, that is, during an election. etcd's client would give
-            # up a watch that ended with `NoLeader`, so this error is only sent after three election timeouts.
+            # Wait for a leader, and send `NoLeader` only after three election timeouts without one. Clients often
+            # resume their watches during an election, and etcd's client gives up a watch that ends with this error.
             return respond_after(
                 partial(replica.leadership.wait, indefinitely=False), partial(stream, request, context)
             )

@@ -111,6 +111,6 @@ def _leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
     if not request.HasField("leader"):
         raise lock_queue.error_without_code(NO_KEY)
     if not request.leader.key:
-        # The transactions made with this key are proposed without further validation.
+        # Refuse an empty key here, because the transactions that use it are proposed without further validation.
         raise lock_queue.error_without_code(errors.EmptyKey.TEXT)
     return request.leader

@@ -150,7 +150,7 @@ class QueuePlace:
             with without_codes():
                 chunks = await asyncio.shield(future)
         except asyncio.CancelledError:
-            # The key may still be created, although nobody is waiting for it any more.
+            # The proposal may still create the key. Delete it then, because its caller is gone.
             future.add_done_callback(self._leave_late)
             raise
         return self._entered(chunks)

@@ -217,7 +217,8 @@ class _Stream:
             try:
                 await self._check(request)
             except errors.PermissionDenied:
-                # Another member may have granted the permission just before. `_recheck` handles revoked ones.
+                # Catch up and check again: the permission may have just been granted through another member. `_recheck`
+                # handles revocations.
                 await self._replica.consensus.linearizable()
                 await self._check(request)
         except errors.EtcdError as error:

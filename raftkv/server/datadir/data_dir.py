@@ -142,7 +142,8 @@ class DataDir:
         except BlockingIOError:
             holder = self._lock.holder
             who = f"process {holder}" if holder else "another process, perhaps on another machine"
-            # An operator who cannot find the holder might delete the lock file as stale.
+            # Add a warning if the holder is unknown, because an operator might take the lock file for stale and delete
+            # it.
             warning = "" if holder else f". Never delete {MEMBER}/{directory_lock.FILE}"
             raise StartError(
                 f"{self.root} is in use by {who}: stop it, or choose another --data-dir{warning}"
@@ -202,7 +203,7 @@ class DataDir:
             shutil.rmtree(part, ignore_errors=True)
         if _FIXTURES not in self._beside:
             shutil.rmtree(os.path.join(self.root, _FIXTURES), ignore_errors=True)
-        # The file rarely exists, and a read-only file system returns an error even for missing files.
+        # Ignore every error: the file rarely exists, and a read-only file system reports EROFS even for a missing one.
         with contextlib.suppress(OSError):
             os.unlink(os.path.join(self.path, "known-peers"))
 

@@ -202,7 +202,7 @@ class _Requests:
         except InvalidJson:
             if not self._begun and not self._ready:
                 raise
-            # There may have been responses already. As in etcd, the rest of the body is ignored.
+            # Ignore the rest of the body, as etcd does: responses to the earlier requests may have been sent already.
             self._body_ended = True
 
     def _decode(self, data: bytes) -> None:
@@ -259,7 +259,7 @@ class _Responses:
         return await _convert(len(message), partial(transcode, kind, message))
 
     def _to_json(self) -> bytes:
-        # Unlike most copies, a large join releases the interpreter lock.
+        # Copy with `join`, which releases the interpreter lock for large data, unlike most other ways to copy.
         framed, self._chunks = b"".join(self._chunks), []
         return transcode(self._route.response, memoryview(framed)[PREFIX_BYTES:])
 
@@ -277,7 +277,7 @@ class _Responses:
 
     async def _send_line(self, status: int, line: bytes, *, more: bool) -> None:
         if not self._started:
-            # The status is not known before the first line.
+            # Send the headers only now, because the first line determines the HTTP status.
             self._started = True
             headers = [_JSON, _GRPC_RESPONSE] if status == 200 else [_JSON]
             await self._send({"type": "http.response.start", "status": status, "headers": headers})

@@ -377,7 +377,7 @@ def histogram(name: str, text: str, value: Histogram | LabelledHistograms) -> st
 
 def _library_metric(metric: Metric) -> str:
     """Return a metric of `prometheus_client`."""
-    # In its counters, only the names of the samples end in `_total`.
+    # Name a counter after its first sample, because the library strips `_total` from `metric.name`.
     name = metric.samples[0].name if metric.type == "counter" and metric.samples else metric.name
     samples = ((sample.name, sample.labels, sample.value) for sample in metric.samples)
     return _family(name, metric.type, metric.documentation, samples)

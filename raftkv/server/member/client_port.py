@@ -172,7 +172,7 @@ class ClientPort:
         urgent = {*URGENT, *gateway_paths(URGENT)}
         app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)
         self._serving, self._replica_metrics = (replica, app), metrics.render
-        # The member may have begun to drain while connections waited.
+        # Apply the current state before serving: the member may have begun to drain while connections waited.
         self._follow_state()
         self._scope.closing.push_async_callback(self._listeners.stop)
         self._scope.closing.callback(self._forget_replica)

@@ -43,7 +43,7 @@ class ClientDrain:
         self._calls = 0
 
     def follow(self, app: App, leadership: Leadership, outage: Outage | None) -> None:
-        """React to the beginning or the end of an outage of the replica that `app` serves."""
+        """Drain the clients of `app` while its replica cannot serve. `outage` is the reason; None ends the drain."""
         ended = [WATCH, KEEP_ALIVE]
         if outage is None:
             self.end()

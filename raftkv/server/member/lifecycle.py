@@ -129,7 +129,7 @@ class MemberLifecycle:
                     await self._recover(cause)
                 state, cause = await self._serve(await self._open())
             except Exception as error:
-                # StateDiffers is raised here only for a store that has its marker file already.
+                # Write no marker file for StateDiffers: it is raised here only for a store that already has one.
                 if isinstance(error, TookPart | ConflictingHistories):
                     await self._write_marker(error)
                 state, cause = self._after_refusal(error)
@@ -148,7 +148,7 @@ class MemberLifecycle:
         return self._config.auto_rejoin and not self._config.force_new_cluster
 
     def _after_refusal(self, error: Exception) -> _Next:
-        """Return what follows if the data cannot be opened, or a repair or a rejoin fails."""
+        """Return the member's next state if the data cannot be opened, or a repair or a rejoin fails."""
         if isinstance(error, StoreDamaged | StateDiffers):
             return _Next(State.REPAIRING, error)
         if isinstance(error, DataLost) and self._may_rejoin:
@@ -158,7 +158,7 @@ class MemberLifecycle:
         return _Next(State.STOPPED, disk_error(error, self._config.data_dir) if isinstance(error, OSError) else error)
 
     def _after_failure(self, replica: Replica) -> _Next:
-        """Return what follows for a replica that has failed."""
+        """Return the member's next state after its replica has failed: repairing, rejoining or stopped."""
         error = replica.fail_stop.failed.result()
         if isinstance(error, StoreDamaged | StateDiffers) and len(replica.state.membership.peers) > 1:
             return _Next(State.REPAIRING, error)

@@ -158,7 +158,8 @@ class MemberServer:
         if replica is not None and lifecycle.started.is_set() and not replica.fail_stop.stopped:
             await replica.api.leadership.transfer_leadership()
             if not replica.fail_stop.stopped:
-                # The lifecycle keeps running, because the disk may fail during the last flush.
+                # Close before cancelling the lifecycle, which must still notice if the disk fails during the last
+                # flush.
                 await self._exit.aclose()
         # Do not cancel the lifecycle of a failed replica: it may have to write a marker file, and then ends by itself.
         if replica is None or not replica.fail_stop.failed.done():

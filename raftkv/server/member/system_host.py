@@ -141,7 +141,7 @@ class SystemHost:
         self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))
         replica = assemble(identity, wal, contents, store, membership, self._environment(network), options)
-        # Attached here, the archiver is closed after the replica, so its last upload has every applied entry.
+        # Attach the archiver here, so that it is closed after the replica, and its last upload has every applied entry.
         self._backup.attach(replica, self._thread)
         return replica, network
 

@@ -63,11 +63,11 @@ def check_no_conflict(disk: Disk, data_dir: DataDir) -> None:
 
 
 def check_markers(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
-    """Check for the marker files that a rejoin or a repair can resolve. `identity` is that in the log.
+    """Check for the marker files that a rejoin or a repair can resolve. `identity` was read from the WAL.
 
     Raises:
-        DataLost: the log was rolled back.
-        StateDiffers: the store is marked.
+        DataLost: an earlier run found that the log lacks entries that this member had acknowledged.
+        StateDiffers: an earlier run found that the store's hash differs from the majority's.
     """
     if ROLLED_BACK in disk.list(data_dir.wal):
         problem = f"this member has lost data: {data_dir.wal} is older than what it has acknowledged"

@@ -371,6 +371,7 @@ def _make_room_for_quarantine(disk: Disk, data_dir: DataDir, wanted_bytes: int) 
             for name in names:
                 disk.remove(os.path.join(directory, name))
                 if name.endswith(".wal"):
-                    # Sync each removal, so that a power failure cannot leave older segments without the newer ones.
+                    # Sync each removal, so that segments vanish oldest first even if the power fails. Otherwise older
+                    # segments could survive without the newer ones.
                     disk.sync_directory(directory)
             disk.sync_directory(directory)

@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 INTRODUCE = "/raftkvpb.Peer/Introduce"
 PAUSE_SECONDS = (0.05, 1.0)
-"""Shortest and longest pause between two rounds."""
+"""Shortest and longest pause before the other members are asked again whether this one has taken part."""
 LOG_SECONDS = (3.0, 10.0)
 """Time before the first log line about missing answers, and between later ones."""
 

@@ -144,7 +144,7 @@ class StoreRepair:
         self._confirmed = peer_pb2.StateHash()
         """The hash that the store being received must have."""
         self.space_check = SpaceCheck("a repair", volume, confirm=self._contacts.confirm_majority, thread=thread)
-        """Tells whether the last store that was offered did not fit."""
+        """Checks that another member's store fits on the disk, and remembers if the last one did not."""
         self._incoming = IncomingSnapshots(
             accept=self._accept, install=self._install, space_check=self.space_check, thread=thread, fail=self._refuse
         )
@@ -240,7 +240,8 @@ class StoreRepair:
             await self._incoming.close()
         except StatusError as error:
             if error.message == REMOVED:
-                # With --auto-rejoin, the leader decides whether it was replaced, and so may return.
+                # Report lost data, so that --auto-rejoin asks the leader: a member that was replaced, not just removed,
+                # may return.
                 problem = f"{self._damage.problem}, and {REMOVED.removeprefix('raftkv: ')}"
                 raise DataLost(problem, problem, self._identity) from error
             return None if error.message == errors.NotLeader.TEXT else f"member {source:x}: {error.message}"
@@ -266,8 +267,8 @@ class StoreRepair:
                 raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot record member {sender:x}: {error}") from error
             if not recorded:
                 raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
-        # Read `complete` first. The thread may load the file between the two reads, and the opposite order could then
-        # deny a known peer with certainty.
+        # Read `complete` first, because another thread may load the known peers between the two reads. In the opposite
+        # order, we could miss a known peer and still claim to be sure.
         unsure, took_part = not self._known_peers.complete, sender in self._known_peers
         return peer_pb2.Acquaintance(empty=empty, took_part=took_part, unsure=unsure).SerializeToString()
 

@@ -34,7 +34,8 @@ def needs_witnesses(member: NodeId, membership: Membership) -> bool:
 
 
 def _other_peers(member: NodeId, membership: Membership) -> dict[NodeId, Sequence[str]]:
-    # A member that has rejoined finds its former ID at its own URLs, until it has applied the replacement.
+    # Exclude peers at this member's own URLs. After a rejoin, its former ID is listed there until it has applied the
+    # replacement.
     peers = membership.peers
     own = set(peers.get(member, ()))
     return {peer: urls for peer, urls in peers.items() if peer != member and own.isdisjoint(urls)}

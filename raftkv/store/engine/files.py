@@ -107,7 +107,7 @@ class SegmentFile:
         self._on_unused(self.file)
 
     def read(self, offset: int, length: int, key: bytes | None = None) -> bytes:
-        """Read bytes, which the caller verifies. `key` is that of a single value, for the error. Blocks.
+        """Read bytes, which the caller verifies. If they are one value, `key` names it in errors. Blocks.
 
         Raises:
             StoreDamaged: the disk fails, or the file is too short.

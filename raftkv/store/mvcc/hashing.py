@@ -107,7 +107,7 @@ def hash_as_etcd(view: View, revision: int = 0) -> EtcdHash:
 
 def _compacted_versions(view: View, compacted: int, last: int) -> Iterator[Record]:
     """Return the versions up to the compacted revision that etcd's hash at revision `last` includes."""
-    # Unlike etcd, this store keeps the version that a change at the compacted revision replaced.
+    # Leave out the versions that a change at the compacted revision replaced: this store keeps them, but etcd does not.
     changed_then = {key: deleted for _, key, deleted in view.changes(compacted, compacted + 1)}
 
     def is_current_then(main: int, key: bytes) -> bool:

@@ -10,7 +10,7 @@ class Importer:
     """Appends versions and deletions, which must come in order of revision."""
 
     def __init__(self, backend: Backend, index: KeyIndex | None = None) -> None:
-        """`index` is that of the `Keyspace` which is open on the backend. Without one, the backend must be empty."""
+        """Append to `backend`, which must be empty unless `index`, the key index of its `Keyspace`, is given."""
         self._history = backend.history
         self._index = KeyIndex([]) if index is None else index
 

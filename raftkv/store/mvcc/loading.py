@@ -17,7 +17,7 @@ from raftkv.store.mvcc import index
 from raftkv.store.mvcc.index import KeyIndex, Page
 
 BUCKET_PAGES = 8
-"""Mean number of pages that are sorted at once."""
+"""Mean number of keys that are sorted at once, in pages of the key index."""
 
 
 def load_index(history: RecordHistory) -> KeyIndex:

@@ -61,7 +61,8 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
     field, descending = _SORT_FIELDS.get(request.sort_target), request.sort_order == _DESCEND
     unread = 0 if request.count_only else count
     if 0 < limit < unread and not filtered and (field is None or not request.sort_order):
-        # Without an order or filters, etcd sorts only as many keys as it needs to set `more`.
+        # Read only one key beyond the limit, to set `more`. Without a sort order, etcd does so even if there is a sort
+        # target, and then sorts only those keys.
         unread = limit + 1
     ranking: Ranking[tuple[Any, int, int]] | None = None
     if field is not None:

@@ -33,7 +33,8 @@ class Writer:
         keyspace = self._keyspace
         head = keyspace.index.get(request.key)
         if head <= 0:
-            # The same transaction has deleted the key. As in etcd, validation overlooks deletions without an end.
+            # The same transaction has deleted the key, so no value is left to keep. As in etcd, the check for duplicate
+            # keys misses open-ended deletions.
             return b""
         found = yield from keyspace.history.read_some([head])
         return enc.decode_kv(found[0]).value

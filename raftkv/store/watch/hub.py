@@ -40,7 +40,7 @@ from raftkv.store.watch.queue import ResponseQueue, WatchMemory
 BATCH_WATCHERS = 500
 """Maximum number of watchers per batch of history."""
 CLOSEST_BATCHES = 8
-"""Maximum number of history batches that one `sync` starts for the watchers closest to the store's revision."""
+"""Maximum batches of history that one `sync` sends to the least lagging watchers, before it serves the most lagging."""
 FAN_OUT = 5000
 """Maximum number of watchers notified while changes are applied. All others become unsynced."""
 MATCH_COST = 1024
@@ -504,7 +504,7 @@ class WatchHub:
             if farthest is not None and farthest not in served:
                 yield from self._send_history_batch(farthest, share)
         if leader in self._resumable:
-            # The next batch starts with another stream.
+            # Move this stream to the back, so that streams take turns.
             del self._resumable[leader]
             self._resumable[leader] = None
         self._answer_all_progress()
@@ -575,7 +575,7 @@ class WatchHub:
     def _send_history(self, watcher: Watcher, history: HistoryBatch) -> Task[None]:
         stream = watcher.stream
         if watcher in stream.unsynced:
-            # The next batch of this stream starts with another watcher.
+            # Move this watcher to the back, so that the watchers of a stream take turns.
             del stream.unsynced[watcher]
             stream.unsynced[watcher] = None
         while watcher in stream.unsynced and not stream.queue.full:

@@ -84,7 +84,7 @@ def check_leases(history: History, model: Model, committed_at: Sequence[int], *,
         for end in ends:
             ended = committed_at[end.index - 1]
             granted = max(index for index in grants if index <= end.index)
-            # Earlier requests belong to another lease with the same ID.
+            # Ignore requests from over a minute before the grant: they belong to an earlier lease with the same ID.
             since = committed_at[granted - 1] - 60 * SECOND
             for when, ttl in requests[lease_id]:
                 if when > ended and grants[-1] <= end.index:

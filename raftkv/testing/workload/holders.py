@@ -82,7 +82,8 @@ class LeasingClient(RecordingHolder):
             await self._revoke(lease_id)
         while not self.recording.stopping and await self._lives(lease_id):
             await self._pause()
-        # The lease no longer exists, so this renewal must fail.
+        # Renew once more, so that the checker can catch a renewal that succeeds after the end of its lease. The lease
+        # is gone by now, unless the recording is stopping.
         await self._renew(lease_id)
 
     async def _lives(self, lease_id: int) -> bool:

@@ -29,7 +29,7 @@ from raftkv.tools.doctor.facts import (
 )
 
 OBSERVE_SECONDS = 3.0
-"""Default length of an observation."""
+"""Default time for which the doctor samples the status, reads and metrics of each member."""
 ROUNDS = 7
 """Number of Status calls and of reads for each member, spread over the observation."""
 HASHED_BYTES = 64 << 20
@@ -60,7 +60,7 @@ class Observer:
             tasks = {endpoint: group.create_task(self._observe(endpoint, seconds)) for endpoint in endpoints}
             peers = [group.create_task(self._peer_certificates(member)) for member in members]
             seen = [await tasks[endpoint] for endpoint in given]
-            # Given endpoints come first, because advertised URLs often do not work through a tunnel.
+            # Prefer the endpoints that the user gave, because advertised URLs often do not work through a tunnel.
             by_id = {one.id: one for one in seen if one.id}
             found = []
             for member, certificates in zip(members, peers, strict=True):

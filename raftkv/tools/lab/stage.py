@@ -11,7 +11,7 @@ from raftkv.tools.lab.cluster import LabCluster
 from raftkv.tools.lab.traffic import Traffic
 
 STEP_SECONDS = 30.0
-"""Maximum time to wait for one event."""
+"""Maximum time that a scene waits for each event that it expects."""
 ATTEMPTS = 3
 """Maximum runs of a scene. On an overloaded machine, an unplanned election can prevent the expected events."""
 

@@ -87,8 +87,9 @@ class SalvageableStore:
             if isinstance(segment, str):
                 report.lost.append(f"{segment}. Keys that only this file held are missing, and their names are unknown")
                 end = next((one.first for one in self._segments[at:] if isinstance(one, Segment)), manifest.end)
-                # The lost records may have replaced any version copied so far. The manifest marks the versions that a
-                # record has replaced, but only once compaction has visited that record.
+                # Distrust all versions copied so far: a record in the lost segment may have replaced any of them. This
+                # is unnecessary if compaction has passed the whole segment, because the manifest then marks the
+                # replaced versions as dead.
                 if manifest.swept < end:
                     suspect_before = target.history.end
             else:

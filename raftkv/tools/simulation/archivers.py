@@ -45,7 +45,7 @@ _GENERATOR_NAMES = {
 }
 """Names that seed the generators of some options. Another name would change what every seed with a backup does."""
 SKEW_SECONDS = (0.0, 0.2, 2.0)
-"""Values for the largest error of a wall clock."""
+"""Choices for the largest error of a member's wall clock in a run."""
 
 
 class _ObservedStatus(ArchiveStatus):

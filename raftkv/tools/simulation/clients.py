@@ -517,7 +517,8 @@ class RandomWatcher(_Client):
 
     def _request_progress(self, exchange: Exchange, ended: "asyncio.Future[None]") -> None:
         if self.clients.stopping and self.caught_up():
-            # A watcher that starts after the last revision receives no progress.
+            # End the stream here: a watcher that starts after the last revision would never receive a progress
+            # notification.
             self._stream_ended(None, "the end")
         elif not ended.done():
             exchange.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()).SerializeToString())

@@ -325,7 +325,7 @@ class FaultyDisk:
         self.damaged.add(path)
 
         def put_back() -> None:
-            # A repair may have brought a new file of that name.
+            # Do not overwrite a file of the same name that a repair has created since.
             if path not in self._cached:
                 self._cached[path] = self._durable[path] = inode
 

@@ -365,7 +365,7 @@ class Nemesis(RepairFaults):
         self._cluster.kill(number, power=True)
         disk, directory = machine.disk, machine.data_dir.wal
         (path, vote, _), other = rng.sample(votes.read_copies(disk, directory), 2)
-        # The power failure may have torn a copy already.
+        # Damage a copy only if both are intact: the power failure may have torn one already.
         if vote is not None and other.vote is not None:
             data = votes.encode(vote)
             first = votes.encode(votes.Vote(0, 0, 0, vote.identity))
@@ -431,7 +431,7 @@ class Nemesis(RepairFaults):
             if which < 0.6:
                 cluster.scheduler.after(0.05 + rng.random(), cluster.kill_and_restart, receiver.number, 0.5)
             elif which < 0.9 and not self._healed:
-                # A stalled member waits for up to five election timeouts before it campaigns.
+                # Use six election timeouts, because a stalled member waits for up to five before it campaigns.
                 self._cut(self._links(receiver.number), 6 * self._election)
                 receiver.machine.stall(6 * self._election)
 

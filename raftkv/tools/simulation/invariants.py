@@ -285,7 +285,7 @@ class Invariants:
                     f"I3 log matching: {node.id:x} has a different entry {index} of term {entry.term}, or before it"
                 )
             if index <= last_checked:
-                # Everything before it was compared earlier.
+                # Stop here: an earlier call has compared all entries before this one.
                 return
 
     def _check_committed(self, replica: Replica, last_checked: int) -> None:

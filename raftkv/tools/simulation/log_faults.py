@@ -223,7 +223,8 @@ def _without_tail(rng: random.Random, disk: FaultyDisk, path: str, keep: int) ->
     if which < 0.15:
         data[end - fmt.MARKER_BYTES + fmt.HEADER_BYTES + rng.randrange(20)] ^= 1 << rng.randrange(8)
     elif which < 0.3:
-        # The first record's length stays, because a write that has vanished completely is not always noticed.
+        # Zero one sector of the last write, but spare its first record's length: a member cannot always notice a write
+        # that has vanished completely.
         sector = rng.randrange(edges[-2], end) // SECTOR_BYTES * SECTOR_BYTES
         low, high = max(sector, edges[-2] + 8), min(sector + SECTOR_BYTES, end)
         data[low:high] = bytes(max(0, high - low))

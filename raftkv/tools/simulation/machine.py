@@ -276,7 +276,7 @@ class Machine(Hardware):
             return faulty and isinstance(error, (StartError, StoreDamaged, WalError))
         if isinstance(error, StoreDamaged):
             return error.path in self.disk.damaged
-        # A member must survive a full disk, as long as it can write its log.
+        # ENOSPC in the store justifies no failure: a member must survive a full disk as long as it can write its log.
         return isinstance(error, (OSError, WalError)) and any(
             failure.errno != errno.ENOSPC or os.path.dirname(failure.filename) != store
             for failure in self.disk.failures

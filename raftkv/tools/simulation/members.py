@@ -64,7 +64,7 @@ class Operator:
             await asyncio.sleep(self._rng.expovariate(1 / PAUSE_SECONDS))
             members = await self._running_members()
             if members is not None:
-                # The leader must serialise concurrent changes.
+                # Sometimes request two changes at once, to check that the leader serialises them.
                 changes = 2 if self._rng.random() < CONCURRENT_CHANGES else 1
                 await asyncio.gather(*(self._change(members, number) for number in range(changes)))
         await asyncio.sleep(SETTLE_SECONDS)

@@ -46,7 +46,10 @@ CONVERGE_SECONDS = 30.0
 WIND_DOWN_SECONDS = 40.0
 """Timeout of each wait at the end of a run: for clients, held messages, leases and watchers."""
 REPAIR_SECONDS = 120.0
-"""Time within which all lasting damage must be repaired. A damaged member pauses for up to 30 s between attempts."""
+"""Time within which members must repair the stores that faults have left damaged or diverged.
+
+It allows for a damaged member's backoff of up to 30 s between attempts to start its repair.
+"""
 HOPEFUL_SECONDS = 30.0
 """Time to wait for repairs before giving up on a cluster that `excuse` allows to need an operator."""
 
@@ -216,7 +219,8 @@ class Simulation:
             raise Violation("I23 liveness: clients do not finish")
         # A forwarded write that a fault holds back takes effect when it arrives, even after its call has timed out.
         cluster.run_until(lambda: cluster.scheduler.now > cluster.network.held_until, WIND_DOWN_SECONDS)
-        # A slow member may still propose a lease grant that its client no longer waits for.
+        # Let all members catch up before counting leases: a slow one may still propose a grant that its client has
+        # given up.
         self._await_agreement()
         if not cluster.run_until(lambda: self.lease_count() == 0, WIND_DOWN_SECONDS / min(self.options.rates)):
             raise Violation(

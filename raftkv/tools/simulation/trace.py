@@ -35,7 +35,7 @@ class Trace(logging.Handler):
         try:
             return self.simulation.run()
         finally:
-            # Killed processes still log when their tasks are freed.
+            # Disable logging, because killed processes still log when their tasks are freed.
             logging.disable(logging.CRITICAL)
             logger.removeHandler(self)
             logger.setLevel(before[0])

@@ -200,7 +200,7 @@ class Connection(Drainable):
         return self._process(BATCH_WORK)
 
     def _update_deferred(self) -> None:
-        """Leave the rest to the scheduler if the budget is used up, and do not read until it is processed."""
+        """If the work budget is used up, schedule the unprocessed input for later, and stop reading until then."""
         deferred = self._budget <= 0 and not self.closed
         if deferred:
             self.load.scheduler.schedule(self._process_batch)

@@ -103,7 +103,7 @@ class ConnectionDrain:
         if policy is None:
             self._connection.start_requests()
             return
-        # The delay would only slow down a client that does not wait for our SETTINGS, such as a health probe.
+        # End the delay of our SETTINGS for a client that does not wait for them, such as a health probe.
         if has_requested or self._connection.fails_over() or output_bytes > MAX_DELAYED_BYTES:
             self._end_delay()
         self._decide_requests(policy)

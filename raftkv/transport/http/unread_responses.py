@@ -50,7 +50,8 @@ class UnreadResponses:
             self._above_limit.add(stream)
         stream.counted_bytes += UNREAD_STREAM_BYTES
         load.bytes += UNREAD_STREAM_BYTES
-        # A timer that is already running may fire at once, so its check must not count against this response.
+        # If the timer is already running, record no size yet. It may fire at once, and would reset this stream for
+        # making no progress.
         self._watch(stream, size if self._timer is None else None)
         return True
 

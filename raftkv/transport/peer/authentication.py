@@ -34,7 +34,7 @@ def announcement_metadata(own: Announcement) -> tuple[tuple[str, str], ...]:
 
 
 def announcement(context: Context) -> Announcement:
-    """Return what a caller announces, without invalid URLs."""
+    """Return the peer URLs that a caller announces in its metadata, without the invalid ones."""
     listed = context.metadata.get(URLS)
     urls = map(unquote, listed.split(",") if isinstance(listed, str) else ())
     valid = tuple(url for url in urls if url.isprintable() and not url_problem(url, listen=False))

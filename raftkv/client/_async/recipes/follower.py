@@ -19,7 +19,8 @@ class AsyncFollower(Generic[V]):
     """The listings and changes of a prefix, without gaps. Only one task may read them."""
 
     def __init__(self, session: AsyncSession, scope: Scope[V], prefix: AnyKey) -> None:
-        # After a fork the session has other connections. The child must not go on following with those.
+        # Keep the current connections. A forked child's session gets new ones, which must not continue the parent's
+        # watch.
         self._connections = session.connections
         self._keys = AsyncKeyspace(session, scope)
         self._prefix = prefix

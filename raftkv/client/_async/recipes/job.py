@@ -107,7 +107,8 @@ class AsyncJob(AsyncHolder[V]):
         return self._release(timeout)
 
     async def _complete(self, then: Iterable[Operation], timeout: float | None) -> None:
-        # If an earlier call may have completed the job, only the server knows whether `JobLost` is true.
+        # Skip the local check for `JobLost` after a call without a response. That call may have completed the job,
+        # which only the server knows.
         if not self._unanswered:
             self.check()
         receipt = f"done/{self.id}/{self.lease.id:x}"

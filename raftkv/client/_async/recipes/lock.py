@@ -67,10 +67,11 @@ class AsyncLock:
             RuntimeError: this task is already inside a block of this lock, and would wait for itself.
         """
         owner = current_owner()
-        # A child process may have inherited the entry, which then counts as lost.
+        # Ignore a block inherited through a fork: the child process does not hold that lock.
         if owner in self._blocks and self._blocks[owner].lease.loss != INHERITED:
             raise self._reentered()
-        # `client.lock(name)` returns a new object each time. Detect nesting across them, unless a timeout ends it.
+        # Also detect nesting by name, because `client.lock(name)` returns a new object each time. Allow it with a
+        # timeout, which ends the deadlock.
         entered = self._session.locks.setdefault(owner, weakref.WeakValueDictionary())
         outer = entered.get(self._stored_name, self)._blocks.get(owner)
         if outer is None or outer.lost:
@@ -104,7 +105,7 @@ class AsyncLock:
         # An exit stack may leave the block in another task than the one that entered it.
         if owner not in self._blocks and len(self._blocks) == 1:
             (owner,) = self._blocks
-        # Python runs signal handlers after calls, so the result of `pop` could be lost.
+        # Avoid `pop`: a signal handler can raise an exception right after a call, which would lose the removed lock.
         held = self._blocks[owner]
         del self._blocks[owner]
         return held

@@ -34,7 +34,7 @@ class _Copier(AsyncKeeper, Generic[V]):
         self.follower = AsyncFollower(session, stored, "")
         self.view = MirrorView(scope, {}, {}, 0, 0)
         self.problem: ClientError | None = None
-        """The failure of the last step."""
+        """The error of the last attempt to update the view; None if it succeeded."""
         self._overdue = 0
         """A revision that the watch has not reached in time."""
         self._compared: object = None
@@ -51,7 +51,7 @@ class _Copier(AsyncKeeper, Generic[V]):
             Closed: it is older than the view. The watch would wait for its next revision, and miss all earlier changes.
         """
         seen = self.view.revision
-        # Any linearizable read returns the current revision. This one is permitted wherever the mirror is.
+        # Any linearizable read returns the current revision. Use a key in the mirrored range, which the user may read.
         revision = (await self.keys.range(b"\0", timeout=timeout)).revision
         if revision < seen:
             self.stop(f"the store went back from revision {seen} to {revision}, as it does when a backup is restored")
@@ -64,7 +64,8 @@ class _Copier(AsyncKeeper, Generic[V]):
         while self.view.revision < revision and deadline.remaining and not self.ended:
             if seen != self.view.revision:
                 progress_due, seen = Deadline(PROGRESS_SECONDS), self.view.revision
-            # etcd reports no progress while any watcher of the stream lags, and old versions are not trusted.
+            # Have the background task read all keys again if no progress notification arrives in time. etcd sends none
+            # while any watcher of the stream lags, and those of old etcd versions are not trusted.
             if not progress_due.remaining:
                 self._overdue = max(self._overdue, revision)
             elif (watch := self.follower.watch) is not None:

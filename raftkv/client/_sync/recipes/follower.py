@@ -20,7 +20,8 @@ class Follower(Generic[V]):
     """The listings and changes of a prefix, without gaps. Only one thread may read them."""
 
     def __init__(self, session: Session, scope: Scope[V], prefix: AnyKey) -> None:
-        # After a fork the session has other connections. The child must not go on following with those.
+        # Keep the current connections. A forked child's session gets new ones, which must not continue the parent's
+        # watch.
         self._connections = session.connections
         self._keys = Keyspace(session, scope)
         self._prefix = prefix

@@ -22,7 +22,8 @@ class Keeper(ABC):
 
     def __init__(self, session: Session, name: str) -> None:
         self.session = session
-        # After a fork the session has other connections. The child must not use those for this keeper.
+        # Keep the current connections. A forked child's session gets new ones, which must not act for the parent's
+        # keeper.
         self.connections = session.connections
         self.name = name
         """Description of the mirror or registration, for errors and logs."""
@@ -68,7 +69,7 @@ class Keeper(ABC):
 
     @abstractmethod
     def _finish(self) -> None:
-        """Release what the steps have acquired."""
+        """Release the resources that `_step` has acquired."""
 
     def _run(self) -> None:
         try:

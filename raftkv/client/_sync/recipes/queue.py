@@ -43,7 +43,7 @@ V = TypeVar("V")
 CANDIDATES = 8
 """Number of waiting jobs that a claim tries in one transaction, because other workers may take the first ones."""
 RECOVERED = 32
-"""Number of jobs that one transaction returns to the queue. Servers allow 128 operations by default."""
+"""Maximum abandoned jobs that one transaction returns to the queue. Servers allow 128 operations by default."""
 
 
 class Queue(Generic[V]):
@@ -137,7 +137,8 @@ class Queue(Generic[V]):
             barrier = repeat(lambda limit: self._keys.put("barrier", "", timeout=limit), deadline)
             if repeat(lambda limit: self._keys.count(key, timeout=limit), deadline):
                 return True
-            # A worker may have completed the job already.
+            # The key is missing, but a worker may have completed the job and deleted it. Search the history for its
+            # put.
             return repeat(lambda limit: in_history(barrier, limit), deadline)
         except (ClientError, TimeoutError) as error:
             raise OutcomeUnknown(Code.UNAVAILABLE, f"job {job} may have been added to {self!r}: {error}") from error
@@ -146,7 +147,8 @@ class Queue(Generic[V]):
         """Wait for a job and claim it. After an error, this can be called again."""
         reads = [GetRange(prefix="waiting/", limit=CANDIDATES)]
         reads += [GetRange(prefix="running/", limit=1), GetRange(prefix="owners/", limit=1)]
-        # Conflicts must not make a queue with many jobs look empty to a caller that does not wait.
+        # Retry lost races for at least the client's timeout. Otherwise a busy queue would look empty to a caller that
+        # does not wait.
         conflicts, contention = itertools.count(), Deadline(max(deadline.remaining, self._session.timeout))
         while True:
             seconds = deadline.request_seconds(self._session.timeout)
@@ -197,7 +199,7 @@ class Queue(Generic[V]):
         except errors.LeaseNotFound:
             pass
         except BaseException:
-            # If the claim has taken effect, this returns the job.
+            # Revoke the lease: the claim may have taken effect, and another worker must be able to take the job.
             lease.__exit__()
             raise
         lease.__exit__()
@@ -234,5 +236,6 @@ def _offers_work(events: list[Event[bytes]]) -> bool:
     """Return whether the events show a new waiting job, or a running job whose worker's lease has ended."""
     added = (event.key.startswith("waiting/") for event in events if not event.deleted)
     deleted = Counter(event.key.partition("/")[0] for event in events if event.deleted)
-    # The recovery of a job could balance the counts, but it also adds a waiting key.
+    # An ended lease deletes a job's `owners/` key but leaves its `running/` key. `_recover` can even out the counts by
+    # deleting a `running/` key, but it also adds a waiting job.
     return any(added) or deleted["owners"] > deleted["running"]

@@ -90,7 +90,7 @@ class _Registrar(Keeper):
         try:
             return self.session.repeat(put, deadline)
         except Refused:
-            # With a value that the server refuses, the key could never be written again.
+            # Go back to the previous value. Otherwise every attempt to recreate the key would be refused as well.
             self._value = previous
             raise
 
@@ -118,7 +118,7 @@ class _Registrar(Keeper):
         except WatchCompacted:
             self._close_watch()
         except ClientError as error:
-            # Even a refusal may end, when an operator frees space or restores a permission.
+            # Retry after any error, even a refusal: an operator may free space or restore a permission.
             self._close_watch()
             self._report(str(error))
             self.changed.wait_for(lambda: self.ended, Deadline(CHECK_SECONDS).at)
