@@ -64,7 +64,7 @@ class _Copier(AsyncKeeper, Generic[V]):
         while self.view.revision < revision and deadline.remaining and not self.ended:
             if seen != self.view.revision:
                 progress_due, seen = Deadline(PROGRESS_SECONDS), self.view.revision
-            # Have the background task read all keys again if no progress notification arrives in time. etcd sends none
+            # Have the background task reload all keys if no progress notification arrives in time. etcd sends none
             # while any watcher of the stream lags, and those of old etcd versions are not trusted.
             if not progress_due.remaining:
                 self._overdue = max(self._overdue, revision)
