@@ -374,7 +374,7 @@ def test_keys_come_back_from_an_encrypted_archive(tmp_path: Path) -> None:
 
         key = ("--identity", str(tmp_path / "key"))
         assert "is encrypted" in revert("--rev", "2").stderr
-        assert f"can be restored is revision {newest.revision} " in revert("--rev", "1000", *key).stderr
+        assert f"nearest restore point is revision {newest.revision} " in revert("--rev", "1000", *key).stderr
         assert "has no timeline 0123" in revert("--rev", "2", "--timeline", "0123", *key).stderr
         assert keys.values() == {}
 
