@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from signal import Signals
-from typing import Any
+from typing import IO, Any
 
 from raftkv.client import Client, ClientError, Status, rpcs
 from raftkv.client._core.tls import ClientTls
@@ -158,7 +158,11 @@ class MemberProcess:
             self._process.poll()
         command = [*self._address.prefix, *program.command, *self.arguments]
         with self.log_file.open("ab") as log:
-            self._process = spawn(command, {**program.environment, **self._environment}, log)
+            self._process = self._spawn(command, {**program.environment, **self._environment}, log)
+
+    def _spawn(self, command: list[str], variables: dict[str, str], log: IO[bytes]) -> "subprocess.Popen[bytes]":
+        """Create the process. Subclasses may do that in another way."""
+        return spawn(command, variables, log)
 
     def join(self, member_id: int) -> None:
         """Start the process as the member with this ID, which has been added to a running cluster."""

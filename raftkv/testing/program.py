@@ -36,14 +36,19 @@ RAFTKV = Program.python("raftkv")
 """The raftkv of this installation."""
 
 
+def member_environment(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the whole environment of a member that has these additional variables."""
+    # The settings of a member that is installed on this machine must not affect this one.
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("RAFTKV_", "ETCD_"))}
+    return env | {"RAFTKV_CONFIG_FILE": os.devnull, "RAFTKV_PURE": os.environ.get("RAFTKV_PURE", ""), **variables}
+
+
 def spawn(command: Sequence[str], variables: Mapping[str, str], output: IO[bytes]) -> "subprocess.Popen[bytes]":
     """Start a member with additional environment variables. It is killed when this process ends.
 
     The member has its own process group, so that Ctrl-C reaches only this process.
     """
-    # The settings of a member that is installed on this machine must not affect this one.
-    env = {name: value for name, value in os.environ.items() if not name.startswith(("RAFTKV_", "ETCD_"))}
-    env |= {"RAFTKV_CONFIG_FILE": os.devnull, "RAFTKV_PURE": os.environ.get("RAFTKV_PURE", ""), **variables}
+    env = member_environment(variables)
     command = [*processes.die_with_parent_prefix(), *command]
     started: Future[subprocess.Popen[bytes]] = Future()
 

@@ -15,11 +15,10 @@ from raftkv.client import Client, Event, Item, LeaseInfo, Refused, WatchCompacte
 from raftkv.pb import rpc_pb2 as pb
 from tests.interop.oracle import started_etcd_endpoint
 from tests.interop.sample_data import KEYS, LEASES, REVOKED, fill
-from tests.support import etcd_programs
+from tests.support import etcd_programs, zygote
 from tests.support.processes import Cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.restoring import all_keys, changes, raftctl, restored
-from tests.support.zygote import Zygote
 
 pytestmark = [
     etcd_programs.required,
@@ -148,12 +147,6 @@ def test_the_status_of_a_snapshot_matches_etcdutl(source: Source) -> None:
     assert raftctl("snapshot", "read-etcd", str(source.file)).stdout == etcd_programs.run("etcdutl", *status)
 
 
-@pytest.fixture(scope="module")
-def zygote() -> Iterator[Zygote]:
-    with Zygote() as running:
-        yield running
-
-
 GETS = [
     ("/registry/k00", "--prefix"),
     ("/registry/k00", "--prefix", "--keys-only", "--limit", "7"),
@@ -168,9 +161,7 @@ GETS = [
 
 
 @pytest.mark.parametrize("arguments", GETS, ids=lambda arguments: " ".join(arguments))
-def test_a_snapshot_can_be_read_like_a_server(
-    source: Source, migrated: Cluster, arguments: tuple[str, ...], zygote: Zygote
-) -> None:
+def test_a_snapshot_can_be_read_like_a_server(source: Source, migrated: Cluster, arguments: tuple[str, ...]) -> None:
     revision = ("--rev", str(source.revision - 50))
     served = zygote.raftctl("get", *arguments, *revision, "--endpoints", migrated.endpoints)
     read = zygote.raftctl("snapshot", "read-etcd", str(source.file), "get", *arguments, *revision)

@@ -17,13 +17,13 @@ import pytest
 
 from raftkv.client import Client, ClientTls, Delete, rpcs
 from raftkv.pb import rpc_pb2 as pb
+from tests.support import zygote
 from tests.support.certificates import Authority
 from tests.support.processes import free_ports
 from tests.support.raftctl import environment, raftctl
 from tests.support.restoring import changes
 from tests.support.servers import ETCD, serve, serve_tls
 from tests.support.terminal import TERMINAL
-from tests.support.zygote import Zygote
 
 SECONDS = 60.0
 PAIRS = [
@@ -243,7 +243,6 @@ def test_source_and_destination_have_separate_passwords(tmp_path: Path) -> None:
     with (
         serve("raftkv", tmp_path / "source") as here,
         serve("raftkv", tmp_path / "destination") as there,
-        Zygote() as zygote,
         Client(there, user="root", password="s3cret-theirs") as theirs,
     ):
         for endpoint, password in ((here, "s3cret-ours"), (there, "s3cret-theirs")):
@@ -271,7 +270,6 @@ def test_the_destination_has_separate_tls_flags(tmp_path: Path) -> None:
         serve_tls(tmp_path / "destination", authority) as there,
         Client(here) as ours,
         Client(there, tls=tls) as theirs,
-        Zygote() as zygote,
     ):
         for value, destination, flags in (
             (b"1", there, (*own_certificate, *trusted)),
@@ -296,16 +294,10 @@ ERRORS = [
 ]
 
 
-@pytest.fixture(scope="module")
-def zygote() -> Iterator[Zygote]:
-    with Zygote() as running:
-        yield running
-
-
 @pytest.mark.parametrize(
     ("arguments", "error"), ERRORS, ids=[" ".join(arguments) or "nothing" for arguments, _ in ERRORS]
 )
-def test_errors(arguments: list[str], error: str, zygote: Zygote) -> None:
+def test_errors(arguments: list[str], error: str) -> None:
     done = zygote.raftctl("--endpoints", "127.0.0.1:1", "make-mirror", *arguments)
     assert done.status in (1, 128)
     assert error in done.stderr

@@ -16,19 +16,22 @@ import socket
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, cast
+from typing import IO, Any, cast
 
 from raftkv.client import Client
 from raftkv.system.sockets import reserve_port
 from raftkv.testing import MemberGroup, MemberProcess, until
 from raftkv.testing.addresses import LOOPBACK
 from raftkv.testing.group import MemberRef
+from raftkv.testing.program import RAFTKV, member_environment
 from tests.support import secrets
+from tests.support.zygote import Forked
 
 START_SECONDS = 90.0
 """Timeout for steps that usually take a second or two, for busy machines."""
 CALL_SECONDS = 60.0
 """Timeout for calls that usually take milliseconds, on a busy machine."""
+_READ_AT_START = ("PYTHON", "LD_", "MALLOC_", "PROTOCOL_BUFFERS_", "RAFTKV_PURE")
 _LONG_TIMEOUTS: dict[str, Any] = {"timeout": CALL_SECONDS}
 STABLE_LEADER = ("--election-timeout", "50000")
 """Flags of a cluster whose leader only changes if the test moves or stops it. The first election does not wait for this
@@ -69,9 +72,23 @@ def consecutive_ports(count: int) -> Iterator[int]:
 class Process(MemberProcess):
     """A member whose output is searched for secrets."""
 
+    preload: tuple[str, ...] = ("raftkv.main", "raftkv.server.member", "uvloop")
+    """The modules of the zygote from which the member is forked."""
+
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._searched: dict[Path, int] = {}
+
+    def _spawn(self, command: list[str], variables: dict[str, str], log: IO[bytes]) -> Any:
+        """Fork the member, unless it runs another program, or has variables that only a new interpreter reads."""
+        size = len(RAFTKV.command)
+        read_at_start = "COVERAGE_PROCESS_START" in os.environ or any(
+            one.startswith(_READ_AT_START) for one in variables
+        )
+        if read_at_start or command[:size] != list(RAFTKV.command):
+            return super()._spawn(command, variables, log)
+        with open(os.devnull, "rb") as empty:
+            return Forked(["raftkv", *command[size:]], member_environment(variables), (empty, log, log), self.preload)
 
     def client(self, **more: Any) -> Client:
         """Return a client of this member only, with long timeouts."""

@@ -1,122 +1,121 @@
-"""A process that has imported raftctl and forks for each command, so that commands start quickly.
+"""Starts Python programs by forking a process that has already imported their modules: a zygote.
 
-Each command still runs in its own process with its own files, environment and exit status. Only importing raftctl in a
-new Python process is not tested. As a program, this module reads one command per line and writes one result per line,
-both as JSON.
+The tests start thousands of members and commands, whose imports would take more processor time than their work. A
+forked program is still a process of its own, with its own files, environment, signals and exit status. The tests of the
+commands, of `raftkv.testing` and of installations start new interpreters.
 """
 
 import atexit
-import base64
+import contextlib
 import functools
-import importlib
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
-import traceback
-from types import TracebackType
+import threading
+from collections.abc import Mapping, Sequence
 from typing import IO
 
+from raftctl.main import PLACES
 from tests.support import secrets
 from tests.support.raftctl import BOUND_SECONDS, Result, environment
 
-
-class Zygote:
-    """The client side of the process, used by tests."""
-
-    def __enter__(self) -> "Zygote":
-        self._process = subprocess.Popen(
-            [sys.executable, "-m", "tests.support.zygote"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env=environment(),
-        )
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._process.communicate(timeout=BOUND_SECONDS)
-
-    def raftctl(self, *arguments: str, stdin: bytes = b"", **variables: str) -> Result:
-        """Run a command and return its result. Its time is limited by an alarm in the forked process."""
-        secrets.check_markers(arguments)
-        assert self._process.stdin is not None
-        assert self._process.stdout is not None
-        command = [arguments, base64.b64encode(stdin).decode(), environment(**variables)]
-        print(json.dumps(command), file=self._process.stdin, flush=True)
-        status, stdout, stderr = json.loads(self._process.stdout.readline())
-        secrets.search("raftctl", stderr)
-        return Result(status, base64.b64decode(stdout), stderr)
+_RAFTCTL_MODULES = ("raftkv.client", "raftctl.main", *(f"raftctl.{place.module}" for place in PLACES.values()))
 
 
 @functools.cache
-def _shared() -> Zygote:
-    zygote = Zygote()
-    zygote.__enter__()
-    atexit.register(zygote.__exit__, None, None, None)
-    return zygote
+def _zygote(preload: tuple[str, ...]) -> socket.socket:
+    """Start a zygote that ends with this process, and return the socket for requests."""
+    ours, theirs = socket.socketpair()
+    with theirs:
+        process = subprocess.Popen(
+            [sys.executable, "-P", "-m", "tests.support.zygote_server", *preload],
+            stdin=theirs.fileno(),
+            stdout=subprocess.DEVNULL,
+            env=environment(GRPC_VERBOSITY="NONE"),
+            process_group=0,
+        )
+    atexit.register(process.wait)
+    atexit.register(ours.close)
+    return ours
 
 
-def raftctl(*arguments: str, stdin: bytes = b"", **variables: str) -> Result:
-    """Run a command in the zygote that is shared by all tests of this process."""
-    return _shared().raftctl(*arguments, stdin=stdin, **variables)
+class Forked:
+    """A running program, with the methods of `subprocess.Popen` that tests need."""
+
+    def __init__(
+        self, command: Sequence[str], variables: Mapping[str, str], streams: Sequence[IO[bytes]], preload: Sequence[str]
+    ) -> None:
+        """Start a program.
+
+        Args:
+            command: what would follow `python -m`.
+            variables: its whole environment. Variables that Python reads at its start have no effect.
+            streams: its standard input, output and error.
+            preload: the modules that the zygote imports. Each list has a zygote of its own.
+        """
+        self._command = [os.fspath(word) for word in command]
+        self._status: int | None = None
+        ours, theirs = socket.socketpair()
+        with ours:
+            with theirs:
+                socket.send_fds(_zygote(tuple(preload)), [b"f"], [theirs.fileno(), *(one.fileno() for one in streams)])
+            ours.sendall(json.dumps([self._command, dict(variables), os.getcwd()]).encode() + b"\n")
+            self._replies = ours.makefile("rb")
+        self.pid = int(self._replies.readline())
+        self._waiter = threading.Thread(target=self._read_status, name="forked", daemon=True)
+        self._waiter.start()
+
+    def _read_status(self) -> None:
+        with self._replies:
+            self._status = int(self._replies.readline() or -signal.SIGKILL)
+
+    def poll(self) -> int | None:
+        return self._status
+
+    def wait(self, seconds: float | None = None) -> int:
+        self._waiter.join(seconds)
+        if self._status is None:
+            raise subprocess.TimeoutExpired(self._command, seconds or 0)
+        return self._status
+
+    def send_signal(self, number: int) -> None:
+        if self._status is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
 
 
-def _run_child(arguments: list[str], variables: dict[str, str], files: list[IO[bytes]]) -> None:
-    signal.alarm(2 * BOUND_SECONDS)
-    for number, file in enumerate(files):
-        os.dup2(file.fileno(), number)
-    os.environ.clear()
-    os.environ.update(variables)
-    from raftctl.main import main
-
-    sys.argv = ["raftctl", *arguments]
-    status: int | str | None = 1
-    try:
-        main()
-    except SystemExit as ended:
-        status = ended.code
-    except BaseException:
-        # Python would print this after `finally`, but the process exits there.
-        traceback.print_exc()
-    finally:
-        sys.stderr.flush()
-        sys.stdout.flush()
-        os._exit(status if isinstance(status, int) else 1)
-
-
-def _run(arguments: list[str], stdin: bytes, variables: dict[str, str]) -> tuple[int, str, str]:
+def run(
+    command: Sequence[str],
+    variables: Mapping[str, str],
+    *,
+    preload: Sequence[str],
+    stdin: bytes = b"",
+    seconds: float = 2 * BOUND_SECONDS,
+) -> Result:
+    """Run a `Forked` program to its end, for at most `seconds`."""
     with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         source.write(stdin)
         source.seek(0)
-        child = os.fork()
-        if child == 0:
-            _run_child(arguments, variables, [source, out, err])
-        _, status = os.waitpid(child, 0)
+        process = Forked(command, variables, (source, out, err), preload)
+        try:
+            status = process.wait(seconds)
+        finally:
+            process.kill()
         out.seek(0)
         err.seek(0)
-        printed = base64.b64encode(out.read()).decode()
-        return os.waitstatus_to_exitcode(status), printed, err.read().decode()
+        return Result(status, out.read(), err.read().decode())
 
 
-def _serve() -> None:
-    import raftkv.client
-    from raftctl.main import PLACES
-
-    assert raftkv.client
-    for place in PLACES.values():
-        importlib.import_module(f"raftctl.{place.module}")
-    # Duplicated, because a child replaces its standard files, and must not use data that was read ahead.
-    requests = os.fdopen(os.dup(0), "r")
-    answers = os.fdopen(os.dup(1), "w")
-    for line in requests:
-        arguments, stdin, variables = json.loads(line)
-        print(json.dumps(_run(arguments, base64.b64decode(stdin), variables)), file=answers, flush=True)
-
-
-if __name__ == "__main__":
-    _serve()
+def raftctl(*arguments: str, stdin: bytes = b"", **variables: str) -> Result:
+    """Run a command of raftctl, and search its errors for secrets."""
+    secrets.check_markers(arguments)
+    result = run(("raftctl", *arguments), environment(**variables), preload=_RAFTCTL_MODULES, stdin=stdin)
+    secrets.search("raftctl", result.stderr)
+    return result

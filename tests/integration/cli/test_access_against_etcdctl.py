@@ -13,12 +13,12 @@ import pytest
 
 from raftkv.client import Client
 from tests.integration.cli.output import normal
-from tests.support import secrets
+from tests.support import secrets, zygote
 from tests.support.etcd_programs import required
 from tests.support.processes import free_ports
 from tests.support.raftctl import LONG_TIMEOUTS, Result, environment, etcdctl, shared_errors
 from tests.support.servers import serve
-from tests.support.zygote import Zygote, raftctl
+from tests.support.zygote import raftctl
 
 
 class Case(NamedTuple):
@@ -141,11 +141,10 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], tuple[Resu
         if kind not in done:
             ports = free_ports(2)
             directory = tmp_path_factory.mktemp(kind)
-            with Zygote() as zygote:
-                done[kind] = (
-                    _run_all(etcdctl, kind, directory / "etcdctl", (ports[0], ports[1])),
-                    _run_all(zygote.raftctl, kind, directory / "raftctl", (ports[0], ports[1])),
-                )
+            done[kind] = (
+                _run_all(etcdctl, kind, directory / "etcdctl", (ports[0], ports[1])),
+                _run_all(zygote.raftctl, kind, directory / "raftctl", (ports[0], ports[1])),
+            )
         return done[kind]
 
     return get

@@ -15,12 +15,12 @@ import pytest
 
 from raftctl.main import raftctl as command_line
 from tests.integration.cli.output import normal
+from tests.support import zygote
 from tests.support.etcd_programs import required
 from tests.support.faulty import refusing
 from tests.support.processes import free_ports
 from tests.support.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
 from tests.support.servers import KINDS, serve
-from tests.support.zygote import Zygote
 
 pytestmark = required
 
@@ -389,7 +389,7 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Runs]:
         if kind not in done:
             client, peer = free_ports(2)
             directory = tmp_path_factory.mktemp(kind)
-            with refusing() as dead, Zygote() as zygote:
+            with refusing() as dead:
                 results = [
                     _run_all(tool, kind, directory / name, (client, peer), dead)
                     for name, tool in (("etcdctl", etcdctl), ("raftctl", zygote.raftctl))
@@ -442,7 +442,7 @@ def test_output_matches_etcdctl(kind: str, number: int, case: Case, runs: Callab
 
 
 def test_a_failed_snapshot_has_the_exit_status_of_etcdctl(tmp_path: Path) -> None:
-    with refusing() as dead, serve("raftkv", tmp_path / "server") as live, Zygote() as zygote:
+    with refusing() as dead, serve("raftkv", tmp_path / "server") as live:
         for endpoints, path in ((f"{live},{dead}", "s.db"), (dead, "s.db"), (live, "none/s.db"), (live, ".")):
             arguments = ("--endpoints", endpoints, "--dial-timeout", "500ms", "--command-timeout", "500ms")
             arguments += ("snapshot", "save", str(tmp_path / path))

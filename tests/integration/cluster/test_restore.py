@@ -3,18 +3,17 @@
 import os
 import shutil
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from raftkv.client import Client, Put, WatchCompacted
 from tests.integration.cluster.store_files import flip_bit
+from tests.support import zygote
 from tests.support.membership import add
 from tests.support.processes import Cluster, cluster, wait_log
 from tests.support.restoring import all_keys, changes, raftctl, restore_flags, restored
 from tests.support.terminal import FULL_BAR, run_on_terminal
-from tests.support.zygote import Zygote
 
 KEYS = 2_000
 LARGE = 100_000
@@ -254,16 +253,10 @@ ERRORS = [
 ]
 
 
-@pytest.fixture(scope="module")
-def zygote() -> Iterator[Zygote]:
-    with Zygote() as running:
-        yield running
-
-
 @pytest.mark.parametrize(
     ("arguments", "error"), ERRORS, ids=[" ".join(arguments) or "nothing" for arguments, _ in ERRORS]
 )
-def test_a_failed_restore_changes_no_files(files: Path, arguments: list[str], error: str, zygote: Zygote) -> None:
+def test_a_failed_restore_changes_no_files(files: Path, arguments: list[str], error: str) -> None:
     before = sorted((path.name, path.stat().st_size) for path in files.rglob("*"))
     found = [str(files / word) if word in (*NAMES, *STORES, "used", "nothing") else word for word in arguments]
     directory = [] if "--data-dir" in arguments else ["--data-dir", str(files / "d")]

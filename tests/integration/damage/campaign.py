@@ -22,7 +22,6 @@ from raftkv.testing.damage import FILES, Copy
 from raftkv.testing.workload import Recorder
 from raftkv.testing.workload.verdict import WorkloadSummary, check, count, settle
 from tests.integration.damage.archive import Archive
-from tests.integration.damage.forked import ForkedProcess
 from tests.support.processes import CALL_SECONDS, Cluster, Process
 
 FLAGS = (
@@ -68,8 +67,14 @@ class Result(NamedTuple):
     """Whether there was a longer outage, but the whole machine stalled."""
 
 
+class ShortSegments(Process):
+    """A member whose log has short segments."""
+
+    preload = ("tests.integration.damage.preloaded", *Process.preload)
+
+
 class DamagedCluster(Cluster):
-    member_class = ForkedProcess
+    member_class = ShortSegments
 
     def __init__(self, directory: Path, seed: str) -> None:
         super().__init__(directory, 3, *FLAGS)
