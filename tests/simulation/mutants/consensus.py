@@ -28,7 +28,7 @@ GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partiti
 # Consensus
 
 
-@searched("I4", "I5", seeds=100, faults="short-terms")
+@searched("I4", "I5", seeds=100, faults="short-terms", first=21)
 @replaces(Leader, "_maybe_commit")
 def commits_old_terms_by_counting(original: Any) -> Any:
     """A leader commits an entry of an earlier term because a majority stores it (dissertation figure 3.7)."""
@@ -260,14 +260,14 @@ def snapshots_keep_old_members(original: Any) -> Any:
     return load
 
 
-@searched("I1", "I4", "I5", seeds=100, faults="partitioned-change")
+@searched("I1", "I4", "I5", seeds=100, faults="partitioned-change", first=21)
 @replaces(RaftNode, "_promotable")
 def campaigns_with_unapplied_members(original: Any) -> Any:
     """A member campaigns although it has not applied a committed member change (raft e6ce296)."""
     return lambda self: self.id in self.conf_state.voters
 
 
-@searched("I10", seeds=200, faults="defragmentation,isolation,crash")
+@searched("I10", seeds=200, faults="defragmentation,isolation,crash", first=18)
 @replaces(RaftNode, "_promotable")
 def campaigns_before_installing_snapshot(original: Any) -> Any:
     """A member campaigns although the snapshot it received is not durable (raft f1f74e0)."""
@@ -300,7 +300,7 @@ def accepts_removed_members(original: Any) -> Any:
 # Addresses
 
 
-@searched("I23", seeds=40, faults="address-changes,crash,isolation")
+@searched("I23", seeds=40, faults="address-changes,crash,isolation", first=17)
 @replaces(AddressBook, "response_urls")
 def ignores_announced_addresses(original: Any) -> Any:
     """A member responds only to the addresses in its own member list."""

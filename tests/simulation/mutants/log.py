@@ -119,7 +119,7 @@ def refuses_torn_writes(original: Any) -> Any:
     return end_of_log
 
 
-@searched("I9", seeds=100, faults="replaced-write")
+@searched("I9", seeds=100, faults="replaced-write", first=68)
 @replaces(RaftLog, "_cut_writes")
 def counts_replaced_writes(original: Any) -> Any:
     """A completed write makes the entries durable that have since replaced those it contains (raft 897e1cf)."""

@@ -155,7 +155,7 @@ def leaves_without_majority(original: Any) -> Any:
     return lambda self: asyncio.sleep(0, True)
 
 
-@searched("I23", "I24", seeds=20, faults="read-hiccup")
+@searched("I23", "I24", seeds=20, faults="read-hiccup", first=10)
 @replaces(SegmentFile, "passed_scrub")
 def remembers_read_errors(original: Any) -> Any:
     """A file counts as damaged for good after one failed read."""
@@ -223,7 +223,7 @@ def hashes_current_state(original: Any) -> Any:
     return lambda self, tables, index: original(self, self._state.store.tables(), index)
 
 
-@searched("I35", seeds=60, faults="heard-damage,purge,slow-network")
+@searched("I35", seeds=60, faults="heard-damage,purge,slow-network", first=12)
 @replaces(state_hashes, "stored_compaction")
 def hashes_compacted_history(original: Any) -> Any:
     """A member hashes the state at a check although it has compacted its history since."""

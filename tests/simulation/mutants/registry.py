@@ -69,7 +69,8 @@ def searched(
         faults: fault types, separated by commas. By default each seed draws them.
         seconds: virtual duration of the faults.
         nodes: initial number of members. By default each seed draws it.
-        first: the first seed.
+        first: the first seed. A slow search starts at one that is known to find the bug. If a change to the server
+            alters that run, the search continues with the next seeds.
         soak: whether only the soak tests run this search.
     """
     flags = {"--seconds": seconds, "--nodes": nodes, "--faults": faults}

@@ -67,7 +67,7 @@ def compaction_drops_deletions(original: Any) -> Any:
 # Leases and locks
 
 
-@searched("I16", seeds=100, faults="paused-leader")
+@searched("I16", seeds=100, faults="paused-leader", first=17)
 @replaces(LeaseManager, "renew_here")
 def renews_without_quorum(original: Any) -> Any:
     """A leader renews leases without confirming that it still leads."""

@@ -277,7 +277,7 @@ def role_changes_keep_applied_index(original: Any) -> Any:
     return apply
 
 
-@searched("I5", seeds=120, faults="defragmentation,isolation,crash")
+@searched("I5", seeds=120, faults="defragmentation,isolation,crash", first=35)
 @replaces(ReplicatedState, "_load")
 def snapshots_keep_old_users(original: Any) -> Any:
     """A member that installs a snapshot keeps the users and roles it had before (etcd #14571)."""
