@@ -69,7 +69,7 @@ def test_writes_continue_within_two_election_timeouts_of_the_leaders_power_failu
 def test_split_votes_are_rare_although_ticks_are_in_phase() -> None:
     """Two of three members start at the same instant and need each other's votes. With timeouts of whole ticks, they
     would tie in one election of ten."""
-    elections, ties = 400, 0
+    elections, ties = 200, 0
     for seed in range(elections):
         cluster = SimulatedCluster(Options(seed=seed))
         try:

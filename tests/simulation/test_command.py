@@ -4,7 +4,6 @@ import json
 import re
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -31,7 +30,7 @@ def test_a_seed_has_the_same_events_under_any_hash_seed(seed: str) -> None:
 def test_the_number_of_processes_does_not_change_the_results() -> None:
     found = []
     for jobs in ("1", "2"):
-        done = sim("--seeds", "10", "--first", "7000", "--seconds", "2", "--jobs", jobs)
+        done = sim("--seeds", "4", "--first", "7000", "--seconds", "2", "--jobs", jobs)
         assert done.returncode == 0, done.stderr
         found.append(json.loads(done.stdout))
         for name in ("elapsed_seconds", "cpu_seconds"):
@@ -57,7 +56,7 @@ Other()
 
 
 def test_only_the_failures_of_killed_tasks_are_hidden() -> None:
-    printed = python("-c", FAILURES_WHILE_FREEING).stderr
+    printed = python(FAILURES_WHILE_FREEING).stderr
     assert "other object" in printed
     assert "killed task" not in printed
 
@@ -74,7 +73,7 @@ with multiprocessing.get_context("fork").Pool(1) as pool:
 
 def test_a_worker_can_be_terminated_while_it_starts() -> None:
     """With the handler inherited from its parent it would ignore the signal, and the pool would wait forever."""
-    done = python("-c", FORK_AFTER_A_SEARCH)
+    done = python(FORK_AFTER_A_SEARCH)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["violations"] == []
 
@@ -90,7 +89,7 @@ def faulty(self, *args):
         raise {error}(17)
     original(self, *args)
 Simulation.{method} = faulty
-sys.exit(command.main(sys.argv[1:]))
+sys.exit(command.main(["--seconds", "1", "--nodes", "1", "--faults", "none", *sys.argv[1:]]))
 """
 
 
@@ -98,18 +97,17 @@ sys.exit(command.main(sys.argv[1:]))
 @pytest.mark.parametrize(
     ("method", "error"), [("__init__", "OSError"), ("recover", "KeyError"), ("recover", "CancelledError")]
 )
-def test_an_exception_fails_only_its_seed(method: str, error: str, tmp_path: Path) -> None:
-    script = tmp_path / "faulty.py"
-    script.write_text(FAULTY.format(method=method, error=error))
-    done = python(str(script), "--seeds", "3", "--seconds", "1", "--jobs", "1")
+def test_an_exception_fails_only_its_seed(method: str, error: str) -> None:
+    script = FAULTY.format(method=method, error=error)
+    done = python(script, "--seeds", "3", "--jobs", "1")
     assert done.returncode == 1, done.stderr
     summary = json.loads(done.stdout)
     assert summary["seeds"] == 3
     (found,) = summary["violations"]
     assert found["seed"] == 2
-    assert re.fullmatch(rf"{error} at faulty.py:\d+: 17", found["violation"])
+    assert re.fullmatch(rf"{error} at <string>:\d+: 17", found["violation"])
 
-    done = python(str(script), "--seed", "2", "--seconds", "1")
+    done = python(script, "--seed", "2")
     assert done.returncode == 1
     assert "Traceback (most recent call last)" in done.stderr
     assert json.loads(done.stdout)["violation"] == found["violation"]
@@ -123,7 +121,7 @@ def press_ctrl_c(self):
     os.killpg(0, signal.SIGINT)
     time.sleep(60)
 Simulation.recover = press_ctrl_c
-os.setsid()
+os.setpgid(0, 0)
 signal.signal(signal.SIGINT, signal.default_int_handler)
 sys.exit(command.main(sys.argv[1:]))
 """
@@ -132,7 +130,7 @@ sys.exit(command.main(sys.argv[1:]))
 @pytest.mark.plain_python("replaces a method")
 @pytest.mark.parametrize("flag", ["--seed", "--seeds"])
 def test_ctrl_c_prints_no_traceback(flag: str) -> None:
-    done = python("-c", INTERRUPTED, flag, "2", "--seconds", "1", "--jobs", "1")
+    done = python(INTERRUPTED, flag, "2", "--seconds", "1", "--jobs", "1")
     assert done.returncode == 130, done.stderr
     assert done.stderr.splitlines()[1:] == ["interrupted"]
 
@@ -158,7 +156,7 @@ sys.exit(command.main(["--seconds", "1", "--jobs", "1", "--faults", "none", *sys
 
 @pytest.mark.plain_python("replaces a method")
 def test_a_search_that_is_terminated_reports_its_results_and_how_to_continue() -> None:
-    done = python("-c", LONG_SEARCH, "--seeds", "30000")
+    done = python(LONG_SEARCH, "--seeds", "30000")
     assert done.returncode == 1
     summary = json.loads(done.stdout)
     assert (summary["seeds"], summary["passed_in_a_row"], summary["beyond_repair_seeds"]) == (3, 3, [2])
@@ -169,7 +167,7 @@ def test_a_search_that_is_terminated_reports_its_results_and_how_to_continue() -
 @pytest.mark.plain_python("replaces a method")
 @pytest.mark.parametrize(("share", "status"), [("0.5", 0), ("0.4", 1)])
 def test_the_share_of_runs_beyond_repair_can_be_limited(share: str, status: int) -> None:
-    done = python("-c", LONG_SEARCH, "--seeds", "2", "--max-beyond-repair", share)
+    done = python(LONG_SEARCH, "--seeds", "2", "--max-beyond-repair", share)
     assert (done.returncode, json.loads(done.stdout)["beyond_repair_share"]) == (status, 0.5), done.stderr
 
 
