@@ -1,5 +1,6 @@
 """Hooks for the whole test suite."""
 
+import gc
 import logging
 import os
 import random
@@ -54,6 +55,21 @@ def pure_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     from tests.support.installation import build_pure_wheel
 
     return build_pure_wheel(tmp_path_factory.mktemp("wheel"))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide the imported modules and the list of tests from the garbage collector.
+
+    They live until the end, and each full collection would traverse them. What tests create is collected as usual.
+    """
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(wrapper=True)

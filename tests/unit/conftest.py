@@ -1,12 +1,31 @@
 """Fixtures that several areas of the unit tests use."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import os
+from collections.abc import Callable, Coroutine, Iterator
 
 import pytest
 import uvloop
 
+from raftkv.system import files
+
 Scenario = Callable[[], Coroutine[object, object, object]]
+
+
+@pytest.fixture(autouse=True)
+def _skip_syncs() -> Iterator[None]:
+    """Let a sync only check that its file is open.
+
+    Waiting for the real disk proves nothing, because its power never fails. Tests of durability use a simulated disk.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("sync", "sync_data"):
+            patch.setattr(files, name, _check_open)
+        yield
+
+
+def _check_open(fd: int) -> None:
+    os.fstat(fd)
 
 
 @pytest.fixture(params=["asyncio", "uvloop"])

@@ -26,13 +26,6 @@ LIMITS = settings(
 )
 
 
-@pytest.fixture(autouse=True)
-def _skip_syncs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """These tests damage the files themselves, so waiting for the disk would only make them slower."""
-    for name in ("sync", "sync_data"):
-        monkeypatch.setattr(f"raftkv.system.files.{name}", lambda fd: None)
-
-
 @st.composite
 def groups(draw: st.DrawFn) -> Groups:
     """Groups of entries with increasing terms. Some overwrite earlier entries, as after an election."""

@@ -213,12 +213,7 @@ def run(directory: Path, seed: int) -> list[str]:
 
 
 @pytest.mark.parametrize("seeds", [range(200), pytest.param(range(200, 20_000), marks=pytest.mark.soak)])
-def test_salvaged_values_are_never_wrong_or_stale(
-    seeds: range, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # Nothing crashes here, and syncs would take most of the time.
-    for name in ("sync", "sync_data"):
-        monkeypatch.setattr(f"raftkv.system.files.{name}", lambda fd: None)
+def test_salvaged_values_are_never_wrong_or_stale(seeds: range, tmp_path: Path) -> None:
     seen: Counter[str] = Counter()
     for seed in seeds:
         try:

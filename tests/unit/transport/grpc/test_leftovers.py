@@ -53,12 +53,12 @@ TALKS: dict[str, tuple[ASGIApp, bytes, bool]] = {
 def garbage() -> Iterator[list[object]]:
     """Return the list of objects that only the garbage collector could free, which is filled by `gc.collect`."""
     # Objects of earlier tests may become garbage at any time, for example when a thread ends. They must not count.
+    gc.collect()
     gc.freeze()
     gc.set_debug(gc.DEBUG_SAVEALL)
     yield gc.garbage
     gc.set_debug(0)
     gc.garbage.clear()
-    gc.unfreeze()
 
 
 @pytest.mark.parametrize("name", TALKS)

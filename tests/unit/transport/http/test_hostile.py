@@ -314,7 +314,6 @@ def tuned() -> Iterator[None]:
     gc.set_threshold(10_000, 10, 20)
     yield
     gc.set_threshold(*before)
-    gc.unfreeze()
 
 
 @pytest.mark.soak
