@@ -82,7 +82,7 @@ def renews_without_quorum(original: Any) -> Any:
     return renew_here
 
 
-@searched("I16", seeds=120)
+@searched("I16", seeds=120, first=7)
 @replaces(LeaseManager, "renew_here")
 def renews_expired_leases(original: Any) -> Any:
     """The renewal of an expired lease succeeds (etcd PR 20615)."""
