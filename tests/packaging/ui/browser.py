@@ -26,6 +26,19 @@ OBJECTS = {
 }
 """Values that a real Kubernetes API server stored."""
 DEPLOYMENT = "/registry/deployments/shop/d"
+DISABLED_FEATURES = (
+    # Even a headless window loads the popups of its address bar, which takes more than a second of processor time.
+    "WebUIOmniboxPopup",
+    "WebUIOmniboxAimPopup",
+    # This list replaces that of Playwright. These are its entries that concern navigation, input and background work.
+    "AimEnabled",
+    "AvoidUnnecessaryBeforeUnloadCheckSync",
+    "DestroyProfileOnBrowserClose",
+    "HttpsUpgrades",
+    "MediaRouter",
+    "OptimizationHints",
+    "PaintHolding",
+)
 
 
 @contextlib.contextmanager
@@ -33,6 +46,7 @@ def chromium() -> Iterator[Browser]:
     """Run a browser that resolves no names. Meanwhile, this thread cannot run another event loop."""
     expect.set_options(timeout=BOUND_MS)
     flags = ["--disable-gpu", "--disable-quic", "--no-proxy-server"]
+    flags.append(f"--disable-features={','.join(DISABLED_FEATURES)}")
     flags.append("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
     # A page from `relay_requests` has no address, so Chromium would refuse its WebSockets to a local one.
     flags.append("--ip-address-space-overrides=127.0.0.1:0=public")
