@@ -11,14 +11,15 @@ RUN [ "$RAFTKV_PURE" = 1 ] || ! command -v apt-get || { apt-get update \
  && apt-get install --yes --no-install-recommends gcc libc6-dev $([ ! -e /usr/bin/python3 ] || echo libpython3-dev); }
 WORKDIR /src
 COPY requirements/build.lock requirements/run.lock requirements/
+# One pip fills both environments. Only the second needs bytecode, because containers may be read-only.
 RUN python3 -m venv /opt/build \
- && /opt/build/bin/python -m pip install --no-cache-dir --require-hashes -r requirements/build.lock \
- && python3 -m venv /opt/raftkv \
- && /opt/raftkv/bin/python -m pip install --no-cache-dir --require-hashes -r requirements/run.lock
+ && /opt/build/bin/python -m pip install --no-cache-dir --no-compile --require-hashes -r requirements/build.lock \
+ && python3 -m venv --without-pip /opt/raftkv \
+ && /opt/build/bin/python -m pip --python /opt/raftkv install --no-cache-dir --require-hashes -r requirements/run.lock
 COPY . ./
 RUN /opt/build/bin/python -m pip wheel --verbose --no-cache-dir --no-deps --no-build-isolation . \
- && /opt/raftkv/bin/python -m pip install --no-cache-dir --no-deps raftkv-*.whl \
- && /opt/raftkv/bin/python -m pip uninstall --yes setuptools wheel pip \
+ && /opt/build/bin/python -m pip --python /opt/raftkv install --no-cache-dir --no-deps raftkv-*.whl \
+ && /opt/build/bin/python -m pip --python /opt/raftkv uninstall --yes setuptools wheel \
  && { [ "$RAFTKV_PURE" = 1 ] || /opt/raftkv/bin/raftkv --version | grep compiled; }
 
 FROM ${BASE_IMAGE}

@@ -58,7 +58,8 @@ def test_three_members_keep_serving_without_their_leader(plain: dict[str, str]) 
         assert len(compose("ps", "-q").split()) == 3
         assert compose.raftctl("a", "put", "/registry/hello", "world") == "OK\n"
         with pytest.raises(AssertionError, match="Read-only file system"):
-            compose("exec", "-T", "a", "touch", "/opt/raftkv/x")
+            compose.execute("a", "touch", "/opt/raftkv/x")
+        assert compose.execute("a", "id", "-u") == "2379\n", "members do not run as root"
         leader = compose.leader(*services)
         others = [service for service in services if service != leader]
         compose("stop", leader)
@@ -99,12 +100,7 @@ def test_the_tls_profile_starts_three_members_with_tls(compiled: dict[str, str])
             with pytest.raises(AssertionError):
                 compose.raftctl("tls-a", *untrusted, "--command-timeout", "2s", "get", "k")
         with pytest.raises(AssertionError, match="Read-only file system"):
-            compose("exec", "-T", "tls-a", "touch", "/opt/raftkv/x")
-
-
-def test_members_do_not_run_as_root(plain: dict[str, str]) -> None:
-    with project(plain) as compose:
-        assert compose("exec", "-T", "a", "id", "-u") == "2379\n"
+            compose.execute("tls-a", "touch", "/opt/raftkv/x")
 
 
 @pytest.mark.soak
@@ -112,13 +108,13 @@ def test_the_image_replaces_that_of_etcd(compiled: dict[str, str]) -> None:
     with project(compiled, "--file", "tests/interop/data/etcd-compose.yml") as compose:
         compose.wait_healthy("etcd-0", "etcd-1", "etcd-2")
         for command in ("etcdctl", "raftctl"):
-            assert compose("exec", "-T", "etcd-0", command, "put", "/registry/hello", command) == "OK\n"
-            assert compose("exec", "-T", "etcd-2", command, "get", "/registry/hello").endswith(f"{command}\n")
-        assert compose("exec", "-T", "etcd-1", "ls", "/etcd-data").split()
-        compose("exec", "-T", "etcd-0", "etcdctl", "snapshot", "save", "/tmp/s.db")
+            assert compose.execute("etcd-0", command, "put", "/registry/hello", command) == "OK\n"
+            assert compose.execute("etcd-2", command, "get", "/registry/hello").endswith(f"{command}\n")
+        assert compose.execute("etcd-1", "ls", "/etcd-data").split()
+        compose.execute("etcd-0", "etcdctl", "snapshot", "save", "/tmp/s.db")
         restore = ("snapshot", "restore", "/tmp/s.db", "--data-dir", "/tmp/restored")
         for command in (restore, ("defrag", "--data-dir", "/tmp/restored"), ("hashkv", "/tmp/s.db")):
-            compose("exec", "-T", "etcd-0", "etcdutl", *command)
+            compose.execute("etcd-0", "etcdutl", *command)
 
 
 @pytest.mark.soak

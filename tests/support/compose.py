@@ -156,26 +156,37 @@ class Project:
         tool = ["docker", "compose"] if succeeds("docker", "compose", "version", env=env) else ["docker-compose"]
         if shutil.which(tool[0]) is None:
             pytest.skip("docker compose is not installed")
-        self._command = [*tool, "-p", f"raftkv-test-{uuid.uuid4().hex[:8]}", *flags]
+        self._name = f"raftkv-test-{uuid.uuid4().hex[:8]}"
+        self._command = [*tool, "-p", self._name, *flags]
 
     def __call__(self, *arguments: str) -> str:
         return run(*self._command, *arguments, env=self._env)
 
+    def _container(self, service: str) -> str:
+        """Return the ID of a service's container. This asks Docker, because version 1 of Compose is slow to start."""
+        labels = (f"project={self._name}", f"service={service}")
+        filters = (f"--filter=label=com.docker.compose.{label}" for label in labels)
+        return run("docker", "ps", "--all", "--quiet", *filters, env=self._env).strip()
+
+    def execute(self, service: str, *command: str) -> str:
+        """Run a command in a container, and return its output."""
+        return run("docker", "exec", self._container(service), *command, env=self._env)
+
     def raftctl(self, service: str, *arguments: str) -> str:
         """Run raftctl in a container."""
-        return self("exec", "-T", service, "raftctl", *LONG_TIMEOUTS, *arguments)
+        return self.execute(service, "raftctl", *LONG_TIMEOUTS, *arguments)
 
     def health(self, service: str) -> str:
         """Return the status of a container's health check."""
-        container = self("ps", "-q", service).strip()
+        container = self._container(service)
         return run("docker", "inspect", "--format", "{{.State.Health.Status}}", container, env=self._env).strip()
 
     def wait_healthy(self, *services: str) -> None:
         """Wait until these containers are healthy."""
         deadline = time.monotonic() + HEALTHY_SECONDS
-        while (states := {service: self.health(service) for service in services}) != dict.fromkeys(services, "healthy"):
-            assert time.monotonic() < deadline, f"{states}\n{self('logs', '--tail=20')}"
-            time.sleep(0.5)
+        while waiting := next((service for service in services if self.health(service) != "healthy"), None):
+            assert time.monotonic() < deadline, f"{waiting} is {self.health(waiting)}\n{self('logs', '--tail=20')}"
+            time.sleep(1)
 
     def leader(self, *services: str) -> str:
         """Return the service whose member is the leader."""
