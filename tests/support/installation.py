@@ -25,6 +25,8 @@ from tests.support.processes import STABLE_LEADER, Cluster, cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
+UV = (sys.executable, "-m", "uv", "--system-certs")
+"""It installs in a tenth of pip's processor time. The tests of the tutorial and of the image install with pip."""
 BOUND_SECONDS = 600
 _HIDDEN = ("PYTHON", "PYTEST_", "MYPY", "RAFTKV_", "RAFTCTL_", "ETCD", "COMPILED", "COVERAGE_")
 """Prefixes of the variables that would make a command use the sources, or the settings of this test run."""
@@ -64,7 +66,12 @@ class Installation:
         """Install more packages, in the versions of requirements/`lock`.lock, or the newest ones if `lock` is None."""
         constraints = self.directory / "constraints"
         constraints.write_text("\n".join(pins(lock) if lock else ()))
-        self.run("pip", "install", "--disable-pip-version-check", "--no-compile", "-c", constraints, *packages)
+        # The cache would keep a copy of every wheel that a test has ever built.
+        self.pip("install", "--no-cache", "-c", constraints, *packages)
+
+    def pip(self, command: str, *arguments: str | Path) -> str:
+        """Run a command of `uv pip` on this environment, and return its output."""
+        return run(*UV, "pip", command, "--python", self.directory / "bin" / "python", *arguments, cwd=self.directory)
 
     def cluster(self, directory: Path) -> AbstractContextManager[Cluster]:
         """Run three members of this installation, with their data in `directory`."""
@@ -80,7 +87,7 @@ def install(
     directory: Path, *packages: str | Path, python: str = sys.executable, lock: str | None = "dev"
 ) -> Installation:
     """Create an environment in `directory` with the interpreter `python`, and `add` packages to it."""
-    run(python, "-m", "venv", directory, cwd=directory.parent)
+    run(python, "-m", "venv", "--without-pip", directory, cwd=directory.parent)
     installation = Installation(directory)
     installation.add(*packages, lock=lock)
     return installation

@@ -62,7 +62,7 @@ def test_an_example_is_short_and_listed(example):
 
 def test_the_examples_pass_mypy_in_a_plain_installation(pure_wheel, tmp_path):
     plain = install(tmp_path / "venv", pure_wheel, "mypy")
-    assert not re.search("stubs|types.protobuf|types.grpcio", plain.run("pip", "list"))
+    assert not re.search("stubs|types.protobuf|types.grpcio", plain.pip("list"))
     assert "4 source files" in plain.run("mypy", "--strict", *EXAMPLES)
 
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.installation import PIP, Installation, install, run
+from tests.support.installation import Installation, install
 
 
 class Neighbour(NamedTuple):
@@ -53,11 +53,16 @@ def installation(pure_wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> 
 @pytest.mark.parametrize("neighbour", NEIGHBOURS, ids=lambda one: one.requirement)
 def test_a_project_uses_both(neighbour: Neighbour, installation: Installation, tmp_path: Path) -> None:
     # The package goes into the project, because some packages have the same import name.
-    run(*PIP, "install", "--no-deps", "--no-compile", "--target", tmp_path, neighbour.requirement, cwd=tmp_path)
+    installation.pip("install", "--no-deps", "--target", tmp_path, neighbour.requirement)
     project = shutil.copy(Path(__file__).with_name("neighbour_project.py"), tmp_path / "test_project.py")
-    for imports in (f"{neighbour.module}, {RAFTKV}", f"{RAFTKV}, {neighbour.module}"):
+    variables = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": neighbour.implementation}
+    for imports, selection, count in (
+        (f"{neighbour.module}, {RAFTKV}", (), 4),
+        # The members of a cluster are other processes, which the order of these imports cannot affect.
+        (f"{RAFTKV}, {neighbour.module}", ("-k", "not test_the_cluster"), 3),
+    ):
         (tmp_path / "conftest.py").write_text(CONFTEST.format(imports=imports, put=neighbour.put))
         # Both files have the same size, so Python could mistake the bytecode of the first for that of the second.
         shutil.rmtree(tmp_path / "__pycache__", ignore_errors=True)
-        output = installation.run("pytest", project, PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=neighbour.implementation)
-        assert " 4 passed" in output, output
+        output = installation.run("pytest", project, *selection, **variables)
+        assert f" {count} passed" in output, output
