@@ -1,5 +1,7 @@
-"""Runs simulations in processes of their own. A search forks, which is not safe in pytest's process with its
-threads."""
+"""Runs simulations in processes of their own.
+
+A search forks, which is not safe in pytest's process, because that has threads.
+"""
 
 import os
 import subprocess
@@ -15,7 +17,7 @@ BOUND_SECONDS = 1800
 def sim(*arguments: str, hash_seed: str | None = None, mutant: str | None = None) -> subprocess.CompletedProcess[str]:
     """Run `raftkv sim` with these arguments, and with a known bug if `mutant` names one.
 
-    A `hash_seed` takes a new interpreter, because Python reads PYTHONHASHSEED only at its start.
+    A `hash_seed` needs a new interpreter, because Python reads PYTHONHASHSEED only at its start.
     """
     command = ["raftkv", "sim"] if mutant is None else ["tests.simulation.mutants", mutant, "--fail-fast"]
     if hash_seed is None:

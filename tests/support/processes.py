@@ -32,6 +32,7 @@ START_SECONDS = 90.0
 CALL_SECONDS = 60.0
 """Timeout for calls that usually take milliseconds, on a busy machine."""
 _READ_AT_START = ("PYTHON", "LD_", "MALLOC_", "PROTOCOL_BUFFERS_", "RAFTKV_PURE")
+"""Prefixes of the environment variables that have no effect on a forked member."""
 _LONG_TIMEOUTS: dict[str, Any] = {"timeout": CALL_SECONDS}
 STABLE_LEADER = ("--election-timeout", "50000")
 """Flags of a cluster whose leader only changes if the test moves or stops it. The first election does not wait for this

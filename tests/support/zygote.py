@@ -1,8 +1,8 @@
 """Starts Python programs by forking a process that has already imported their modules: a zygote.
 
 The tests start thousands of members and commands, whose imports would take more processor time than their work. A
-forked program is still a process of its own, with its own files, environment, signals and exit status. The tests of the
-commands, of `raftkv.testing` and of installations start new interpreters.
+forked program is still a process of its own, with its own files, environment, signals and exit status. The tests of
+`raftkv.testing` and of installations start new interpreters, as do some tests of the commands.
 """
 
 import atexit

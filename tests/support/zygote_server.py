@@ -68,7 +68,7 @@ def run_command(connection: int, *streams: int) -> None:
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
-    # These two have read the environment already.
+    # The time zone and the failpoints were read from the zygote's environment, so read them again.
     time.tzset()
     if failpoints := sys.modules.get("raftkv.system.failpoints"):
         importlib.reload(failpoints)
