@@ -83,10 +83,10 @@ class Process(MemberProcess):
     def _spawn(self, command: list[str], variables: dict[str, str], log: IO[bytes]) -> Any:
         """Fork the member, unless it runs another program, or has variables that only a new interpreter reads."""
         size = len(RAFTKV.command)
-        read_at_start = "COVERAGE_PROCESS_START" in os.environ or any(
-            one.startswith(_READ_AT_START) for one in variables
-        )
-        if read_at_start or command[:size] != list(RAFTKV.command):
+        read_at_start = any(name.startswith(_READ_AT_START) for name in variables)
+        # Coverage needs a new interpreter too, but that would lack the modules that a subclass preloads.
+        measured = "COVERAGE_PROCESS_START" in os.environ and self.preload == Process.preload
+        if read_at_start or measured or command[:size] != list(RAFTKV.command):
             return super()._spawn(command, variables, log)
         with open(os.devnull, "rb") as empty:
             return Forked(["raftkv", *command[size:]], member_environment(variables), (empty, log, log), self.preload)
