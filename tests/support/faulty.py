@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 import h2.config
 import h2.connection
 import h2.events
+import h2.exceptions
 
 from raftkv.client import rpcs
 from raftkv.protocol.status import Code
@@ -121,10 +122,14 @@ class FaultyServer:
                 accepted.sendall(connection.data_to_send())
 
     def _handle(self, connection: h2.connection.H2Connection, stream: int, headers: dict[str, str]) -> bool:
-        if headers[":path"] == rpcs.PROBE.path:
-            return answer(int(Code.UNIMPLEMENTED), "unknown service")(self, connection, stream)
-        self.requests.append(headers)
-        return self._fault(self, connection, stream)
+        try:
+            if headers[":path"] == rpcs.PROBE.path:
+                return answer(int(Code.UNIMPLEMENTED), "unknown service")(self, connection, stream)
+            self.requests.append(headers)
+            return self._fault(self, connection, stream)
+        except h2.exceptions.StreamClosedError:
+            # The client's deadline passed, and its cancellation arrived together with the request.
+            return True
 
 
 @contextlib.contextmanager
