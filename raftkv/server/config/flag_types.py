@@ -108,18 +108,24 @@ def _feature_gates(text: str) -> tuple[tuple[str, bool], ...]:
     return tuple(gates)
 
 
-TEXT, NAME, FILE, DIRECTORY = (FlagType(metavar, str) for metavar in ("TEXT", "NAME", "FILE", "DIR"))
-COUNT, MILLISECONDS, BYTES = integer(0), integer(metavar="MS"), integer(metavar="BYTES")
-BOOLEAN = FlagType("BOOLEAN", _boolean)
-DURATION = FlagType("DURATION", parse_duration)
-LIST = FlagType("LIST", _texts)
-LISTEN_URLS = FlagType("URLS", partial(_urls, listen=True, unix=True))
-ADVERTISED_URLS = FlagType("URLS", partial(_urls, listen=False, unix=True))
-PEER_LISTEN_URLS = FlagType("URLS", partial(_urls, listen=True))
-PEER_ADVERTISED_URLS = FlagType("URLS", partial(_urls, listen=False))
-INITIAL_CLUSTER = FlagType("NAME=URL,…", _members)
-RATES = FlagType("RATE,…", _rates)
-GATES = FlagType("GATES", _feature_gates)
+# mypyc needs these annotations when it compiles the simulation: it then checks `settings` before this module.
+TEXT: FlagType = FlagType("TEXT", str)
+NAME: FlagType = FlagType("NAME", str)
+FILE: FlagType = FlagType("FILE", str)
+DIRECTORY: FlagType = FlagType("DIR", str)
+COUNT: FlagType = integer(0)
+MILLISECONDS: FlagType = integer(metavar="MS")
+BYTES: FlagType = integer(metavar="BYTES")
+BOOLEAN: FlagType = FlagType("BOOLEAN", _boolean)
+DURATION: FlagType = FlagType("DURATION", parse_duration)
+LIST: FlagType = FlagType("LIST", _texts)
+LISTEN_URLS: FlagType = FlagType("URLS", partial(_urls, listen=True, unix=True))
+ADVERTISED_URLS: FlagType = FlagType("URLS", partial(_urls, listen=False, unix=True))
+PEER_LISTEN_URLS: FlagType = FlagType("URLS", partial(_urls, listen=True))
+PEER_ADVERTISED_URLS: FlagType = FlagType("URLS", partial(_urls, listen=False))
+INITIAL_CLUSTER: FlagType = FlagType("NAME=URL,…", _members)
+RATES: FlagType = FlagType("RATE,…", _rates)
+GATES: FlagType = FlagType("GATES", _feature_gates)
 
 
 def socket_path(url: str) -> str:
