@@ -1,5 +1,6 @@
 # Alerts for raftkv. Scrape each cluster in a job of its own, with "raftkv" in its name.
 # `runbook` is the section of raftkv's documentation that says what to do.
+# Rules about the whole cluster ignore members without a leader, whose view may be out of date.
 groups:
   - name: raftkv
     rules:
@@ -80,7 +81,11 @@ groups:
           runbook: docs/guides/runbook.md#quota-and-disk-space
 
       - alert: RaftkvNoSpace
-        expr: max by (job, server_id) (etcd_debugging_server_alarms{job=~".*raftkv.*", alarm_type="NOSPACE"}) == 1
+        expr: |
+          max by (job, server_id) (
+            etcd_debugging_server_alarms{job=~".*raftkv.*", alarm_type="NOSPACE"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          ) == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} refuses writes, because member {{ $labels.server_id }} has no space."
@@ -95,7 +100,11 @@ groups:
           runbook: docs/guides/runbook.md#quota-and-disk-space
 
       - alert: RaftkvCorrupt
-        expr: max by (job) (etcd_debugging_server_alarms{job=~".*raftkv.*", alarm_type="CORRUPT"}) == 1
+        expr: |
+          max by (job) (
+            etcd_debugging_server_alarms{job=~".*raftkv.*", alarm_type="CORRUPT"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          ) == 1
         labels: {severity: critical}
         annotations:
           summary: "The members of {{ $labels.job }} differ, and no majority agrees."
@@ -132,7 +141,11 @@ groups:
           runbook: docs/guides/runbook.md#recovering-log
 
       - alert: RaftkvBackupOld
-        expr: max by (job) (raftkv_backup_age_seconds{job=~".*raftkv.*"}) > 60
+        expr: |
+          max by (job) (
+            raftkv_backup_age_seconds{job=~".*raftkv.*"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          ) > 60
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -187,6 +187,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftkvCorrupt"}', value: 1}
 
+  - name: a member without a leader may report alarms and a backlog that have ended
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x9}
+      - {series: 'etcd_server_has_leader{job="raftkv", instance="a"}', values: 0x9}
+      - {series: 'etcd_debugging_server_alarms{job="raftkv", instance="a", server_id="1", alarm_type="NOSPACE"}', values: 1x9}
+      - {series: 'etcd_debugging_server_alarms{job="raftkv", instance="a", server_id="1", alarm_type="CORRUPT"}', values: 1x9}
+      - {series: 'raftkv_backup_age_seconds{job="raftkv", instance="a"}', values: 70+60x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="RaftkvNoLeader"}', value: 1}
+
   - name: only a store that differed alerts until it is removed
     interval: 1m
     input_series:
