@@ -2,5 +2,6 @@
 
 The subpackages:
     snapshot  reads and writes snapshot files
-    archive   uploads changes continuously, and exports any restore point as a snapshot file
+    archive   the format of a continuous backup, and everything that reads it without a cluster
+    archiver  runs in every member: writes the archive, maintains it and checks it
 """

@@ -3,13 +3,6 @@
 A *timeline* is one history of a cluster: a restore or a rollback begins a new one. A *span* is a part of a timeline
 that can be restored without a gap. docs/guides/backup.md is the operator's guide.
 
-Writing, in every member, through `raftkv.replica.archive_source`:
-    archiver     keeps applied changes, and uploads them while this member leads
-    backlog      those changes, within a limit
-    maintenance  takes base backups, merges and deletes; `retention` is its policy
-    status       counters, and retries
-    options      limits, threads and the clock
-
 Reading, without a cluster:
     catalog      what can be restored, from the names alone
     targets      the span for a revision or a time
@@ -25,23 +18,18 @@ The archive:
     errors       `ArchiveError` and `ObjectMissing`
 """
 
-from raftkv.backup.archive.archiver import Archiver
 from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, read_identities
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.exporting import Exported, export
 from raftkv.backup.archive.names import RestorePoint, format_time
-from raftkv.backup.archive.options import ArchiveEnvironment, ArchiveOptions
 from raftkv.backup.archive.targets import Target
 from raftkv.backup.archive.urls import open_bucket
 from raftkv.backup.archive.verifying import Verified, verify
 
 __all__ = [
-    "ArchiveEnvironment",
     "ArchiveError",
-    "ArchiveOptions",
-    "Archiver",
     "BlockDecoder",
     "BlockEncoder",
     "Bucket",

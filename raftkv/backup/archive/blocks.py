@@ -5,20 +5,40 @@ needs no clock, and finds no login tokens. Each block says where it belongs, so 
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import TypeVar
 
 from google.protobuf.message import DecodeError
 
-from raftkv.backup.archive.backlog import Applied
 from raftkv.backup.archive.errors import ArchiveError
-from raftkv.backup.archive.names import MAX_TIME_US, ArchiveSegment, BaseBackup
+from raftkv.backup.archive.names import MAX_TIME_US, ArchiveSegment, BaseBackup, RestorePoint
 from raftkv.pb import archive_pb2
 from raftkv.protocol.wire import bytes_field, field_tag
-from raftkv.replica.state.changes import StateHash
+from raftkv.replica.state.changes import EntryChanges, StateHash
 from raftkv.store.mvcc.encoding import encode_tombstone
 
 Block = TypeVar("Block", archive_pb2.ArchivedChanges, archive_pb2.ArchivedChunk)
 _ENTRY = field_tag(archive_pb2.ArchivedChanges, "entries")
+
+
+@dataclass(slots=True)
+class Applied:
+    """An applied entry in the backlog."""
+
+    changes: EntryChanges
+    time_us: int
+    applied_at: float
+    """When the entry was applied (loop time, seconds). Unlike `time_us`, this is independent of earlier leaders."""
+    size_bytes: int
+    is_write: bool
+    """Whether the entry has changed anything besides the timeline marker."""
+    hashed: bool = False
+    """Whether the archiver records a hash of the state after this entry."""
+
+    @property
+    def point(self) -> RestorePoint:
+        """The restore point just after this entry."""
+        return RestorePoint(self.changes.applied_index, self.changes.revision, self.time_us)
 
 
 def encode_changes(

@@ -4,8 +4,9 @@ import random
 import time
 from collections.abc import Callable
 
-from raftkv.backup.archive import ArchiveEnvironment, ArchiveError, ArchiveOptions, Archiver, BlockEncoder, open_bucket
+from raftkv.backup.archive import ArchiveError, BlockEncoder, open_bucket
 from raftkv.backup.archive.names import MICROSECONDS
+from raftkv.backup.archiver import ArchiveEnvironment, ArchiveOptions, Archiver
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.server.config import Config, StartError

@@ -4,9 +4,10 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from raftkv.backup.archive import ArchiveEnvironment, ArchiveError, ArchiveOptions, Archiver, BlockEncoder, Catalog
+from raftkv.backup.archive import ArchiveError, BlockEncoder, Catalog
 from raftkv.backup.archive.names import MICROSECONDS
-from raftkv.backup.archive.status import ArchiveStatus
+from raftkv.backup.archiver import ArchiveEnvironment, ArchiveOptions, Archiver
+from raftkv.backup.archiver.status import ArchiveStatus
 from raftkv.protocol.status import StatusError
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.changes import EntryChanges

@@ -10,17 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive import (
-    ArchiveError,
-    ArchiveOptions,
-    BlockDecoder,
-    Bucket,
-    Catalog,
-    Span,
-    Target,
-    open_bucket,
-    verify,
-)
+from raftkv.backup.archive import ArchiveError, BlockDecoder, Bucket, Catalog, Span, Target, open_bucket, verify
+from raftkv.backup.archiver import ArchiveOptions
 from raftkv.testing import Program, until
 from tests.integration.cluster.archives import (
     exported_keys,

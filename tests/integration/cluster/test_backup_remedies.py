@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.backup.archive import Catalog, Target, open_bucket
-from raftkv.backup.archive.retention import MERGED
+from raftkv.backup.archiver.retention import MERGED
 from tests.integration.cluster.archives import exported_keys, wait_archived
 from tests.integration.cluster.store_files import flip_bit
 from tests.support.processes import Cluster, cluster, free_ports, wait_log

@@ -3,12 +3,13 @@
 import asyncio
 from typing import Any
 
-from raftkv.backup.archive import ArchiveOptions, Archiver, Target, maintenance, retention
+from raftkv.backup.archive import Target
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Timeline
-from raftkv.backup.archive.maintenance import ArchiveMaintenance
 from raftkv.backup.archive.names import ArchiveSegment
 from raftkv.backup.archive.replay import Replay
+from raftkv.backup.archiver import ArchiveOptions, Archiver, maintenance, retention
+from raftkv.backup.archiver.maintenance import ArchiveMaintenance
 from raftkv.pb import archive_pb2, log_pb2
 from raftkv.store.engine import AUTH, META
 from tests.simulation.mutants.registry import replaces, searched

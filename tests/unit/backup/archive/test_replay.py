@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Target, export, replay, verify
-from raftkv.backup.archive.maintenance import merge
 from raftkv.backup.archive.names import ArchiveSegment
+from raftkv.backup.archiver.maintenance import merge
 from raftkv.backup.snapshot import examine
 from raftkv.pb import archive_pb2
 from raftkv.store.lease import stored_leases

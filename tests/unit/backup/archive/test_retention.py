@@ -4,10 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.backup.archive import ArchiveError, ArchiveOptions, Catalog, RestorePoint, Target
+from raftkv.backup.archive import ArchiveError, Catalog, RestorePoint, Target
 from raftkv.backup.archive.names import CHANGES, MICROSECONDS, VERIFIED, ArchiveSegment, BaseBackup, parse
-from raftkv.backup.archive.retention import expired, merges
 from raftkv.backup.archive.targets import choose_span
+from raftkv.backup.archiver import ArchiveOptions
+from raftkv.backup.archiver.retention import expired, merges
 
 ONE, OTHER = "1" * 16, "2" * 16
 OPTIONS = ArchiveOptions(retention_seconds=25)

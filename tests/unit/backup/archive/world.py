@@ -9,19 +9,11 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from raftkv.backup.archive import (
-    ArchiveEnvironment,
-    ArchiveError,
-    ArchiveOptions,
-    Archiver,
-    BlockDecoder,
-    BlockEncoder,
-    Catalog,
-    Target,
-)
+from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Catalog, Target
 from raftkv.backup.archive.catalog import Timeline
 from raftkv.backup.archive.errors import ObjectMissing
 from raftkv.backup.archive.replay import Replay, restore
+from raftkv.backup.archiver import ArchiveEnvironment, ArchiveOptions, Archiver
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.state.membership import Membership

@@ -5,35 +5,14 @@ too far behind, the oldest changes are dropped, and a new base backup makes up f
 """
 
 from collections import deque
-from dataclasses import dataclass
 from itertools import islice
 
-from raftkv.backup.archive.names import RestorePoint
+from raftkv.backup.archive.blocks import Applied
 from raftkv.replica.archive_source import is_timeline_marker
 from raftkv.replica.state.changes import EntryChanges
 
 ENTRY_BYTES, CHANGE_BYTES = 640, 100
 """Memory of an entry and of each of its changes, besides keys and values."""
-
-
-@dataclass(slots=True)
-class Applied:
-    """An applied entry in the backlog."""
-
-    changes: EntryChanges
-    time_us: int
-    applied_at: float
-    """When the entry was applied (loop time, seconds). Unlike `time_us`, this is independent of earlier leaders."""
-    size_bytes: int
-    is_write: bool
-    """Whether the entry has changed anything besides the timeline marker."""
-    hashed: bool = False
-    """Whether the archiver records a hash of the state after this entry."""
-
-    @property
-    def point(self) -> RestorePoint:
-        """The restore point just after this entry."""
-        return RestorePoint(self.changes.applied_index, self.changes.revision, self.time_us)
 
 
 class Backlog:

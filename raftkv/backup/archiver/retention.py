@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from raftkv.backup.archive.catalog import Timeline
 from raftkv.backup.archive.names import MICROSECONDS, ArchiveSegment
-from raftkv.backup.archive.options import ArchiveOptions
+from raftkv.backup.archiver.options import ArchiveOptions
 
 CHANGES_PER_BASE_BACKUP = 4
 """Size of the changes, relative to the last base backup, after which the next is due. This bounds a restore's work."""

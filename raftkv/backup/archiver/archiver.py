@@ -13,16 +13,16 @@ from functools import partial
 from typing import Any
 
 from raftkv import errors
-from raftkv.backup.archive.backlog import Applied, Backlog
 from raftkv.backup.archive.block_codec import BlockEncoder
-from raftkv.backup.archive.blocks import encode_changes
+from raftkv.backup.archive.blocks import Applied, encode_changes
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog
 from raftkv.backup.archive.errors import ArchiveError
-from raftkv.backup.archive.maintenance import ArchiveMaintenance
 from raftkv.backup.archive.names import CHANGES, MICROSECONDS, ArchiveSegment, RestorePoint, changes_from, new_timeline
-from raftkv.backup.archive.options import ArchiveEnvironment, ArchiveOptions
-from raftkv.backup.archive.status import ArchiveStatus
+from raftkv.backup.archiver.backlog import Backlog
+from raftkv.backup.archiver.maintenance import ArchiveMaintenance
+from raftkv.backup.archiver.options import ArchiveEnvironment, ArchiveOptions
+from raftkv.backup.archiver.status import ArchiveStatus
 from raftkv.pb import log_pb2
 from raftkv.replica.archive_source import ArchiveSource, is_timeline_marker
 from raftkv.replica.runtime.background import in_thread

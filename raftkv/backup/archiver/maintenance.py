@@ -13,15 +13,15 @@ from itertools import islice
 from typing import TypeVar
 
 from raftkv import errors
-from raftkv.backup.archive import retention
 from raftkv.backup.archive.block_codec import BlockEncoder, check_blocks
 from raftkv.backup.archive.blocks import encode_chunks
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span, Timeline
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
 from raftkv.backup.archive.names import CHANGES, ArchiveSegment, BaseBackup, RestorePoint
-from raftkv.backup.archive.options import ArchiveEnvironment, ArchiveOptions
-from raftkv.backup.archive.status import ArchiveStatus
+from raftkv.backup.archiver import retention
+from raftkv.backup.archiver.options import ArchiveEnvironment, ArchiveOptions
+from raftkv.backup.archiver.status import ArchiveStatus
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.runtime.background import in_thread
 from raftkv.replica.state.state_machine import applied_position
