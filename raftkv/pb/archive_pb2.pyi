@@ -1,10 +1,38 @@
 from raftkv.pb import kv_pb2 as _kv_pb2
+from raftkv.pb import log_pb2 as _log_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class ArchiveLabel(_message.Message):
+    __slots__ = ("recipients",)
+    RECIPIENTS_FIELD_NUMBER: _ClassVar[int]
+    recipients: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, recipients: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class TimelineManifest(_message.Message):
+    __slots__ = ("cluster_id", "members", "ancestry", "supersedes", "silence_ms")
+    class SupersedesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    ANCESTRY_FIELD_NUMBER: _ClassVar[int]
+    SUPERSEDES_FIELD_NUMBER: _ClassVar[int]
+    SILENCE_MS_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: int
+    members: _containers.RepeatedScalarFieldContainer[str]
+    ancestry: _log_pb2.Ancestry
+    supersedes: _containers.ScalarMap[str, int]
+    silence_ms: int
+    def __init__(self, cluster_id: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ..., ancestry: _Optional[_Union[_log_pb2.Ancestry, _Mapping]] = ..., supersedes: _Optional[_Mapping[str, int]] = ..., silence_ms: _Optional[int] = ...) -> None: ...
 
 class ArchivedChanges(_message.Message):
     __slots__ = ("timeline", "entries", "hashes")

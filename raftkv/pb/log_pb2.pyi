@@ -69,20 +69,36 @@ class StateCheck(_message.Message):
     def __init__(self) -> None: ...
 
 class TimelineMarker(_message.Message):
-    __slots__ = ("term", "timeline", "index", "time_us", "lacks_until", "exposed_since_us")
+    __slots__ = ("term", "timeline", "index", "elapsed_ms", "lacks_until", "exposed_ms", "url", "ancestry")
     TERM_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
-    TIME_US_FIELD_NUMBER: _ClassVar[int]
+    ELAPSED_MS_FIELD_NUMBER: _ClassVar[int]
     LACKS_UNTIL_FIELD_NUMBER: _ClassVar[int]
-    EXPOSED_SINCE_US_FIELD_NUMBER: _ClassVar[int]
+    EXPOSED_MS_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    ANCESTRY_FIELD_NUMBER: _ClassVar[int]
     term: int
     timeline: str
     index: int
-    time_us: int
+    elapsed_ms: int
     lacks_until: int
-    exposed_since_us: int
-    def __init__(self, term: _Optional[int] = ..., timeline: _Optional[str] = ..., index: _Optional[int] = ..., time_us: _Optional[int] = ..., lacks_until: _Optional[int] = ..., exposed_since_us: _Optional[int] = ...) -> None: ...
+    exposed_ms: int
+    url: str
+    ancestry: Ancestry
+    def __init__(self, term: _Optional[int] = ..., timeline: _Optional[str] = ..., index: _Optional[int] = ..., elapsed_ms: _Optional[int] = ..., lacks_until: _Optional[int] = ..., exposed_ms: _Optional[int] = ..., url: _Optional[str] = ..., ancestry: _Optional[_Union[Ancestry, _Mapping]] = ...) -> None: ...
+
+class Ancestry(_message.Message):
+    __slots__ = ("root", "parent", "revision", "restored")
+    ROOT_FIELD_NUMBER: _ClassVar[int]
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
+    root: str
+    parent: str
+    revision: int
+    restored: bool
+    def __init__(self, root: _Optional[str] = ..., parent: _Optional[str] = ..., revision: _Optional[int] = ..., restored: bool = ...) -> None: ...
 
 class Caller(_message.Message):
     __slots__ = ("user", "revision", "member")

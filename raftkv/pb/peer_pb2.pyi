@@ -8,6 +8,18 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class ArchiverRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ArchiverDescription(_message.Message):
+    __slots__ = ("time_us", "recipients")
+    TIME_US_FIELD_NUMBER: _ClassVar[int]
+    RECIPIENTS_FIELD_NUMBER: _ClassVar[int]
+    time_us: int
+    recipients: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, time_us: _Optional[int] = ..., recipients: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class StateHashRequest(_message.Message):
     __slots__ = ("index",)
     INDEX_FIELD_NUMBER: _ClassVar[int]

@@ -2,19 +2,22 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import closing
 from typing import TypeVar
 
-from raftkv.pb import log_pb2
-from raftkv.raft import Role
+from google.protobuf.message import DecodeError
+
+from raftkv.pb import log_pb2, peer_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import NodeId, Role
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
-from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
-from raftkv.replica.state.changes import EntryChanges, StateHash, hash_state
+from raftkv.replica.runtime.protocols import CallPeer, Linearizable, Proposer, RaftView
+from raftkv.replica.state.changes import EntryChanges, StateHash
 from raftkv.replica.state.state_machine import TIMELINE_MARKER, ReplicatedState
 from raftkv.store.auth import MEMBER
 from raftkv.store.engine import META, Packer
 
 T = TypeVar("T")
+PEER_DESCRIBE_ARCHIVER = "/raftkvpb.Peer/DescribeArchiver"
 
 
 def is_timeline_marker(table: bytes, key: bytes) -> bool:
@@ -37,7 +40,10 @@ class ArchiveSource:
         propose: Proposer,
         linearizable: Linearizable,
         flushed: Callable[[], Awaitable[None]],
+        agreed_hash: Callable[[], Awaitable[StateHash | None]],
+        call_peer: CallPeer,
         jobs: BackgroundJobs,
+        cluster_id: int,
     ) -> None:
         """Wrap the components that the archiver needs.
 
@@ -47,8 +53,15 @@ class ArchiveSource:
             propose: replicates an operation through the log.
             linearizable: waits until a read of the local state is linearizable.
             flushed: waits until the store's files hold everything that has been applied.
+            agreed_hash: returns the hash of the state at a new entry; None unless a majority has the same.
+            call_peer: calls a unary method of another member.
             jobs: tracks work in threads, so that shutdown can wait for it.
+            cluster_id: the ID of the cluster.
         """
+        self.cluster_id = cluster_id
+        self.agreed_hash = agreed_hash
+        self._call_peer = call_peer
+        self._describe: Callable[[], peer_pb2.ArchiverDescription] | None = None
         self._node = node
         self._state = state
         self._propose = propose
@@ -66,8 +79,28 @@ class ArchiveSource:
         return self._state.index
 
     @property
+    def revision(self) -> int:
+        """The current revision."""
+        return self._state.store.revision
+
+    @property
+    def keys(self) -> int:
+        """Number of keys at the current revision."""
+        return self._state.store.count((b"", None))
+
+    @property
+    def member_names(self) -> list[str]:
+        """The sorted names of the members. One that has never started has its hexadecimal ID instead."""
+        return sorted(member.name or f"{member.ID:x}" for member in self._state.membership.members)
+
+    @property
+    def other_voters(self) -> list[NodeId]:
+        """The voters besides this member."""
+        return sorted(voter for voter in self._node.conf_state.voters if voter != self._node.id)
+
+    @property
     def marker(self) -> log_pb2.TimelineMarker:
-        """The last timeline marker applied; empty if there has been none since the cluster was founded or restored."""
+        """The last timeline marker applied; empty if the cluster has never had an archive."""
         return log_pb2.TimelineMarker.FromString(self._state.store.get_meta(TIMELINE_MARKER) or b"")
 
     def leads(self, term: int) -> bool:
@@ -95,14 +128,24 @@ class ArchiveSource:
         """Run work that reads the store in a thread. The store stays open until it has ended."""
         return self._jobs.in_thread(thread, work)
 
-    def hash(self, thread: Blocking) -> asyncio.Future[StateHash] | None:
-        """Begin to hash the state at `index`; None during an entry or a compaction."""
-        if self._state.applying or self._state.store.compacting:
+    def describe_with(self, describe: Callable[[], peer_pb2.ArchiverDescription]) -> None:
+        """Answer the calls of `ask` from other members with the result of `describe`."""
+        self._describe = describe
+
+    def answer(self) -> peer_pb2.ArchiverDescription:
+        """Return the description of this member's archiver.
+
+        Raises:
+            StatusError: it has none.
+        """
+        if self._describe is None:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no --backup-url")
+        return self._describe()
+
+    async def ask(self, member: NodeId, seconds: float) -> peer_pb2.ArchiverDescription | None:
+        """Return the description of another member's archiver; None if it has none, or does not respond in time."""
+        try:
+            response = await self._call_peer(member, PEER_DESCRIBE_ARCHIVER, b"", seconds)
+            return peer_pb2.ArchiverDescription.FromString(response)
+        except (ConnectionError, StatusError, DecodeError):
             return None
-        view, index = self._state.store.view(), self.index
-
-        def work() -> StateHash:
-            with closing(view):
-                return hash_state(view, index)
-
-        return self.read(thread, work)

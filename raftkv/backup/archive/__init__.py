@@ -5,17 +5,19 @@ that can be restored without a gap. docs/guides/backup.md is the operator's guid
 
 Reading, without a cluster:
     catalog      what can be restored, from the names alone
-    targets      the span for a revision or a time
+    targets      the timeline and the span for a revision or a time
+    epochs       the entry for a time, or the reason why that is unknown
     replay       rebuilds the store at that restore point
     exporting    writes it as a snapshot file
     verifying    restores everything, and compares hashes
 
 The archive:
     names        what the name of an object says
+    manifests    the label of the archive, and the cluster and parent of each timeline
     blocks       what an object holds
     block_codec  checksums, compression and encryption
     bucket       where objects are kept: `directory` or `s3`, as `urls` chooses
-    errors       `ArchiveError` and `ObjectMissing`
+    errors       `ArchiveError`, `Damaged` and `ObjectMissing`
 """
 
 from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, read_identities

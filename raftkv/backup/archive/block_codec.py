@@ -2,11 +2,14 @@
 
 A block has this layout, with integers in little-endian order:
 
-    magic "RKVA" | version u8 | encrypted u8 | length of the payload u32 | CRC-32C u32 | payload
+    magic "RKVA" | version u8 | kind u8 | length of the payload u32 | CRC-32C u32 | payload
 
 The CRC covers the fields before it and the payload, so blocks can be checked and merged without a key. The payload is
 one zstd frame with a checksum. For encryption, that frame is cut into chunks. Each chunk becomes a complete age file,
 preceded by its length (u32).
+
+The last block of an object is its trailer, whose payload is the CRC-32C of the object's name and of all earlier blocks.
+It shows without a key that the object is whole, and that it has not taken the place of another.
 
 Encryption keeps the contents secret, but does not prove who wrote them: anyone with the public key can encode a block.
 Refusing unencrypted blocks would therefore stop no attacker. A `BlockDecoder` accepts them even if it has identities,
@@ -16,12 +19,12 @@ so an archive stays readable after encryption is turned on.
 import os
 import struct
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import google_crc32c
 
-from raftkv.backup.archive.errors import ArchiveError, missing_extra
+from raftkv.backup.archive.errors import ArchiveError, Damaged, missing_extra
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -30,6 +33,7 @@ else:
 
 _MAGIC = b"RKVA"
 _VERSION = 1
+_PLAIN, _ENCRYPTED, _TRAILER = range(3)
 _FIELDS = struct.Struct("<4sBBI")
 _U32 = struct.Struct("<I")
 _CHUNK_BYTES = 1 << 20
@@ -50,6 +54,14 @@ class BlockEncoder:
 
     def __init__(self, recipients: Sequence[str] = ()) -> None:
         self._recipients = [_recipient(one) for one in recipients]
+        self.recipients = sorted({str(one) for one in self._recipients})
+        """The public keys in their canonical form and order."""
+        self.fingerprint = google_crc32c.value(",".join(self.recipients).encode())
+        """A checksum of `recipients`; 0 without any."""
+
+    def encode_object(self, name: str, contents: Iterable[bytes]) -> bytes:
+        """Return the object `name`, with one block for each item of `contents`."""
+        return with_trailer(name, b"".join(map(self.encode, contents)))
 
     def encode(self, plain: bytes) -> bytes:
         """Return one block that contains `plain`."""
@@ -58,8 +70,7 @@ class BlockEncoder:
             encrypt, starts = _pyrage().encrypt, range(0, len(payload), _CHUNK_BYTES)
             chunks = (encrypt(payload[start : start + _CHUNK_BYTES], self._recipients) for start in starts)
             payload = b"".join(_U32.pack(len(chunk)) + chunk for chunk in chunks)
-        fields = _FIELDS.pack(_MAGIC, _VERSION, bool(self._recipients), len(payload))
-        return b"".join((fields, _checksum(fields, payload), payload))
+        return _block(_ENCRYPTED if self._recipients else _PLAIN, payload)
 
 
 class BlockDecoder:
@@ -78,9 +89,11 @@ class BlockDecoder:
         Raises:
             ArchiveError: the object is damaged or foreign, or no identity fits.
         """
-        for encrypted, payload in _blocks(name, data):
+        for kind, payload in _blocks(name, data):
+            if kind == _TRAILER:
+                continue
             try:
-                plain = zstd.decompress(b"".join(self._decrypt(name, payload)) if encrypted else payload)
+                plain = zstd.decompress(b"".join(self._decrypt(name, payload)) if kind == _ENCRYPTED else payload)
             except (zstd.ZstdError, struct.error):
                 raise _damaged(name, "a block cannot be decompressed") from None
             yield plain
@@ -105,16 +118,24 @@ class BlockDecoder:
             yield chunk
 
 
-def check_blocks(name: str, data: bytes) -> None:
-    """Check the framing and the CRCs of the object `name`. This needs no key.
+def with_trailer(name: str, blocks: bytes) -> bytes:
+    """Return the object `name` that consists of these encoded blocks."""
+    return blocks + _trailer(name, blocks)
 
-    An object that was cut exactly between two blocks passes. Its reader must compare the contents with the name.
+
+def checked_blocks(name: str, data: bytes) -> bytes:
+    """Check all checksums of the object `name`, and return its blocks without the trailer. This needs no key.
 
     Raises:
-        ArchiveError: the object is damaged or foreign.
+        Damaged: the object is damaged, truncated, or was written under another name.
+        ArchiveError: it has a newer format.
     """
     for _ in _blocks(name, data):
         pass
+    blocks = data[: -(_FIELDS.size + 2 * _U32.size)]
+    if not data.endswith(_trailer(name, blocks)):
+        raise _damaged(name, "it is truncated, or a copy of another object")
+    return blocks
 
 
 def read_identities(path: "str | os.PathLike[str]") -> list[str]:
@@ -138,19 +159,19 @@ def read_identities(path: "str | os.PathLike[str]") -> list[str]:
     return keys
 
 
-def _blocks(name: str, data: bytes) -> Iterator[tuple[bool, bytes]]:
-    """Yield whether each block is encrypted, and its checked payload."""
+def _blocks(name: str, data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the kind of each block, and its checked payload."""
     if not data:
         raise _damaged(name, "it is empty")
     if not _MAGIC.startswith(data[: len(_MAGIC)]):
-        raise ArchiveError(f"{name} is damaged, or raftkv did not write it: replace it with an intact copy")
+        raise Damaged(f"{name} is damaged, or raftkv did not write it: replace it with an intact copy")
     offset = 0
     while offset < len(data):
         start = offset + _FIELDS.size + _U32.size
         if start > len(data):
             raise _damaged(name, f"it ends inside the block at byte {offset}")
         fields = data[offset : offset + _FIELDS.size]
-        _, version, encrypted, length = _FIELDS.unpack(fields)
+        _, version, kind, length = _FIELDS.unpack(fields)
         payload = data[start : start + length]
         if len(payload) < length:
             raise _damaged(name, f"it ends inside the block at byte {offset}")
@@ -159,16 +180,25 @@ def _blocks(name: str, data: bytes) -> Iterator[tuple[bool, bytes]]:
         # Checked after the CRC, so that a flipped bit is not taken for a new version. Later versions keep this header.
         if version != _VERSION:
             raise ArchiveError(f"{name} has format {version}, but this raftkv reads format {_VERSION}: upgrade raftkv")
-        yield bool(encrypted), payload
+        yield kind, payload
         offset = start + length
+
+
+def _block(kind: int, payload: bytes) -> bytes:
+    fields = _FIELDS.pack(_MAGIC, _VERSION, kind, len(payload))
+    return b"".join((fields, _checksum(fields, payload), payload))
+
+
+def _trailer(name: str, blocks: bytes) -> bytes:
+    return _block(_TRAILER, _checksum(name.encode(), blocks))
 
 
 def _checksum(fields: bytes, payload: bytes) -> bytes:
     return _U32.pack(google_crc32c.extend(google_crc32c.value(fields), payload))
 
 
-def _damaged(name: str, reason: str) -> ArchiveError:
-    return ArchiveError(f"{name} is damaged ({reason}): replace it with an intact copy")
+def _damaged(name: str, reason: str) -> Damaged:
+    return Damaged(f"{name} is damaged ({reason}): replace it with an intact copy")
 
 
 def _pyrage() -> Any:

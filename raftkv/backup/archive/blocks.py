@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from google.protobuf.message import DecodeError
 
-from raftkv.backup.archive.errors import ArchiveError
+from raftkv.backup.archive.errors import Damaged
 from raftkv.backup.archive.names import MAX_TIME_US, ArchiveSegment, BaseBackup, RestorePoint
 from raftkv.pb import archive_pb2
 from raftkv.protocol.wire import bytes_field, field_tag
@@ -23,17 +23,18 @@ _ENTRY = field_tag(archive_pb2.ArchivedChanges, "entries")
 
 @dataclass(slots=True)
 class Applied:
-    """An applied entry in the backlog."""
+    """An applied entry that waits to be archived."""
 
     changes: EntryChanges
     time_us: int
+    """When this member applied the entry (Unix microseconds)."""
+    epoch_us: int
+    """Start of the clock epoch of `time_us`; 0 if this member did not lead, and so may have applied the entry late."""
     applied_at: float
-    """When the entry was applied (loop time, seconds). Unlike `time_us`, this is independent of earlier leaders."""
+    """When this member applied the entry (loop time, seconds)."""
     size_bytes: int
     is_write: bool
     """Whether the entry has changed anything besides the timeline marker."""
-    hashed: bool = False
-    """Whether the archiver records a hash of the state after this entry."""
 
     @property
     def point(self) -> RestorePoint:
@@ -67,8 +68,8 @@ def encode_changes(
 
 
 def _encode_entry(entry: Applied) -> bytes:
-    index, term, _, (revisions, keys, values, tables) = entry.changes
-    head = archive_pb2.ArchivedEntry(index=index, term=term, time_us=entry.time_us, hashed=entry.hashed)
+    index, term, _, (revisions, keys, values, tables), hashed = entry.changes
+    head = archive_pb2.ArchivedEntry(index=index, term=term, time_us=entry.time_us, hashed=hashed)
     for table, key, value, place in tables:
         head.items.add(table=table, key=key, value=value, place=place)
     if not all(values):
@@ -82,7 +83,7 @@ def decode_changes(segment: ArchiveSegment, blocks: Iterable[bytes]) -> Iterator
     """Decode the blocks of an object.
 
     Raises:
-        ArchiveError: they do not hold exactly the entries that its name promises.
+        Damaged: they do not hold exactly the entries that its name promises.
     """
     expected = segment.first
     for encoded in blocks:
@@ -96,7 +97,7 @@ def decode_changes(segment: ArchiveSegment, blocks: Iterable[bytes]) -> Iterator
         expected = end
         yield block
     if expected <= segment.last.index:
-        raise ArchiveError(f"{segment.name} is truncated: it ends before entry {expected}")
+        raise Damaged(f"{segment.name} is truncated: it ends before entry {expected}")
 
 
 def encode_chunks(base: BaseBackup, offset: int, data: bytes, block_bytes: int) -> Iterator[bytes]:
@@ -123,7 +124,7 @@ def decode_chunk(base: BaseBackup, name: str, offset: int, encoded: bytes) -> by
         encoded: the decrypted and decompressed block.
 
     Raises:
-        ArchiveError: the block belongs elsewhere.
+        Damaged: the block belongs elsewhere.
     """
     chunk = _decode(archive_pb2.ArchivedChunk, name, encoded)
     if (chunk.base, chunk.offset) != (base.stem, offset):
@@ -138,5 +139,5 @@ def _decode(kind: type[Block], name: str, encoded: bytes) -> Block:
         raise _foreign(name) from error
 
 
-def _foreign(name: str) -> ArchiveError:
-    return ArchiveError(f"{name} does not hold what its name says: it comes from another cluster or another place")
+def _foreign(name: str) -> Damaged:
+    return Damaged(f"{name} does not hold what its name says: it comes from another cluster or another place")

@@ -25,8 +25,8 @@ class Bucket(Protocol):
             ArchiveError: it cannot be read.
         """
 
-    def list(self, after: str = "") -> dict[str, int]:
-        """Return the sizes (bytes) of the objects whose names sort after `after`, by name and in that order.
+    def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
+        """Return the sizes (bytes) of the objects whose names begin with `prefix` and sort after `after`, in order.
 
         Raises:
             ArchiveError: the folder cannot be read.

@@ -2,11 +2,11 @@
 
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from raftkv.backup.archive.bucket import Bucket
-from raftkv.backup.archive.names import CHANGES, ArchiveSegment, BaseBackup, RestorePoint, parse
+from raftkv.backup.archive.names import DAMAGED, LABEL, PROBE, ArchiveSegment, BaseBackup, RestorePoint, Verdict, parse
 
 
 class Span(NamedTuple):
@@ -31,8 +31,38 @@ class Timeline:
     """The incomplete base backups, each with the names of the parts that exist."""
     changes: list[ArchiveSegment] = field(default_factory=list)
     """The log segments. They may overlap: two leaders, or two attempts, may have uploaded the same entries."""
-    verified: list[ArchiveSegment] = field(default_factory=list)
-    """The records of successful verifications."""
+    verdicts: list[Verdict] = field(default_factory=list)
+    """The records of verifications."""
+    damaged: set[str] = field(default_factory=set)
+    """Names of the objects that are empty, or that a check has found damaged. They are in the lists above too."""
+    sizes: dict[str, int] = field(default_factory=dict)
+    """Size of every object of the timeline (bytes), by name."""
+
+    def intact(self) -> "Timeline":
+        """Return the timeline without the base backups and log segments that are known to be damaged.
+
+        A restore does not use this. It checks what it reads, and the operator may have repaired an object meanwhile.
+        """
+        if not self.damaged:
+            return self
+        base_backups = [base for base in self.base_backups if self.damaged.isdisjoint(base.names)]
+        changes = [one for one in self.changes if one.name not in self.damaged]
+        return replace(self, base_backups=base_backups, changes=changes, damaged=set())
+
+    @property
+    def keys(self) -> int:
+        """Number of keys that the cluster had at its last upload."""
+        counts = [(base.point.index, base.keys) for base in self.base_backups[-1:]]
+        return max(counts + [(one.last.index, one.keys) for one in self.changes[-1:]], default=(0, 0))[1]
+
+    def verified(self) -> Verdict | None:
+        """Return the last verification, if it has succeeded and its objects are not known to be lost since."""
+        if not self.verdicts or not (last := self.verdicts[-1]).verified:
+            return None
+        intact = self.intact()
+        base_backups = [base for base in intact.base_backups if base.point.index == last.base]
+        spans = replace(intact, base_backups=base_backups).spans()
+        return last if spans and spans[-1].last.index >= last.point.index else None
 
     @property
     def end(self) -> RestorePoint:
@@ -52,9 +82,6 @@ class Timeline:
                 changes = waiting.pop()
                 last = max(last, changes.last)
                 size_bytes += changes.size_bytes * (changes.last.index > first.index)
-            # Extend the span to the base backup's time, which may be later than the times of the entries that follow
-            # it.
-            last = last._replace(time_us=max(last.time_us, base.point.time_us))
             spans[-1] = Span(self.id, first, last, base_backups + 1, size_bytes + base.size_bytes)
         return spans
 
@@ -74,15 +101,23 @@ class Catalog:
         self.timelines: dict[str, Timeline] = {}
         parts: dict[BaseBackup, list[str]] = defaultdict(list)
         for name in sorted(listing):
-            found = parse(name, listing[name])
+            found = parse(name.removesuffix(DAMAGED), listing[name])
             if found is None:
-                self.foreign.append(name)
+                if name not in (LABEL, PROBE):
+                    self.foreign.append(name)
                 continue
             timeline = self.timelines[found.timeline] = self.timeline(found.timeline)
+            timeline.sizes[name] = listing[name]
+            if name.endswith(DAMAGED):
+                continue
             if isinstance(found, BaseBackup):
                 parts[found._replace(size_bytes=0)].append(name)
-            else:
-                (timeline.changes if found.kind == CHANGES else timeline.verified).append(found)
+            elif isinstance(found, ArchiveSegment):
+                timeline.changes.append(found)
+            elif isinstance(found, Verdict):
+                timeline.verdicts.append(found)
+            if isinstance(found, BaseBackup | ArchiveSegment) and (not listing[name] or name + DAMAGED in listing):
+                timeline.damaged.add(name)
         for base, names in parts.items():
             if len(names) == base.parts:
                 self.timelines[base.timeline].base_backups.append(
@@ -90,15 +125,18 @@ class Catalog:
                 )
             else:
                 self.timelines[base.timeline].partial[base] = names
+        for timeline in self.timelines.values():
+            timeline.base_backups.sort(key=lambda base: (base.point.index, base.elapsed_ms))
+            timeline.verdicts.sort(key=lambda one: (one.point.index, not one.verified))
 
     @staticmethod
-    def read(bucket: Bucket) -> "Catalog":
-        """List an archive. Blocks.
+    def read(bucket: Bucket, timeline: str = "") -> "Catalog":
+        """List an archive, or only one of its timelines. Blocks.
 
         Raises:
             ArchiveError: it cannot be listed.
         """
-        return Catalog(bucket.list())
+        return Catalog(bucket.list(timeline))
 
     def timeline(self, timeline: str) -> Timeline:
         """Return the objects of a timeline, of which there may be none."""
@@ -106,9 +144,8 @@ class Catalog:
 
     @property
     def spans(self) -> list[Span]:
-        """What can be restored from any timeline, in the order of their ends."""
-        spans = [span for timeline in self.timelines.values() for span in timeline.spans()]
-        return sorted(spans, key=lambda span: span.last.time_us)
+        """What can be restored, timeline by timeline, unless an object is damaged."""
+        return [span for timeline in self.timelines.values() for span in timeline.spans()]
 
     @property
     def incomplete(self) -> list[str]:

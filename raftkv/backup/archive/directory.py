@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.backup.archive.names import LABEL
 from raftkv.system import files
 
 _UNFINISHED = ".unfinished-"
@@ -20,8 +21,11 @@ _ABANDONED_SECONDS = 3600
 class DirectoryBucket:
     """A `Bucket` with one file per object. Only the owner can read the files, because they hold all values.
 
-    The first `put` creates the directory, and until then it counts as empty. Subdirectories and names that begin with
-    a dot are not listed. `list` also deletes the unfinished files that crashed writers have left.
+    A missing mount must not turn into a backup on the local disk. So only the `put` of the label creates the directory,
+    and never its parents, and any other `put` fails without the label. A missing directory counts as empty.
+
+    Subdirectories and names that begin with a dot are not listed. `list` also deletes the unfinished files that crashed
+    writers have left.
     """
 
     def __init__(self, path: str) -> None:
@@ -30,7 +34,11 @@ class DirectoryBucket:
 
     def put(self, name: str, data: bytes) -> None:
         with self._explained(f"write {name} to", "check that it is mounted, writable and not full"):
-            _make_directory(self._path)
+            if name != LABEL:
+                os.stat(self._path / LABEL)
+            elif not self._path.exists():
+                self._path.mkdir(0o700, exist_ok=True)
+                files.sync_name(self._path)
             fd, unfinished = tempfile.mkstemp(prefix=_UNFINISHED, dir=self._path)
             path = self._path / name
             try:
@@ -52,13 +60,13 @@ class DirectoryBucket:
             except FileNotFoundError:
                 raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
 
-    def list(self, after: str = "") -> dict[str, int]:
-        sizes, changed = self._list(after)
+    def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
+        sizes, changed = self._list(prefix, after)
         # List again if a file has vanished. A merge stores its result before it deletes its inputs, so the second
         # listing includes the result.
-        return self._list(after)[0] if changed else sizes
+        return self._list(prefix, after)[0] if changed else sizes
 
-    def _list(self, after: str) -> tuple[dict[str, int], bool]:
+    def _list(self, prefix: str, after: str) -> tuple[dict[str, int], bool]:
         """Return a listing, and whether the leader has deleted one of the files meanwhile."""
         sizes, changed = {}, False
         with self._explained("list", "check that it is mounted and readable"):
@@ -73,7 +81,7 @@ class DirectoryBucket:
                     with contextlib.suppress(OSError):
                         if time.time() - os.stat(path).st_mtime > _ABANDONED_SECONDS:
                             os.remove(path)
-                elif name > after and not name.startswith("."):
+                elif name > after and name.startswith(prefix) and not name.startswith("."):
                     try:
                         status = os.stat(path)
                     except FileNotFoundError:
@@ -95,10 +103,3 @@ class DirectoryBucket:
             yield
         except OSError as error:
             raise ArchiveError(f"cannot {action} the archive {self.url} ({error.strerror}): {remedy}") from None
-
-
-def _make_directory(path: Path) -> None:
-    if not path.exists():
-        _make_directory(path.parent)
-        path.mkdir(0o700, exist_ok=True)
-        files.sync_name(path)

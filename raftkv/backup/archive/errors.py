@@ -11,6 +11,10 @@ class ObjectMissing(ArchiveError):
     """The archive has no object with this name."""
 
 
+class Damaged(ArchiveError):
+    """The contents of the archive are wrong. Unlike an outage or a missing key, this calls for a new base backup."""
+
+
 def missing_extra(purpose: str, extra: str) -> ArchiveError:
     """Return the error for an optional dependency that is not installed."""
     return ArchiveError(

@@ -1,10 +1,15 @@
 """The names of an archive's objects. They suffice to plan restores and retention, without the private key.
 
-    TIMELINE-base-INDEX-rREVISION-tTIME-PARTofPARTS    a part of a base backup
-    TIMELINE-changes-INDEX-rREVISION-tTIME-fromFIRST   a log segment: the effects of the entries from FIRST to INDEX
-    TIMELINE-verified-INDEX-rREVISION-tTIME-fromFIRST  at TIME, a replay from the base backup at FIRST reached INDEX
+    raftkv-archive                                       the label, which makes a folder an archive
+    TIMELINE-manifest                                    the cluster that writes the timeline, and its parent
+    TIMELINE-base-POINT-kKEYS-eELAPSED-xKEY-PARTofPARTS  a part of a base backup
+    TIMELINE-changes-POINT-kKEYS-cEPOCH-fromFIRST        a log segment: the effects of the entries from FIRST on
+    TIMELINE-verified-POINT-fromBASE                     a replay from that base backup has matched a hash at POINT
+    TIMELINE-failed-POINT-fromBASE                       a replay from that base backup has failed
+    NAME.damaged                                         a check has found the object NAME damaged
 
-Indexes have 20 digits, so the newest changes of the newest timeline come near the end of a sorted listing.
+POINT is INDEX-rREVISION-tTIME. Indexes have 20 digits, so a sorted listing has the objects of each kind in log order.
+The last three kinds are empty.
 """
 
 import re
@@ -16,10 +21,18 @@ MICROSECONDS = 1_000_000
 """Microseconds per second."""
 MAX_TIME_US = 10**17 - 1
 """Latest time that a name can have (Unix microseconds)."""
-CHANGES, VERIFIED = "changes", "verified"
-_NAME = re.compile(
-    r"([0-9a-f]{16})-(base|changes|verified)-(\d{20})-r(\d{1,19})-t(\d{1,17})-(?:from(\d{1,20})|(\d{1,9})of(\d{1,9}))"
-)
+LABEL = "raftkv-archive"
+PROBE = "raftkv-probe"
+"""The object that a member writes and deletes, to prove that it may."""
+DAMAGED = ".damaged"
+"""Suffix of the record that an object is damaged."""
+_NUMBER = r"(0|[1-9]\d{0,19})"
+_POINT = rf"(\d{{20}})-r{_NUMBER}-t(0|[1-9]\d{{0,16}})"
+_MANIFEST = re.compile(r"([0-9a-f]{16})-manifest")
+_NAME = re.compile(rf"([0-9a-f]{{16}})-(base|changes|verified|failed)-{_POINT}-(.*)", re.ASCII)
+_BASE = re.compile(rf"k{_NUMBER}-e{_NUMBER}-x{_NUMBER}-{_NUMBER}of([1-9]\d{{0,8}})", re.ASCII)
+_CHANGES = re.compile(rf"k{_NUMBER}-c(0|[1-9]\d{{0,16}})-from{_NUMBER}", re.ASCII)
+_REPLAY = re.compile(rf"from{_NUMBER}", re.ASCII)
 
 
 def format_time(time_us: int) -> str:
@@ -42,7 +55,7 @@ class RestorePoint(NamedTuple):
     index: int  # type: ignore[assignment]
     revision: int
     time_us: int
-    """A time by which the entry was committed (Unix microseconds)."""
+    """A time by which the entry was committed, by one member's clock (Unix microseconds)."""
 
     def __str__(self) -> str:
         return f"revision {self.revision} at {format_time(self.time_us)}"
@@ -53,19 +66,21 @@ def _stem(timeline: str, kind: str, point: RestorePoint) -> str:
 
 
 class ArchiveSegment(NamedTuple):
-    """A log segment in the archive: the changes of consecutive entries, or the record that they were verified."""
+    """A log segment in the archive: the changes of consecutive entries."""
 
     timeline: str
-    kind: str
-    """CHANGES or VERIFIED."""
     first: int
     last: RestorePoint
+    keys: int = 0
+    """Number of keys that the cluster had when it uploaded the last of these entries."""
+    epoch_us: int = 0
+    """Start of the clock epoch in which all entries were applied (see `epochs`); 0: their times are not exact."""
     size_bytes: int = 0
 
     @property
     def name(self) -> str:
         """Name of the object."""
-        return f"{_stem(self.timeline, self.kind, self.last)}-from{self.first}"
+        return f"{_stem(self.timeline, 'changes', self.last)}-k{self.keys}-c{self.epoch_us}-from{self.first}"
 
 
 class BaseBackup(NamedTuple):
@@ -74,12 +89,18 @@ class BaseBackup(NamedTuple):
     timeline: str
     point: RestorePoint
     parts: int
+    keys: int = 0
+    """Number of keys that the cluster had."""
+    elapsed_ms: int = 0
+    """Time for which the timeline had been archived, by monotonic clocks."""
+    fingerprint: int = 0
+    """`BlockEncoder.fingerprint` of the keys for which it is encrypted; 0: it is not encrypted."""
     size_bytes: int = 0
 
     @property
     def stem(self) -> str:
         """The common prefix of the names of all parts."""
-        return _stem(self.timeline, "base", self.point)
+        return f"{_stem(self.timeline, 'base', self.point)}-k{self.keys}-e{self.elapsed_ms}-x{self.fingerprint}"
 
     @property
     def names(self) -> list[str]:
@@ -87,19 +108,58 @@ class BaseBackup(NamedTuple):
         return [f"{self.stem}-{part}of{self.parts}" for part in range(1, self.parts + 1)]
 
 
-def parse(name: str, size_bytes: int) -> ArchiveSegment | BaseBackup | None:
-    """Return what an object is, or the base backup of which it is a part; None if raftkv does not write such names."""
+class Verdict(NamedTuple):
+    """The record of a verification, from which the cluster learns its result."""
+
+    timeline: str
+    verified: bool
+    base: int
+    """Index of the base backup from which the replay started."""
+    point: RestorePoint
+    """The last entry whose hash has matched, or the end of the timeline after a failure. The time is that of the
+    verification, and decides nothing."""
+
+    @property
+    def name(self) -> str:
+        """Name of the object."""
+        return f"{_stem(self.timeline, 'verified' if self.verified else 'failed', self.point)}-from{self.base}"
+
+
+class ManifestName(NamedTuple):
+    """The name of a timeline's manifest."""
+
+    timeline: str
+
+    @property
+    def name(self) -> str:
+        """Name of the object."""
+        return f"{self.timeline}-manifest"
+
+
+def parse(name: str, size_bytes: int) -> ArchiveSegment | BaseBackup | Verdict | ManifestName | None:
+    """Return what an object of a timeline is, or the base backup of which it is a part; None for any other name."""
+    if match := _MANIFEST.fullmatch(name):
+        return ManifestName(match[1])
     if (match := _NAME.fullmatch(name)) is None:
         return None
-    timeline, kind, index, revision, time_us, first, part, parts = match.groups()
+    timeline, kind, index, revision, time_us, rest = match.groups()
     point = RestorePoint(int(index), int(revision), int(time_us))
-    if kind != "base":
-        segment = ArchiveSegment(timeline, kind, int(first or 0), point, size_bytes)
-        return segment if segment.name == name and segment.first <= point.index else None
-    base = BaseBackup(timeline, point, int(parts or 0), size_bytes)
-    return base if 1 <= int(part or 0) <= base.parts and name == f"{base.stem}-{int(part)}of{base.parts}" else None
+    if (fields := {"base": _BASE, "changes": _CHANGES}.get(kind, _REPLAY).fullmatch(rest)) is None:
+        return None
+    numbers = [int(field) for field in fields.groups()]
+    if kind == "base":
+        keys, elapsed_ms, fingerprint, part, parts = numbers
+        base = BaseBackup(timeline, point, parts, keys, elapsed_ms, fingerprint, size_bytes)
+        return base if 1 <= part <= parts else None
+    if numbers[-1] > point.index:
+        return None
+    if kind == "changes":
+        keys, epoch_us, first = numbers
+        return ArchiveSegment(timeline, first, point, keys, epoch_us, size_bytes)
+    return Verdict(timeline, kind == "verified", numbers[0], point)
 
 
-def changes_from(timeline: str, index: int) -> str:
-    """Return the `after` for `Bucket.list` that skips a timeline's log segments that end before `index`."""
-    return f"{timeline}-{CHANGES}-{index:020d}"
+def changes_from(timeline: str, index: int) -> tuple[str, str]:
+    """Return the arguments of `Bucket.list` that select a timeline's log segments that end at `index` or later."""
+    prefix = f"{timeline}-changes-"
+    return prefix, f"{prefix}{index:020d}"

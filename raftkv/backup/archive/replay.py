@@ -8,6 +8,7 @@ import contextlib
 import hashlib
 import heapq
 import struct
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
 
@@ -16,9 +17,9 @@ from raftkv.backup.archive.block_codec import BlockDecoder
 from raftkv.backup.archive.blocks import decode_changes, decode_chunk
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span, Timeline
-from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.backup.archive.errors import ArchiveError, Damaged, ObjectMissing
 from raftkv.backup.archive.names import ArchiveSegment, BaseBackup, RestorePoint
-from raftkv.backup.archive.targets import Target, choose_span, nearest
+from raftkv.backup.archive.targets import Located, Target, locate, nearest
 from raftkv.backup.snapshot.conversion import FLUSH_BYTES
 from raftkv.pb import archive_pb2
 from raftkv.replica.state.changes import HASH_VERSION, StateHash, hash_state
@@ -42,6 +43,11 @@ def no_progress(stage: str, done: int, whole: int) -> None:
 
 class Unusable(ArchiveError):
     """An object is missing, damaged, foreign, or encrypted for another key. Other objects may stand in for it."""
+
+    @property
+    def damaged(self) -> bool:
+        """Whether the contents of the object are at fault."""
+        return isinstance(self.__cause__, Damaged | StoreDamaged | ValueError)
 
 
 class Replay:
@@ -79,6 +85,8 @@ class Replay:
         """The restore point that the store has reached."""
         self.entries = self.objects = self.hashes = 0
         """Number of entries replayed, of objects read, and of recorded hashes that have matched."""
+        self.matched: RestorePoint | None = None
+        """The last restore point whose state has matched a recorded hash."""
         self.notes: list[str] = []
         """Remarks and warnings for the operator."""
         self.store = self._unpack(base, Unpacker(disk, directory, 1))
@@ -86,7 +94,7 @@ class Replay:
         self._term = applied_position(self.store.backend)[1]
         self._digests: dict[int, bytes] = {}
         """Digests of the entries that several objects hold, by index, to detect objects that disagree."""
-        self._own_hashes: dict[int, StateHash] = {}
+        self._own_hashes: dict[int, tuple[RestorePoint, StateHash]] = {}
 
     def close(self) -> None:
         """Close the store's files."""
@@ -145,13 +153,14 @@ class Replay:
 
         Args:
             timeline: the objects to choose from.
-            target: the requested restore point. Once it is reached, the replay cannot advance further.
+            target: the requested revision, if any. Once it is reached, the replay cannot advance further.
             end: the index of the last entry to replay.
             strict: whether to compare the recorded hashes too, and to let no object stand in for an unusable one.
 
         Raises:
             Unusable: an object is needed, and cannot be used. `point` is the last one before it.
-            ArchiveError: two objects disagree, a hash differs, an entry is too new, or the archive fails.
+            Damaged: two objects disagree, or a hash differs.
+            ArchiveError: an entry is too new, or the archive fails.
             OSError: the disk fails.
         """
         for _ in range(LISTINGS):
@@ -160,7 +169,7 @@ class Replay:
             except Unusable as error:
                 problem = error
             changes = timeline.changes
-            timeline = Catalog.read(self._bucket).timeline(self.timeline)
+            timeline = Catalog.read(self._bucket, self.timeline).timeline(self.timeline)
             if {*changes} <= {*timeline.changes}:
                 break
         if target.revision != self.point.revision:
@@ -173,30 +182,21 @@ class Replay:
         beyond = next((one.last.index for one in wanted if target.offset(one.last) > 0), end)
         done, whole = 0, sum(one.size_bytes for one in wanted if one.first <= beyond)
         ready: list[tuple[int, ArchiveSegment]] = []
-        # Objects whose next entry is later than the target time, each with the index reached. They are tried again if
-        # another object gets further, because its uploader may have applied that entry in time.
-        late: dict[ArchiveSegment, int] = {}
         problem: Unusable | None = None
-        while target.time_us != self.point.time_us:
-            for one in [one for one, index in late.items() if index < self.point.index]:
-                heapq.heappush(ready, (one.last.index, one))
-                del late[one]
+        while True:
             while waiting and waiting[0].first <= self.point.index + 1:
                 heapq.heappush(ready, (waiting[0].last.index, waiting.popleft()))
             if not ready:
-                if late or self.point.index >= end:
+                if self.point.index >= end:
                     break
                 raise problem or Unusable(f"the changes after entry {self.point.index} are missing")
-            # Read the object that ends first: of two leaders, the earlier one has the more exact times.
             changes = heapq.heappop(ready)[1]
             shared_from = min([one.first for _, one in ready] + [waiting[0].first if waiting else _NO_END])
             self._progress("replaying changes", min(done, whole), whole)
             done += changes.size_bytes
             try:
                 if self._read(changes, target, end, shared_from, strict):
-                    if target.time_us is None:
-                        break
-                    late[changes] = self.point.index
+                    break
             except Unusable as error:
                 if strict:
                     raise
@@ -220,10 +220,10 @@ class Replay:
                     self._compare(changes, entry)
                 if not self.point.index < entry.index <= end:
                     continue
-                if not self._repeat(entry, target) or entry.time_us == target.time_us:
+                if not self._repeat(entry, target):
                     return True
                 if strict and entry.hashed:
-                    self._own_hashes[entry.index] = self.hash()
+                    self._own_hashes[entry.index] = self.point, self.hash()
             for recorded in block.hashes:
                 self._check_hash(recorded)
 
@@ -233,28 +233,27 @@ class Replay:
         common = archive_pb2.ArchivedEntry(term=entry.term, kvs=entry.kvs, items=items)
         digest = hashlib.sha256(common.SerializeToString()).digest()
         if self._digests.setdefault(entry.index, digest) != digest:
-            raise ArchiveError(
+            raise Damaged(
                 f"{changes.name} contradicts another object about entry {entry.index}: two clusters have written to "
                 f"this timeline; {nearest(self.base.point)}"
             )
 
     def _check_hash(self, recorded: archive_pb2.ArchivedHash) -> None:
-        own = self._own_hashes.pop(recorded.index, None)
-        if own is None or recorded.version != HASH_VERSION:
+        if recorded.index not in self._own_hashes or recorded.version != HASH_VERSION:
             return
+        point, own = self._own_hashes.pop(recorded.index)
         if own.digest != recorded.digest:
-            raise ArchiveError(
+            raise Damaged(
                 f"the restored state after entry {recorded.index} differs from the hash that the cluster recorded; "
                 + nearest(self.base.point)
             )
         self.hashes += 1
+        self.matched = max(point, self.matched or point)
 
     # Replaying an entry
 
     def _repeat(self, entry: archive_pb2.ArchivedEntry, target: Target) -> bool:
         """Replay an entry, or its part up to the target. Return whether the whole entry was replayed."""
-        if target.time_us is not None and entry.time_us > target.time_us:
-            return False
         if problem := _too_new(entry):
             if target.revision == self.store.revision:
                 return False
@@ -274,7 +273,7 @@ class Replay:
                         self._reached(entry)
                     return False
                 if revision != store.revision + 1:
-                    raise ArchiveError(
+                    raise Damaged(
                         f"entry {entry.index} has revision {revision} after {store.revision}: two clusters have "
                         f"written to this timeline; {nearest(self.base.point)}"
                     )
@@ -299,7 +298,7 @@ class Replay:
                 self.store.backend.put(item.table, item.key, item.value)
         except (KeyError, struct.error, errors.Compacted, errors.FutureRev) as error:
             # This error is not `Unusable`: a part of the entry is already stored, so no other object can stand in.
-            raise ArchiveError(
+            raise Damaged(
                 f"entry {entry.index} has an unknown table or an impossible compaction, so this cluster did not "
                 f"write it; {nearest(self.base.point)}"
             ) from error
@@ -333,6 +332,7 @@ def restore(
     progress: Progress = no_progress,
     *,
     catalog: Catalog | None = None,
+    now_us: int | None = None,
 ) -> Replay:
     """Rebuild the state of a target in an empty directory. The caller closes the result, and removes the directory.
 
@@ -344,13 +344,14 @@ def restore(
         directory: the empty directory for the store.
         progress: called with the current stage, its processed bytes and its total bytes.
         catalog: a listing of the archive; None: list it now.
+        now_us: the current time (Unix microseconds); None: read this machine's clock.
 
     Raises:
         ArchiveError: the target cannot be restored. The message names the nearest restore point.
         OSError: the disk fails.
     """
-    catalog = catalog or Catalog.read(bucket)
-    span = choose_span(catalog, target, bucket.url)
+    asked = target
+    catalog, (span, target, last_revision) = _locate(bucket, decoder, catalog, asked, now_us or time.time_ns() // 1000)
     timeline = catalog.timelines[span.timeline]
     named = span.timeline if len(catalog.timelines) > 1 else None
     problems: list[str] = []
@@ -362,7 +363,12 @@ def restore(
             continue
         try:
             replay.notes += [f"an earlier base backup was used, because {problem}" for problem in problems]
-            replay.advance(timeline, target, span.last.index)
+            replay.advance(timeline, target, target.index or span.last.index)
+            if replay.point.revision > last_revision:
+                raise ArchiveError(
+                    f"{asked} is not in the history of timeline {asked.timeline}, which left {span.timeline} after "
+                    f"revision {last_revision}: to read it anyway, use --timeline {span.timeline}"
+                )
             replay.settle()
         except BaseException as error:
             replay.close()
@@ -371,6 +377,18 @@ def restore(
             raise
         return replay
     raise ArchiveError(f"{problems[0]}; {other_base_backup(bucket, decoder, timeline, span, target, named)}")
+
+
+def _locate(
+    bucket: Bucket, decoder: BlockDecoder, catalog: Catalog | None, target: Target, now_us: int
+) -> tuple[Catalog, Located]:
+    """Locate a target, with a new listing if a running cluster merges the log segment that resolves its time."""
+    catalog = catalog or Catalog.read(bucket)
+    for _ in range(LISTINGS - 1):
+        with contextlib.suppress(ObjectMissing):
+            return catalog, locate(bucket, decoder, catalog, target, now_us)
+        catalog = Catalog.read(bucket)
+    return catalog, locate(bucket, decoder, catalog, target, now_us)
 
 
 def other_base_backup(

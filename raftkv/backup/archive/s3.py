@@ -67,12 +67,16 @@ class S3Bucket:
                     raise
                 raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
 
-    def list(self, after: str = "") -> dict[str, int]:
+    def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
         with self._explained("list"):
             found = self._store.list(offset=after or None).collect()
         # Skip subfolders, which may hold the archives of other clusters.
         return dict(
-            sorted((one["path"], one["size"]) for one in found if one["path"] > after and "/" not in one["path"])
+            sorted(
+                (one["path"], one["size"])
+                for one in found
+                if one["path"] > after and one["path"].startswith(prefix) and "/" not in one["path"]
+            )
         )
 
     def delete(self, names: Sequence[str]) -> None:

@@ -25,13 +25,8 @@ class Backlog:
         self._max_bytes = max_bytes
         self._entries: deque[Applied] = deque()
 
-    @property
-    def last(self) -> Applied | None:
-        """The newest entry."""
-        return self._entries[-1] if self._entries else None
-
-    def add(self, changes: EntryChanges, time_us: int, applied_at: float) -> None:
-        """Append an entry, and drop the oldest ones that no longer fit."""
+    def add(self, changes: EntryChanges, stamp: tuple[int, int], applied_at: float) -> Applied:
+        """Append an entry and return it, and drop the oldest ones that no longer fit. `stamp` is its time and epoch."""
         if changes.applied_index != self.start + len(self._entries) + 1:
             self.trim(changes.applied_index - 1)
             self.start = changes.applied_index - 1
@@ -44,10 +39,12 @@ class Backlog:
         # Cap the counted size, so that deleting a million keys does not overflow the backlog and cause a gap. The
         # journal of such an entry shares its keys with the store.
         size = min(size, self._max_bytes // 2)
-        self._entries.append(Applied(changes, time_us, applied_at, size, is_write))
+        entry = Applied(changes, *stamp, applied_at, size, is_write)
+        self._entries.append(entry)
         self.size_bytes += size
         while self.size_bytes > self._max_bytes:
             self.trim(self.start + 1)
+        return entry
 
     def trim(self, index: int) -> None:
         """Drop the entries up to an index."""

@@ -1,205 +1,280 @@
-"""Archive maintenance on the leader: base backups, merging and retention.
+"""Archive maintenance on the leader, in rounds: base backups, retention, merging and checks.
 
-Each round works from a fresh listing of the archive, and takes a base backup if none leads to the newest changes. That
-covers the first start, a backlog that has overflowed, a new URL, and objects that somebody has deleted.
+Each round works from a fresh listing of the archive, and takes a base backup unless a sound one leads to the newest
+changes. That covers the first start, a backlog that has overflowed, a new URL, and objects that are damaged or deleted.
+Everything that walks through a listing runs in the maintenance thread.
 """
 
 import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
-from itertools import islice
-from typing import TypeVar
+from itertools import islice, takewhile
+from typing import NamedTuple
 
 from raftkv import errors
-from raftkv.backup.archive.block_codec import BlockEncoder, check_blocks
-from raftkv.backup.archive.blocks import encode_chunks
-from raftkv.backup.archive.bucket import Bucket
-from raftkv.backup.archive.catalog import Catalog, Span, Timeline
-from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
-from raftkv.backup.archive.names import CHANGES, ArchiveSegment, BaseBackup, RestorePoint
+from raftkv.backup.archive.block_codec import with_trailer
+from raftkv.backup.archive.catalog import Span, Timeline
+from raftkv.backup.archive.epochs import time_ahead
+from raftkv.backup.archive.names import PROBE, ArchiveSegment, Verdict, format_time
 from raftkv.backup.archiver import retention
-from raftkv.backup.archiver.options import ArchiveEnvironment, ArchiveOptions
-from raftkv.backup.archiver.status import ArchiveStatus
-from raftkv.replica.archive_source import ArchiveSource
-from raftkv.replica.runtime.background import in_thread
-from raftkv.replica.state.state_machine import applied_position
-from raftkv.store.engine import Packer
-from raftkv.store.mvcc.records import stored_revision
+from raftkv.backup.archiver.access import ArchiveAccess
+from raftkv.backup.archiver.base_backups import BaseBackups
+from raftkv.backup.archiver.clock import ArchiveClock
+from raftkv.backup.archiver.context import ArchiveContext
+from raftkv.backup.archiver.scrubber import ArchiveScrubber
+from raftkv.backup.archiver.status import Checked, Problem, Refused
+from raftkv.backup.archiver.timelines import TimelineSurvey
+from raftkv.backup.archiver.verifier import ArchiveVerifier
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
-PART_ATTEMPTS = 3
-"""Attempts to upload a part. Then the base backup is given up, because it keeps the store from freeing space."""
 MERGES_PER_ROUND = 16
 """Maximum number of merges in one round, which bounds the time for which merging delays a base backup."""
 
 
+class _Assessment(NamedTuple):
+    """What a listing and the checks so far say about the timeline."""
+
+    end: int
+    """The highest index in the name of an object."""
+    span: Span | None
+    """The newest span without known damage."""
+    due: bool
+    """Whether the newest base backup is old, or encrypted for other recipients."""
+    failed_bases: int
+    """Number of base backups since the last one that has not failed a check."""
+    intact: Checked | None
+    verified: Verdict | None
+    problems: dict[Problem, str | None]
+
+
 class ArchiveMaintenance:
-    """Takes base backups, merges log segments and deletes expired objects, for one timeline during one term."""
+    """Maintains the timeline of the current marker, during the term of that marker."""
 
     def __init__(
         self,
-        source: ArchiveSource,
-        bucket: Bucket,
-        encoder: BlockEncoder,
-        options: ArchiveOptions,
-        environment: ArchiveEnvironment,
-        status: ArchiveStatus,
+        context: ArchiveContext,
+        access: ArchiveAccess,
+        clock: ArchiveClock,
         *,
         uploaded: Callable[[], int],
+        exposed_at: float | None,
     ) -> None:
-        """Take the timeline and the term from the current marker of `source`.
+        """Prepare the maintenance, which is idle until `run`.
 
         Args:
-            source: the replica to back up.
-            bucket: the storage of the archive.
-            encoder: compresses and encrypts blocks.
-            options: limits and intervals.
-            environment: threads, clock and randomness.
-            status: counts events, and retries failed work.
+            context: the replica, the archive, and the means to use them.
+            access: says whether this member may write to the archive.
+            clock: the wall clock.
             uploaded: returns the index of the newest change in the archive.
+            exposed_at: the value of that attribute that the last leader has left.
         """
-        self._source = source
-        self._bucket = bucket
-        self._encoder = encoder
-        self._options = options
-        self._environment = environment
-        self._status = status
+        self.exposed_at = exposed_at
+        """Time since which even uploaded changes cannot be restored, because no base backup leads to them (loop time,
+        seconds); None: there is no such gap."""
+        self._context = context
+        self._access = access
+        self._clock = clock
         self._uploaded = uploaded
-        marker = source.marker
-        self._timeline, self._term = marker.timeline, marker.term
-        self.exposed_since_us = marker.exposed_since_us
-        """Time since which even uploaded changes cannot be restored, because no base backup leads to them (Unix
-        microseconds); 0: there is no such gap."""
+        self._loop = asyncio.get_running_loop()
+        self._marker, self._began = context.source.marker, context.environment.monotonic()
         self._wanted = asyncio.Event()
-        self._attempted: BaseBackup | None = None
-        """The base backup in progress, or one that has failed."""
+        """Set when the next round should begin early."""
+        self._survey = TimelineSurvey(context)
+        self._base_backups = BaseBackups(context, access, self._now)
+        self._scrubber = ArchiveScrubber(context)
+        self._verifier = ArchiveVerifier(context, self._wanted.set)
+        self._hurried = 0
+        """Number of consecutive rounds that have asked for the next one to begin early."""
 
-    def lost_changes(self, since_us: int) -> None:
-        """Record a gap in the uploads from `since_us` (Unix microseconds), and start the next round early."""
-        self._expose(since_us)
+    def elapsed_ms(self) -> int:
+        """Return the time for which leaders have archived this timeline, by their monotonic clocks."""
+        return self._marker.elapsed_ms + int((self._context.environment.monotonic() - self._began) * 1000)
+
+    def _now(self) -> retention.Now:
+        return retention.Now(self._clock.now_us(), self.elapsed_ms())
+
+    def lost_changes(self, since: float) -> None:
+        """Record a gap in the uploads from `since` (loop time, seconds), and start the next round early."""
+        self._expose(since)
         self._wanted.set()
 
-    def _expose(self, since_us: int) -> None:
-        if not self.exposed_since_us:
-            self.exposed_since_us = since_us
-            self._status.gaps += 1
+    def _expose(self, since: float) -> None:
+        if self.exposed_at is None:
+            self.exposed_at = since
+            self._context.status.gaps += 1
             logger.warning("the backup has a gap; taking a new base backup")
 
     async def run(self) -> None:
-        """Work until cancelled."""
-        options, base_backups = self._options, 0
-        interval = min(options.maintenance_seconds, options.retention_seconds / 4)
-        while True:
-            self._wanted.clear()
-            if await self._status.persist(self._round):
-                # Back off between consecutive base backups. An archive that cannot keep up with the writes would
-                # otherwise be sent one after another.
-                await asyncio.sleep(min(options.upload_seconds * (2 ** min(base_backups, 10) - 1), interval))
-                base_backups += 1
-                continue
-            base_backups = 0
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(interval):
-                    await self._wanted.wait()
+        """Work until cancelled. Return only if another history turns out to write to this timeline."""
+        status, interval = self._context.status, self._context.options.round_seconds
+        with contextlib.closing(self._verifier):
+            while True:
+                due = self._loop.time() + interval
+                if not await status.persist(Problem.MAINTENANCE, self._round, interval):
+                    return
+                # Back off between early rounds. An archive that cannot keep up with the writes would otherwise be sent
+                # one base backup after another.
+                self._hurried = self._hurried + 1 if self._wanted.is_set() else 0
+                if self._hurried > 1:
+                    await asyncio.sleep(min(2 ** min(self._hurried, 12) / 8, interval))
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout_at(due):
+                        await self._wanted.wait()
 
     async def _round(self) -> bool:
-        """Take a base backup if one is needed, or else merge. Return whether one was taken."""
-        # A former leader's state may be stale, and a base backup would present it as the state at the current time.
-        if not self._source.leads(self._term):
-            raise errors.NotLeader
+        """Take a base backup if one is needed, or else merge and check. Return whether the timeline is still ours."""
+        context, source, status = self._context, self._context.source, self._context.status
+        await self._require_access()
+        self._wanted.clear()
         uploaded = self._uploaded()
-        timeline, spans, leftovers = await self._call(self._survey)
-        self._status.verified_us = max((one.last.time_us for one in timeline.verified), default=0)
-        now_us = self._environment.now_us()
-        covered = bool(spans) and spans[-1].last.index >= uploaded
+        timeline = await context.for_maintenance(partial(self._survey.read, source.member_names))
+        found = await self._report(timeline)
+        if found.end > source.index:
+            # This member has not applied these entries. So they come from a later leader, or from a copy of this
+            # cluster.
+            return not await source.confirm(self._marker.term)
+        covered = found.span is not None and found.span.last.index >= uploaded
         if not covered:
-            self._expose(spans[-1].last.time_us if spans else now_us)
+            self._expose(self._loop.time())
         elif not self._wanted.is_set():
-            self.exposed_since_us = 0
-        needs_base_backup = not covered or retention.base_backup_is_due(timeline, now_us, self._options)
+            self.exposed_at = None
         # Delete before uploading, because the archive may be full.
-        obsolete = retention.expired(timeline, now_us, self._options) + leftovers
-        # Delete the parts of a failed base backup, unless the listing shows that it is complete after all.
-        if self._attempted is not None and all(one.stem != self._attempted.stem for one in timeline.base_backups):
-            obsolete += self._attempted.names
-        try:
-            await self._call(partial(self._bucket.delete, obsolete))
-            self._attempted = None
-        except ArchiveError:
-            # Credentials that may not delete must not prevent a base backup.
-            if not needs_base_backup:
-                raise
-        if needs_base_backup:
-            await self._take_base_backup()
-        else:
-            await self._merge(timeline, {*obsolete})
-        return needs_base_backup
+        can_delete = await status.attempt(Problem.DELETION, self._delete_obsolete(timeline))
+        if (not covered or found.due or found.failed_bases) and not self._backs_off(timeline, found.failed_bases):
+            await self._base_backups.take(timeline.id)
+            self._verifier.postpone()
+            self._wanted.set()
+            return True
+        damaged = len(timeline.damaged)
+        # A merge whose inputs cannot be deleted would only add to the archive.
+        if can_delete:
+            await status.attempt(Problem.MERGE, self._merge(timeline))
+        until = self._loop.time() + context.options.round_seconds / 2
+        scrub = self._scrubber.run(timeline, lambda: self._wanted.is_set() or self._loop.time() >= until)
+        await status.attempt(Problem.SCRUB, scrub)
+        found = await self._report(timeline)
+        if len(timeline.damaged) > damaged:
+            self._wanted.set()
+        elif covered and not found.failed_bases:
+            self._verifier.consider(timeline, found.verified)
+        return True
 
-    def _survey(self) -> tuple[Timeline, list[Span], list[str]]:
-        """Return the timeline, its spans, and the leftovers of merges. Blocks, and sorts thousands of objects."""
-        timeline = Catalog.read(self._bucket).timeline(self._timeline)
-        return timeline, timeline.spans(), retention.merged(timeline)
+    async def _require_access(self) -> None:
+        # A former leader's state may be stale, and a base backup would present it as the state at the current time.
+        if not self._context.source.leads(self._marker.term):
+            raise errors.NotLeader
+        status = self._context.status
+        while True:
+            try:
+                return await self._access.require()
+            except Refused:
+                # Earlier checks say nothing about an archive that is gone.
+                status.intact = status.verified = None
+            await asyncio.sleep(self._context.options.marker_seconds)
 
-    def _call(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        return in_thread(self._environment.maintenance_thread, work)
+    def _backs_off(self, timeline: Timeline, failed_bases: int) -> bool:
+        """Return whether the next base backup has to wait, because the storage seems to damage each of them."""
+        if failed_bases < 2:
+            return False
+        _, age_seconds = self._now().ages(timeline.base_backups[-1])
+        return age_seconds < self._context.options.round_seconds * (1 << min(failed_bases - 2, 6))
 
-    # Base backups
+    # Reporting
 
-    async def _take_base_backup(self) -> None:
-        packer = await self._source.pack_store()
-        tables = await self._source.read(self._environment.store_thread, packer.tables)
-        point = RestorePoint(applied_position(tables)[0], stored_revision(tables), self._environment.now_us())
-        base = self._attempted = BaseBackup(self._timeline, point, -(-packer.size_bytes // self._options.object_bytes))
-        for number, name in enumerate(base.names):
-            await self._upload_part(packer, base, name, number * self._options.object_bytes)
-        self._attempted = None
-        self._status.base_backups += 1
-        logger.info("archived a base backup of %s: %d bytes before compression", point, packer.size_bytes)
+    async def _report(self, timeline: Timeline) -> _Assessment:
+        """Assess the timeline, and publish the result in the status."""
+        found, status = await self._context.for_maintenance(partial(self._assess, timeline)), self._context.status
+        status.intact = found.intact
+        status.verified = None if found.verified is None else Checked(*found.verified.point)
+        status.oldest_revision = 0 if found.span is None else found.span.first.revision
+        for kind, message in found.problems.items():
+            status.report(kind, message)
+        return found
 
-    async def _upload_part(self, packer: Packer, base: BaseBackup, name: str, offset: int) -> None:
-        options = self._options
-        data = await self._source.read(self._environment.store_thread, partial(packer.read, options.object_bytes))
-        blocks = encode_chunks(base, offset, data, options.block_bytes)
-        upload = partial(self._bucket.put, name, await self._call(lambda: b"".join(map(self._encoder.encode, blocks))))
-        for _ in range(PART_ATTEMPTS - 1):
-            with contextlib.suppress(ArchiveError):
-                return await self._call(upload)
-            await asyncio.sleep(options.upload_seconds)
-        return await self._call(upload)
-
-    # Merging
-
-    async def _merge(self, timeline: Timeline, deleted: set[str]) -> None:
-        timeline.changes = [one for one in timeline.changes if one.name not in deleted]
-        for run in islice(retention.merges(timeline, self._options), MERGES_PER_ROUND):
-            await self._call(partial(merge, self._bucket, run))
-
-
-def merge(bucket: Bucket, run: list[ArchiveSegment]) -> None:
-    """Replace adjacent objects with their concatenation, which needs no key. Blocks.
-
-    Nothing changes if one of them is gone, as after a stale listing, or damaged, which `verify` then reports.
-
-    Raises:
-        ArchiveError: the archive fails.
-    """
-    try:
-        parts = [bucket.get(one.name) for one in run]
-    except ObjectMissing:
-        return
-    try:
-        for one, data in zip(run, parts, strict=True):
-            check_blocks(one.name, data)
-    except ArchiveError as error:
-        logger.error(
-            "%s. If the object is damaged and you have no intact copy, move the object out of the archive, and the "
-            "leader takes a new base backup. Then check the backup with `raftctl backup verify`",
-            error,
+    def _assess(self, timeline: Timeline) -> _Assessment:
+        context, now, spans = self._context, self._now(), timeline.intact().spans()
+        bases = timeline.base_backups
+        current = bool(bases) and bases[-1].fingerprint == context.encoder.fingerprint
+        return _Assessment(
+            end=timeline.end.index,
+            span=spans[-1] if spans else None,
+            due=not current or retention.base_backup_is_due(timeline, now, context.options),
+            failed_bases=len([*takewhile(partial(retention.has_failed, timeline=timeline), reversed(bases))]),
+            intact=self._scrubber.newest_intact(timeline),
+            verified=timeline.verified(),
+            problems=self._survey.problems() | _problems(timeline, now.time_us, context.bucket.url),
         )
-        return
-    bucket.put(ArchiveSegment(run[0].timeline, CHANGES, run[0].first, run[-1].last).name, b"".join(parts))
-    bucket.delete([one.name for one in run])
+
+    # Deleting and merging
+
+    async def _delete_obsolete(self, timeline: Timeline) -> None:
+        context, scrubber = self._context, self._scrubber
+        # With nothing else to delete, only the probe can show that an earlier failure has ended.
+        probe = [PROBE] if Problem.DELETION in context.status.problems else []
+
+        def delete() -> None:
+            names = retention.expired(timeline, scrubber.checked_base_backups(timeline), self._now(), context.options)
+            checked = [one for one in timeline.changes if scrubber.is_intact(timeline, one.name)]
+            names += retention.merged(replace(timeline, changes=checked)) + self._base_backups.leftovers(timeline)
+            self._delete(timeline, names or probe)
+
+        await context.for_maintenance(delete)
+
+    def _delete(self, timeline: Timeline, names: list[str]) -> None:
+        """Delete objects from the archive and from its listing. Blocks."""
+        if gone := {*names}:
+            self._context.bucket.delete(names)
+            timeline.changes = [one for one in timeline.changes if one.name not in gone]
+            timeline.base_backups = [base for base in timeline.base_backups if gone.isdisjoint(base.names)]
+            timeline.damaged -= gone
+
+    async def _merge(self, timeline: Timeline) -> None:
+        context = self._context
+        runs = await context.for_maintenance(
+            lambda: [*islice(retention.merges(timeline.intact(), context.options), MERGES_PER_ROUND)]
+        )
+        for run in runs:
+            if await context.for_maintenance(partial(self._concatenate, timeline, run)):
+                deleting = context.for_maintenance(partial(self._delete, timeline, [one.name for one in run]))
+                if not await context.status.attempt(Problem.DELETION, deleting):
+                    return
+
+    def _concatenate(self, timeline: Timeline, run: list[ArchiveSegment]) -> bool:
+        """Store adjacent log segments as one, which needs no key. Return whether it was read back intact. Blocks."""
+        parts = []
+        for one in run:
+            if (blocks := self._scrubber.read(timeline, one.name)) is None:
+                return False
+            parts.append(blocks)
+        whole = run[-1]._replace(first=run[0].first)
+        data = with_trailer(whole.name, b"".join(parts))
+        self._context.bucket.put(whole.name, data)
+        if whole.name not in timeline.sizes:
+            timeline.changes.insert(timeline.changes.index(run[-1]), whole._replace(size_bytes=len(data)))
+        timeline.sizes[whole.name] = len(data)
+        return self._scrubber.read(timeline, whole.name) is not None
+
+
+def _problems(timeline: Timeline, now_us: int, url: str) -> dict[Problem, str | None]:
+    """Return the message for each problem that the names of a timeline can show, or None if it is absent."""
+    found: dict[Problem, str | None] = dict.fromkeys((Problem.DAMAGED, Problem.MISMATCH, Problem.FUTURE))
+    if timeline.damaged:
+        found[Problem.DAMAGED] = (
+            f"{min(timeline.damaged)} is damaged. The leader takes a new base backup if the newest changes need one. "
+            f"Replace the object with an intact copy, or delete it; `raftctl backup list {url}` shows what is left"
+        )
+    if timeline.verdicts and not timeline.verdicts[-1].verified:
+        found[Problem.MISMATCH] = (
+            "the last verification has failed, so the leader takes a new base backup. Check that one with "
+            f"`raftctl backup verify {url} --newest`"
+        )
+    if (ahead_us := time_ahead(timeline, now_us)) is not None:
+        found[Problem.FUTURE] = (
+            f"the archive has changes dated {format_time(ahead_us)}, which is in the future: check the members' "
+            "clocks. Those changes can only be restored by revision"
+        )
+    return found

@@ -4,10 +4,11 @@ An object is deleted only because of others that a listing shows, never because 
 incomplete listing deletes less, not more.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
 
 from raftkv.backup.archive.catalog import Timeline
-from raftkv.backup.archive.names import MICROSECONDS, ArchiveSegment
+from raftkv.backup.archive.names import DAMAGED, MICROSECONDS, ArchiveSegment, BaseBackup
 from raftkv.backup.archiver.options import ArchiveOptions
 
 CHANGES_PER_BASE_BACKUP = 4
@@ -18,26 +19,53 @@ SMALL_BYTES = 64 << 10
 """Size of an object that is always worth merging."""
 
 
-def base_backup_is_due(timeline: Timeline, now_us: int, options: ArchiveOptions) -> bool:
-    """Return whether the newest base backup of a timeline is too old, or too many changes follow it."""
+class Now(NamedTuple):
+    """The current time by two independent clocks."""
+
+    time_us: int
+    """The wall clock (Unix microseconds), which may be wrong by any amount."""
+    elapsed_ms: int
+    """Time for which leaders have archived the timeline, by their monotonic clocks. It omits outages."""
+
+    def ages(self, base: BaseBackup) -> tuple[float, float]:
+        """Return the age of a base backup in seconds, by each clock."""
+        return (self.time_us - base.point.time_us) / MICROSECONDS, (self.elapsed_ms - base.elapsed_ms) / 1000
+
+
+def base_backup_is_due(timeline: Timeline, now: Now, options: ArchiveOptions) -> bool:
+    """Return whether the newest base backup is too old by either clock, or too many changes follow it."""
     newest = timeline.base_backups[-1]
     since_bytes = sum(one.size_bytes for one in timeline.changes if one.last.index > newest.point.index)
-    max_age_seconds = min(options.base_backup_seconds, options.retention_seconds / 2)
-    old = now_us - newest.point.time_us >= max_age_seconds * MICROSECONDS
+    old = max(now.ages(newest)) >= min(options.base_backup_seconds, options.retention_seconds / 2)
     return old or since_bytes >= max(options.base_backup_after_bytes, CHANGES_PER_BASE_BACKUP * newest.size_bytes)
 
 
-def expired(timeline: Timeline, now_us: int, options: ArchiveOptions) -> list[str]:
+def has_failed(base: BaseBackup, timeline: Timeline) -> bool:
+    """Return whether a base backup is damaged, or a verification has failed that may have depended on it."""
+    index, failures = base.point.index, (one for one in timeline.verdicts if not one.verified)
+    suspect = any(one.base == index or one.base < index < one.point.index for one in failures)
+    return suspect or not timeline.damaged.isdisjoint(base.names)
+
+
+def expired(timeline: Timeline, checked: Collection[BaseBackup], now: Now, options: ArchiveOptions) -> list[str]:
     """Return the names of the objects that are no longer needed, in the order in which to delete them.
 
-    The last base backup before the retention period stays, with all that follows it. So do the objects that were last
-    verified, because a newer base backup may turn out to be useless: it may be encrypted for a key that nobody has.
+    An object expires only if a later base backup has been checked, and is older than the retention by both clocks. The
+    objects that were last verified stay too, because a newer base backup may be encrypted for a key that nobody has.
+
+    Args:
+        timeline: the objects of the timeline.
+        checked: the base backups that have been read back with the right checksums.
+        now: the current time.
+        options: the retention.
     """
-    horizon_us = now_us - options.retention_seconds * MICROSECONDS
-    oldest = max((base.point.index for base in timeline.base_backups if base.point.time_us <= horizon_us), default=0)
-    proofs = sorted(timeline.verified, key=lambda one: one.last.time_us)
-    proven = range(proofs[-1].first, proofs[-1].last.index + 1) if proofs else range(0)
+    old = [base for base in checked if min(now.ages(base)) >= options.retention_seconds]
+    oldest = max((base.point.index for base in old if not has_failed(base, timeline)), default=0)
+    proofs = [one for one in timeline.verdicts if one.verified]
+    proven = range(proofs[-1].base, proofs[-1].point.index + 1) if proofs else range(0)
     names = [one.name for one in proofs[:-1]]
+    names += [one.name for one in timeline.verdicts[:-1] if not one.verified and one.point.index < oldest]
+    names += [name for name in timeline.sizes if name.removesuffix(DAMAGED) not in timeline.sizes]
     for base, parts in ({base: base.names for base in timeline.base_backups} | timeline.partial).items():
         if base.point.index < oldest and base.point.index not in proven[:1]:
             names += parts
@@ -58,9 +86,11 @@ def merged(timeline: Timeline) -> list[str]:
     names: list[str] = []
     for whole in timeline.changes:
         part = by_end[whole.last.index]
-        if part.last == whole.last and part.first > whole.first:
+        if (part.last, part.epoch_us) == (whole.last, whole.epoch_us) and part.first > whole.first:
             left = [part.name]
             while (before := by_end.get(part.first - 1)) is not None and before.first >= whole.first:
+                if before.epoch_us != whole.epoch_us:
+                    break
                 part = before
                 left.append(part.name)
             names += reversed(left)
@@ -68,7 +98,7 @@ def merged(timeline: Timeline) -> list[str]:
 
 
 def merges(timeline: Timeline, options: ArchiveOptions) -> Iterator[list[ArchiveSegment]]:
-    """Yield the runs of adjacent changes that should become one object each, newest first.
+    """Yield the runs of adjacent changes of one clock epoch that should become one object each, newest first.
 
     An object is merged only if that makes it grow by half, so it is rewritten a logarithmic number of times.
     """
@@ -76,7 +106,7 @@ def merges(timeline: Timeline, options: ArchiveOptions) -> Iterator[list[Archive
     total = 0
     for changes in reversed(timeline.changes):
         fits = changes.size_bytes <= max(2 * total, SMALL_BYTES) and total + changes.size_bytes <= options.object_bytes
-        if run and not (fits and changes.last.index + 1 == run[-1].first):
+        if run and not (fits and (changes.last.index + 1, changes.epoch_us) == (run[-1].first, run[-1].epoch_us)):
             if len(run) >= MERGED:
                 yield run[::-1]
             run, total = [], 0

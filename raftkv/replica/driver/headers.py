@@ -15,6 +15,7 @@ class HeaderEncoder:
     """Encodes `etcdserverpb.ResponseHeader` as field 1 of a response."""
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
+        self.cluster_id = cluster_id
         self._member = _HEADER_CLUSTER_ID + varint(cluster_id) + _HEADER_MEMBER_ID + varint(member_id)
         self._revision = self._term = -1
         self._term_field = b""

@@ -22,6 +22,7 @@ from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.replica.runtime.protocols import CallPeer, Proposer, RaftView
 from raftkv.replica.state.alarms import CORRUPT, Alarms, raise_alarm
+from raftkv.replica.state.changes import StateHash
 from raftkv.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
@@ -130,6 +131,15 @@ class ConsistencyChecker:
         if comparison.majority() not in (None, own.digest):
             self._fail(StateDiffers(f"its state at index {index} differs from that of a majority"))
         return comparison
+
+    async def agreed_hash(self) -> StateHash | None:
+        """Propose a state check, and return this member's hash there; None unless a majority has the same.
+
+        Raises:
+            StatusError: the check is not committed, or this member has no hash there.
+        """
+        own = await self._hashes.at(await self._hashes.check())
+        return own if (await self.compare(own.applied_index)).majority() == own.digest else None
 
     async def _ask(self, member: NodeId, request: bytes) -> peer_pb2.StateHash | None:
         try:

@@ -25,6 +25,8 @@ class EntryChanges(NamedTuple):
     """The entry's writes: versions and deletions of keys, and changes of leases, users, members, alarms and other
     metadata. The index, term and revision are not included. Some metadata is local to a member, so compare it only
     after `replicated_meta`. A write that changes only local parts appears in that member's journal alone."""
+    hashed: bool = False
+    """Whether the entry holds a `state_check`, so that the members hash the state after it."""
 
 
 class StateHash(NamedTuple):

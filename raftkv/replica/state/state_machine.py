@@ -55,12 +55,21 @@ def set_applied_position(store: Store, index: int, term: int) -> None:
     store.set_meta(_APPLIED, _APPLIED_FORMAT.pack(index, term))
 
 
+def ancestry_of_child(parent: log_pb2.TimelineMarker, revision: int, *, restored: bool) -> log_pb2.Ancestry:
+    """Return the ancestry of a timeline that leaves that of the marker `parent` after a revision."""
+    root = parent.ancestry.root or parent.timeline
+    return log_pb2.Ancestry(root=root, parent=parent.timeline, revision=revision, restored=restored)
+
+
 def end_timeline(store: Store) -> None:
-    """Delete the timeline marker, so that the archiver begins a new timeline.
+    """End the store's timeline, so that the archiver begins a child of it.
 
     This is needed when a new cluster starts from this store, because the original cluster may have gone further.
     """
-    store.backend.delete(META, TIMELINE_MARKER)
+    marker = log_pb2.TimelineMarker.FromString(store.get_meta(TIMELINE_MARKER) or b"")
+    if marker.timeline:
+        ancestry = ancestry_of_child(marker, store.revision, restored=True)
+        store.set_meta(TIMELINE_MARKER, log_pb2.TimelineMarker(url=marker.url, ancestry=ancestry).SerializeToString())
 
 
 def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.LogIn, index: int) -> str:
@@ -149,6 +158,8 @@ class ReplicatedState:
         """Checks requests against `auth`."""
         self._results = results or ResultListener()
         self._on_conf_change = on_conf_change
+        self._checked_index = 0
+        """Index of the last entry with a `state_check`."""
         self._applying: Entry | None = None
         self._after_entry: list[Callable[[], None]] = []
         self._listeners: list[Callable[[EntryChanges], None]] = []
@@ -266,7 +277,7 @@ class ReplicatedState:
         journal = store.backend.end_journal() if self._listeners else None
         set_applied_position(store, entry.index, entry.term)
         if journal is not None:
-            changes = EntryChanges(entry.index, entry.term, store.revision, journal)
+            changes = EntryChanges(entry.index, entry.term, store.revision, journal, self._checked_index == entry.index)
             for listener in self._listeners:
                 listener(changes)
         self._end_entry()
@@ -324,7 +335,8 @@ class ReplicatedState:
     def _check_state(self, request: log_pb2.StateCheck) -> bytes:
         """Have the state check's listeners called after the current entry, and return that entry's encoded index."""
         self._after_entry += self._check_listeners
-        return (self.index + 1).to_bytes(8, "big")
+        self._checked_index = self.index + 1
+        return self._checked_index.to_bytes(8, "big")
 
     def _store_timeline_marker(self, marker: log_pb2.TimelineMarker) -> None:
         if self._is_current(marker.term):

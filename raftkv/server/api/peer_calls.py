@@ -5,6 +5,7 @@ from collections.abc import Callable
 from raftkv import errors
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.replica.api import ReplicaApi
+from raftkv.replica.archive_source import PEER_DESCRIBE_ARCHIVER, ArchiveSource
 from raftkv.replica.integrity.consistency import PEER_HASH_STATE
 from raftkv.replica.integrity.repairs import PEER_SEND_STORE, Repairs
 from raftkv.replica.integrity.value_fetcher import PEER_READ_VALUE
@@ -74,3 +75,16 @@ def repair_methods(cluster_id: int, member_id: int, repairs: Callable[[], Repair
         PEER_SEND_STORE: Method.unary(send_store),
         PEER_READ_VALUE: Method.unary(read_value),
     }
+
+
+def backup_methods(cluster_id: int, member_id: int, source: Callable[[], ArchiveSource | None]) -> dict[str, Method]:
+    """Return the method by which archivers compare clocks and settings. `source` returns None without a replica."""
+    authenticator = PeerAuthenticator(cluster_id, member_id)
+
+    async def describe_archiver(request: bytes, context: Context) -> bytes:
+        authenticator.sender(context)
+        if (started := source()) is None:
+            raise errors.Stopped
+        return started.answer().SerializeToString()
+
+    return {PEER_DESCRIBE_ARCHIVER: Method.unary(describe_archiver)}

@@ -170,6 +170,14 @@ class Config:
         "Archive every change continuously, to file:///PATH or s3://BUCKET/PREFIX. Use the same on all members.",
         group="Backup",
     )
+    backup_interval_seconds: float = _setting(
+        0.5,
+        "Time between two uploads of changes. A longer one costs less, and loses more with the cluster.",
+        shown="500ms",
+    )
+    backup_check_interval_seconds: float = _setting(
+        24 * 3600.0, "Time after which the leader checks the whole archive again.", shown="24h"
+    )
     backup_retention_seconds: float = _setting(
         7 * 24 * 3600.0, "How far back the archive can be restored.", shown="168h"
     )
@@ -305,6 +313,10 @@ def check(config: Config) -> None:
         )
     if config.backup_retention_seconds < 1:
         raise ConfigError("--backup-retention must be at least 1s; a week is 168h")
+    if not 0.1 <= config.backup_interval_seconds <= 3600:
+        raise ConfigError("--backup-interval must be between 100ms and 1h")
+    if config.backup_check_interval_seconds < 1:
+        raise ConfigError("--backup-check-interval must be at least 1s; a day is 24h")
     if config.backup_recipient and not config.backup_url:
         raise ConfigError("--backup-recipient needs --backup-url")
     retention = config.auto_compaction_retention

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from raftkv.backup.archive import ArchiveError, BlockEncoder, open_bucket
 from raftkv.backup.archive.names import MICROSECONDS
-from raftkv.backup.archiver import ArchiveEnvironment, ArchiveOptions, Archiver
+from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOptions, Archiver
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.server.config import Config, StartError
@@ -24,7 +24,11 @@ class Backup:
             StartError: a setting is invalid, or needs an extra that is not installed.
         """
         self._scope = scope
-        self._options = ArchiveOptions(retention_seconds=config.backup_retention_seconds)
+        self._options = ArchiveOptions(
+            retention_seconds=config.backup_retention_seconds,
+            upload_seconds=config.backup_interval_seconds,
+            check_seconds=config.backup_check_interval_seconds,
+        ).paced()
         self._archiver: Archiver | None = None
         flag = "--backup-url"
         try:
@@ -46,10 +50,11 @@ class Backup:
             maintenance_thread=thread("backup-maintenance"),
             store_thread=thread("backup-store"),
             now_us=lambda: time.time_ns() // 1000,
+            monotonic=time.monotonic,
             rng=random.SystemRandom(),
         )
         archiver = self._archiver = Archiver(
-            replica.components.archive_source, self._bucket, self._encoder, self._options, environment
+            ArchiveContext(replica.components.archive_source, self._bucket, self._encoder, self._options, environment)
         )
         archiver.start()
 
@@ -64,7 +69,8 @@ class Backup:
         """Return the metrics in Prometheus' text format 0.0.4; none without an archiver."""
         if (archiver := self._archiver) is None:
             return b""
-        status, verified = archiver.status, archiver.status.verified_us / MICROSECONDS
+        status = archiver.status
+        verified = status.verified.time_us / MICROSECONDS if status.verified else 0
         own = (
             gauge("raftkv_backup_age_seconds", "Age of the oldest write that is not archived.", archiver.age_seconds),
             gauge(

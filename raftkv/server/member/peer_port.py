@@ -9,7 +9,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.integrity.vote_exchange import PEER_VOTE
 from raftkv.replica.replica import Replica
 from raftkv.replica.requests.member_changes import PEER_MEMBERS
-from raftkv.server.api.peer_calls import peer_methods, repair_methods
+from raftkv.server.api.peer_calls import backup_methods, peer_methods, repair_methods
 from raftkv.server.assembly import REJOIN, answer_rejoin, known_members
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
@@ -81,6 +81,9 @@ class PeerPort:
             **peer_methods(cluster_id, member_id, lambda: self._replica.api if self._replica else None),
             **repair_methods(
                 cluster_id, member_id, lambda: self._replica.components.repairs if self._replica else None
+            ),
+            **backup_methods(
+                cluster_id, member_id, lambda: self._replica.components.archive_source if self._replica else None
             ),
             **(instead or {}),
         }

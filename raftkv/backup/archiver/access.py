@@ -1,0 +1,185 @@
+"""The proof that a member can use its cluster's archive. Any member may lead next, so all of them keep proving it.
+
+The label in the archive says for which recipients it is encrypted, and the timeline marker in the log says where the
+cluster's archive is. A member uploads nothing unless its own flags agree with them. Changing either takes a command,
+`raftctl backup init`, because a restart with other flags looks exactly like a mistake.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Sequence
+from functools import partial
+
+from raftkv.backup.archive.catalog import Catalog
+from raftkv.backup.archive.errors import Damaged
+from raftkv.backup.archive.manifests import read_label, write_label
+from raftkv.backup.archive.names import PROBE, changes_from
+from raftkv.backup.archiver.context import ArchiveContext
+from raftkv.backup.archiver.status import Problem, Refused
+from raftkv.pb.log_pb2 import TimelineMarker
+
+logger = logging.getLogger(__name__)
+
+READS_PER_PROBE = 40
+"""Reads of the label between two probes. S3 charges over ten times as much for a probe's write and listing."""
+ASK_SECONDS = 2.0
+"""Time that the other voters have to tell their recipients, before the archive is created."""
+Refusal = tuple[Problem, str]
+
+
+class ArchiveAccess:
+    """Decides whether this member may write to the archive, and reports why not."""
+
+    def __init__(self, context: ArchiveContext) -> None:
+        self._context = context
+        self._granted = False
+        self._founding: Refusal | None = None
+        """Why this member, as the leader, has not created the archive."""
+        self._marked = self._essence(context.source.marker)
+        self._changed = asyncio.Event()
+
+    @staticmethod
+    def _essence(marker: TimelineMarker) -> tuple[str, str, bool]:
+        return marker.url, marker.timeline, marker.HasField("exposed_ms")
+
+    def follow(self, marker: TimelineMarker) -> None:
+        """Repeat the proof at once if a marker names another archive or timeline, or shows that a gap has ended."""
+        if self._essence(marker) != self._marked:
+            self._marked, self._granted = self._essence(marker), False
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Repeat the proof until cancelled."""
+        status, reads = self._context.status, 0
+        while True:
+            self._changed.clear()
+            passed = await status.attempt(Problem.UNREACHABLE, self._prove(probe=reads % READS_PER_PROBE == 0))
+            reads = reads + 1 if passed and self._granted and Problem.UNSHARED not in status.problems else 0
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._context.options.access_seconds):
+                    await self._changed.wait()
+                    reads = 0
+
+    async def require(self) -> None:
+        """Return if this member may write to the archive. That costs no request while the last proof stands.
+
+        Raises:
+            Refused: it may not.
+            ArchiveError: the archive fails.
+        """
+        if not self._granted:
+            await self._prove(probe=False)
+        if not self._granted:
+            raise Refused("this member must not write to its archive")
+
+    async def claim(self) -> None:
+        """As a new leader, create the archive or move to this member's URL if that is safe. Errors as in `require`."""
+        context, marker = self._context, self._context.source.marker
+        refusal, exists = await context.for_uploads(partial(self._read_label, marker))
+        if refusal is None and not exists:
+            refusal = self._founding = await self._create()
+        # Follow another URL only to a new archive, or to a copy of ours. Otherwise it is probably another cluster's.
+        if self._is_elsewhere(marker) and (not exists or await context.for_uploads(partial(self._is_foreign, marker))):
+            refusal = self._other_url(marker)
+        self._decide(refusal, exists=True)
+        if refusal is not None:
+            raise Refused(refusal[1])
+
+    async def _prove(self, *, probe: bool) -> None:
+        context, marker = self._context, self._context.source.marker
+        if self._is_elsewhere(marker):
+            self._decide(self._other_url(marker), exists=False)
+            return
+        refusal, exists = await context.for_uploads(partial(self._read_label, marker))
+        self._decide(refusal or (None if exists else self._founding), exists=exists)
+        if probe and self._granted:
+            # A leader that misses its own uploads needs no advice: it takes a base backup.
+            shared = await context.for_maintenance(partial(self._probe, marker)) or context.source.leads(marker.term)
+            problem = (
+                f"{context.bucket.url} lacks changes that the leader has archived, so the members do not share one "
+                "archive: check the mount, or AWS_ENDPOINT_URL, of each member"
+            )
+            context.status.report(Problem.UNSHARED, None if shared else problem)
+
+    def _decide(self, refusal: Refusal | None, *, exists: bool) -> None:
+        self._granted = exists and refusal is None
+        for kind in (Problem.MISSING, Problem.URL, Problem.RECIPIENTS):
+            self._context.status.report(kind, refusal[1] if refusal and refusal[0] is kind else None)
+
+    def _is_elsewhere(self, marker: TimelineMarker) -> bool:
+        return bool(marker.timeline) and marker.url != self._context.bucket.url
+
+    async def _create(self) -> Refusal | None:
+        """Write the label, unless that could fix the wrong recipients for good."""
+        context = self._context
+        if await context.for_uploads(lambda: Catalog.read(context.bucket).timelines):
+            return self._missing("has lost its label")
+        own = context.encoder.recipients
+        voters = context.source.other_voters
+        answers = await asyncio.gather(*(context.source.ask(voter, ASK_SECONDS) for voter in voters))
+        for voter, answer in zip(voters, answers, strict=True):
+            if answer is not None and list(answer.recipients) != own:
+                return Problem.RECIPIENTS, (
+                    f"the archive is not created, because this member has {_named(own)} and member {voter:x} has "
+                    f"{_named(answer.recipients)}: give all members the same --backup-recipient"
+                )
+        await context.for_uploads(partial(write_label, context.bucket, context.encoder))
+        logger.info("created the archive %s, with %s", context.bucket.url, _named(own))
+        return None
+
+    # In a thread
+
+    def _read_label(self, marker: TimelineMarker) -> tuple[Refusal | None, bool]:
+        """Return what the label has against this member, if anything, and whether there is a label."""
+        bucket, own = self._context.bucket, self._context.encoder.recipients
+        try:
+            label = read_label(bucket)
+        except Damaged:
+            return self._missing("has a damaged label"), False
+        if label is None:
+            has_existed = marker.timeline or marker.url == bucket.url
+            return (self._missing("is gone, or is not mounted here") if has_existed else None), False
+        if list(label.recipients) == own:
+            return None, True
+        problem = (
+            f"this member uploads nothing, because it has {_named(own)} and {bucket.url} has "
+            f"{_named(label.recipients)}. Correct --backup-recipient, or change the archive with `{self._init} --force`"
+        )
+        return (Problem.RECIPIENTS, problem), True
+
+    def _is_foreign(self, marker: TimelineMarker) -> bool:
+        timelines = Catalog.read(self._context.bucket).timelines
+        return bool(timelines) and marker.timeline not in timelines
+
+    def _probe(self, marker: TimelineMarker) -> bool:
+        """Write, delete and list. Return whether the archive has the changes that a marker reports as uploaded."""
+        bucket = self._context.bucket
+        bucket.put(PROBE, b"")
+        bucket.delete([PROBE])
+        if not marker.timeline or marker.HasField("exposed_ms"):
+            return True
+        return bool(bucket.list(*changes_from(marker.timeline, marker.index)))
+
+    # Messages
+
+    @property
+    def _init(self) -> str:
+        recipients = ",".join(self._context.encoder.recipients)
+        return f"raftctl backup init {self._context.bucket.url}" + (f" --recipient {recipients}" if recipients else "")
+
+    def _missing(self, what: str) -> Refusal:
+        return Problem.MISSING, (
+            f"this member uploads nothing, because the archive {self._context.bucket.url} {what}. Check that all "
+            f"members see the same storage. If they do, create the archive again with `{self._init}`"
+        )
+
+    def _other_url(self, marker: TimelineMarker) -> Refusal:
+        return Problem.URL, (
+            f"this member has --backup-url {self._context.bucket.url}, but the cluster archives to {marker.url}. Give "
+            f"all members the same URL. To move to a new archive, also run `{self._init}`"
+        )
+
+
+def _named(recipients: Sequence[str]) -> str:
+    return f"the recipients {','.join(recipients)}" if recipients else "no recipients"

@@ -1,0 +1,101 @@
+"""The leader's timeline among the others of an archive: its manifest, and the report of other writers."""
+
+import math
+
+from raftkv.backup.archive.catalog import Catalog, Timeline
+from raftkv.backup.archive.manifests import describe_writer, read_manifests, root_of, write_message
+from raftkv.backup.archive.names import ManifestName
+from raftkv.backup.archiver.context import ArchiveContext
+from raftkv.backup.archiver.status import Problem
+from raftkv.pb.archive_pb2 import TimelineManifest
+
+PAGE_OBJECTS, ROUNDS_PER_SURVEY = 1000, 10
+"""S3 lists 1,000 objects in one request. If other timelines have more, only every tenth round lists them too."""
+SILENCES = 3
+"""Number of its longest pauses for which another writer must be silent, before it is no longer reported."""
+
+
+class TimelineSurvey:
+    """Lists the archive for the rounds of one leader. Its methods block, and belong in the maintenance thread."""
+
+    def __init__(self, context: ArchiveContext) -> None:
+        self._context = context
+        self._marker = context.source.marker
+        self._manifests: dict[str, TimelineManifest] = {}
+        self._others: dict[str, Timeline] = {}
+        self._ends: dict[str, int] | None = None
+        """The highest index that was seen of each other timeline; None before the first listing."""
+        self._grew_at: dict[str, float] = {}
+        """When each other timeline was last seen to grow (monotonic seconds)."""
+        self._surveyed_at = 0.0
+        self._rounds = 0
+
+    def read(self, members: list[str]) -> Timeline:
+        """Return the objects of the leader's timeline, and bring its manifest up to date with the names `members`.
+
+        Raises:
+            ArchiveError: the archive fails.
+        """
+        bucket, own = self._context.bucket, self._marker.timeline
+        small = sum(len(one.sizes) for one in self._others.values()) < PAGE_OBJECTS
+        whole = small or self._rounds % ROUNDS_PER_SURVEY == 0
+        catalog = Catalog.read(bucket, "" if whole else own)
+        if whole:
+            self._survey({one.id: one for one in catalog.timelines.values() if one.id != own and one.end.index})
+        self._update_manifest(members)
+        self._rounds += 1
+        return catalog.timeline(own)
+
+    def _survey(self, others: dict[str, Timeline]) -> None:
+        self._manifests |= read_manifests(self._context.bucket, [one for one in others if one not in self._manifests])
+        self._others, self._surveyed_at = others, self._context.environment.monotonic()
+        if self._ends is None:
+            self._ends = {one.id: one.end.index for one in others.values()}
+        for one in others.values():
+            if one.end.index > self._ends.get(one.id, 0):
+                self._ends[one.id], self._grew_at[one.id] = one.end.index, self._surveyed_at
+
+    def _update_manifest(self, members: list[str]) -> None:
+        context, own, ancestry = self._context, self._marker.timeline, self._marker.ancestry
+        stored = read_manifests(context.bucket, [own]).get(own)
+        if (known := self._manifests.get(own) if stored is None else stored) is not None:
+            supersedes = dict(known.supersedes)
+        else:
+            related = [one for one in self._others.values() if root_of(one.id, self._manifests) == ancestry.root]
+            supersedes = {one.id: one.end.index for one in related if ancestry.restored}
+        manifest = self._manifests[own] = TimelineManifest(
+            cluster_id=context.source.cluster_id,
+            members=members,
+            ancestry=ancestry if ancestry.parent else None,
+            supersedes=supersedes,
+            silence_ms=math.ceil(context.options.silence_seconds * 1000),
+        )
+        if manifest != stored:
+            write_message(context.bucket, ManifestName(own).name, manifest)
+
+    def problems(self) -> dict[Problem, str | None]:
+        """Return the message for each problem with other timelines, or None if the last listing has shown none."""
+        url, supersedes = self._context.bucket.url, self._manifests[self._marker.timeline].supersedes
+        growing = [one for one in self._others.values() if self._grows(one.id)]
+        rivals = [one for one in self._others.values() if one.end.index > supersedes.get(one.id, 0)]
+        found: dict[Problem, str | None] = dict.fromkeys((Problem.SECOND_WRITER, Problem.UNRELATED))
+        if growing:
+            found[Problem.SECOND_WRITER] = (
+                f"another cluster writes to {url}: {self._describe(growing)}. Give each cluster its own --backup-url"
+            )
+        elif rivals:
+            found[Problem.UNRELATED] = (
+                f"{url} has a history that this cluster does not continue: {self._describe(rivals)}. If this cluster "
+                "has lost that data, restore it with --restore-from. If nobody needs it, delete it with "
+                f"`raftctl backup prune {url} --timeline {rivals[0].id}`"
+            )
+        return found
+
+    def _grows(self, timeline: str) -> bool:
+        silence_seconds = self._manifests.get(timeline, TimelineManifest()).silence_ms / 1000
+        return self._surveyed_at - self._grew_at.get(timeline, -math.inf) <= SILENCES * silence_seconds
+
+    def _describe(self, timelines: list[Timeline]) -> str:
+        return " and ".join(
+            f"timeline {one.id} ({describe_writer(self._manifests.get(one.id))}; {one.keys} keys)" for one in timelines
+        )

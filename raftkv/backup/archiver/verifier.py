@@ -1,0 +1,71 @@
+"""The schedule on which a leader has its archive verified: after each base backup, and at the check interval."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from raftkv.backup.archive.catalog import Timeline
+from raftkv.backup.archive.errors import Damaged
+from raftkv.backup.archive.names import Verdict
+from raftkv.backup.archiver.context import ArchiveContext
+from raftkv.backup.archiver.status import Problem
+
+REST = 10
+"""Minimum pause after a verification, as a multiple of its duration. It is never longer than the check interval."""
+
+
+class ArchiveVerifier:
+    """Starts verifications, one at a time. Their verdicts reach the leader through its next listing."""
+
+    def __init__(self, context: ArchiveContext, on_verdict: Callable[[], None]) -> None:
+        self._context = context
+        self._on_verdict = on_verdict
+        self._loop = asyncio.get_running_loop()
+        self._task: asyncio.Task[None] | None = None
+        self._last_at = self._loop.time()
+        self._not_before = 0.0
+        self._fruitless = 0
+        """Number of verifications since the newest base backup was last found verified."""
+        self.postpone()
+
+    def postpone(self) -> None:
+        """Wait until a hash of the current state has been uploaded, because a replay needs one to compare with."""
+        options = self._context.options
+        pause = max(options.round_seconds / 2, options.marker_seconds + 2 * options.upload_seconds)
+        self._not_before = max(self._not_before, self._loop.time() + pause)
+
+    def consider(self, timeline: Timeline, verified: Verdict | None) -> None:
+        """Start a verification if one is due. `verified` is the last one, if it still holds."""
+        context, now, newest = self._context, self._loop.time(), timeline.base_backups[-1].point.index
+        if context.environment.verify is None or (self._task is not None and not self._task.done()):
+            return
+        if current := verified is not None and verified.base == newest:
+            self._fruitless = 0
+        if now < self._not_before or (current and now - self._last_at < context.options.check_seconds):
+            return
+        # Continue from the last verified base backup, so that every change is replayed once. After any trouble, prove
+        # the newest one first. Older base backups may also be encrypted, if the recipients have changed.
+        since = newest if verified is None or self._fruitless or timeline.damaged else verified.base
+        if any(base.fingerprint for base in timeline.base_backups if base.point.index >= since):
+            since = newest
+        self._task = self._loop.create_task(self._run(context.environment.verify, timeline.id, since))
+
+    def close(self) -> None:
+        """Cancel the verification in progress."""
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _run(self, verify: Callable[[str, int], Awaitable[None]], timeline: str, since: int) -> None:
+        options, status = self._context.options, self._context.status
+
+        async def once() -> None:
+            try:
+                await verify(timeline, since)
+            except Damaged as error:
+                status.fail(Problem.MISMATCH, error)
+
+        self._last_at = self._loop.time()
+        await status.attempt(Problem.REPLAY, once())
+        pause = max(REST * (self._loop.time() - self._last_at), options.round_seconds * 2 ** min(self._fruitless, 6))
+        self._not_before = max(self._not_before, self._loop.time() + min(pause, options.check_seconds))
+        self._fruitless += 1
+        self._on_verdict()
