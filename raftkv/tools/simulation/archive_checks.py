@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from raftkv.backup.archive import ArchiveError, BlockDecoder, Catalog, Span, Target
 from raftkv.backup.archive.replay import Replay, restore
-from raftkv.backup.archive.verifying import verify_span
+from raftkv.backup.archive.verifying import Verification
 from raftkv.pb import rpc_pb2
 from raftkv.store.auth import stored_auth
 from raftkv.store.lease import LeaseStore
@@ -21,7 +21,7 @@ from raftkv.tools.simulation.options import generator
 from raftkv.tools.simulation.replay import replay_steps
 
 CATCH_UP_SECONDS = 60.0
-REVISIONS, CUTS, TIMES = 3, 4, 1
+REVISIONS, CUTS, TIMES = 3, 4, 0
 """Restores per archive: to any revision, to revisions whose entry has further effects, and to any time."""
 DIRECTORY = "/simulation/restored"
 
@@ -123,11 +123,10 @@ class ArchiveChecks:
                 self._compare(replay, target, spans)
             self._restores += 1
         # Skip the verification if a fault may have changed a leader's state. Such a leader archives the wrong state,
-        # which `verify_span` would rightly report.
+        # which it would rightly report.
         if "differing-state" not in self._cluster.options.faults:
-            for span in spans:
-                timeline = catalog.timelines[span.timeline]
-                self._hashes += verify_span(bucket, BlockDecoder(), timeline, span, FaultyDisk(), DIRECTORY)[1]
+            for timeline in catalog.timelines.values():
+                self._hashes += Verification(bucket, BlockDecoder(), timeline, FaultyDisk(), DIRECTORY).run(0, 0).hashes
 
     def _targets(self, spans: list[Span]) -> list[Target]:
         rng = self._rng

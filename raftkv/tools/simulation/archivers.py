@@ -1,14 +1,13 @@
 """The continuous backup of a simulated cluster: the production archiver on every member, with small limits."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
 from raftkv.backup.archive import ArchiveError, BlockEncoder, Catalog
 from raftkv.backup.archive.names import MICROSECONDS
-from raftkv.backup.archiver import ArchiveEnvironment, ArchiveOptions, Archiver
+from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOptions, Archiver, Problem
 from raftkv.backup.archiver.status import ArchiveStatus
-from raftkv.protocol.status import StatusError
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.changes import EntryChanges
 from raftkv.store.engine import StoreDamaged
@@ -38,13 +37,6 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "block_bytes": (300, 1 << 20),
 }
 """The options of the archivers, and their equally probable values."""
-_GENERATOR_NAMES = {
-    "marker_seconds": "mark_seconds",
-    "maintenance_seconds": "upkeep_seconds",
-    "base_backup_seconds": "copy_seconds",
-    "base_backup_after_bytes": "copy_after_bytes",
-}
-"""Names that seed the generators of some options. Another name would change what every seed with a backup does."""
 SKEW_SECONDS = (0.0, 0.2, 2.0)
 """Choices for the largest error of a member's wall clock in a run."""
 
@@ -59,17 +51,10 @@ class _ObservedStatus(ArchiveStatus):
         super().__init__()
         self._fail = fail
 
-    async def persist(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        async def observed() -> T:
-            try:
-                return await attempt()
-            except (ArchiveError, StatusError, StoreDamaged, OSError):
-                raise
-            except Exception as error:
-                self._fail(f"I40: an archiver has raised {error!r}")
-                raise
-
-        return await super().persist(observed)
+    def fail(self, kind: Problem, error: Exception) -> None:
+        if not isinstance(error, (ArchiveError, StoreDamaged, OSError)):
+            self._fail(f"I40: an archiver has raised {error!r}")
+        super().fail(kind, error)
 
 
 class Archivers:
@@ -85,10 +70,7 @@ class Archivers:
             fail: ends the run with a violation.
         """
         self.options = ArchiveOptions(
-            **{
-                name: generator(seed, f"archive/{_GENERATOR_NAMES.get(name, name)}").choice(values)
-                for name, values in CHOICES.items()
-            }
+            **{name: generator(seed, f"archive/{name}").choice(values) for name, values in CHOICES.items()}
         )
         self._rng = generator(seed, "archive")
         self._skew_seconds = self._rng.choice(SKEW_SECONDS)
@@ -113,11 +95,13 @@ class Archivers:
             maintenance_thread=BucketThread(self.bucket, process.loop, self._rng).run,
             store_thread=SimulatedThread(process.machine, process.loop, "archive", lambda _: None).run,
             now_us=lambda: start_us + self._scheduler.now // 1000,
+            monotonic=lambda: self._scheduler.now / SECOND,
             rng=self._rng,
         )
         replica, source = process.replica, process.replica.components.archive_source
-        archiver = self.archivers[replica] = Archiver(source, self.bucket, BlockEncoder(), self.options, environment)
-        archiver.status = _ObservedStatus(self._fail)
+        status = _ObservedStatus(self._fail)
+        context = ArchiveContext(source, self.bucket, BlockEncoder(), self.options, environment, status)
+        archiver = self.archivers[replica] = Archiver(context)
         archiver.start()
         source.subscribe(partial(self._note_entry, replica))
         self._closers.append(partial(process.loop.run_in, _close, process, archiver))

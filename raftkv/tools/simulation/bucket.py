@@ -29,8 +29,10 @@ class MemoryBucket:
             raise ObjectMissing(f"{name} is missing")
         return self.objects[name]
 
-    def list(self, after: str = "") -> dict[str, int]:
-        return {name: len(data) for name, data in sorted(self.objects.items()) if name > after}
+    def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
+        return {
+            name: len(data) for name, data in sorted(self.objects.items()) if name > after and name.startswith(prefix)
+        }
 
     def delete(self, names: Sequence[str]) -> None:
         for name in names:
@@ -101,11 +103,11 @@ class FaultyBucket:
             raise ArchiveError(f"download of {name} timed out")
         return self.contents.get(name)
 
-    def list(self, after: str = "") -> dict[str, int]:
+    def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
         if self._fails("list"):
             raise ArchiveError("listing timed out")
         listing = self.contents.list() if self._stale is None else self._stale
-        return {name: size for name, size in listing.items() if name > after}
+        return {name: size for name, size in listing.items() if name > after and name.startswith(prefix)}
 
     def delete(self, names: Sequence[str]) -> None:
         fails = self._fails("delete")
