@@ -55,6 +55,45 @@ identity_option = click.option(
 )
 
 
+@backup.command("init", arguments="URL")
+@click.option(
+    "--recipient",
+    "recipients",
+    multiple=True,
+    metavar="KEY,...",
+    help="Public keys of age, as in the cluster's --backup-recipient.  [default: no encryption]",
+)
+@switch("--force", help="Change the recipients of an existing archive.")
+def init_archive(url: str, *, recipients: tuple[str, ...], force: bool) -> None:
+    """Create an archive, repair its label, or change its recipients.
+
+    A new cluster creates its archive itself, but only once, because a missing archive may be a missing mount. Use this
+    command after an archive was lost, or to move to another URL. Existing backups are left as they are. For a
+    directory, run it as the user of the members. The parent directory must exist.
+
+    \b
+    Examples:
+      raftctl backup init file:///mnt/backup
+      raftctl backup init s3://backups/production --recipient "$(age-keygen -y backup.key)"
+      raftctl backup init s3://backups/production --recipient "$(age-keygen -y new.key)" --force
+    """
+    from raftkv.backup.archive import BlockEncoder
+    from raftkv.backup.archive.labelling import describe_encryption, label_archive
+
+    printer = session().printer("json", "simple")
+    with opened_archive(url) as bucket, waiting("writing the label"):
+        # An empty value is refused as an invalid key. It may be an unset variable, and must not mean "no encryption".
+        encoder = BlockEncoder([key.strip() for keys in recipients for key in keys.split(",")])
+        changed = label_archive(bucket, encoder, force=force)
+    encryption = describe_encryption(encoder.recipients)
+    if session().form == "json":
+        printer.table((), (), {"url": bucket.url, "recipients": encoder.recipients, "changed": changed})
+    elif changed:
+        print(f"Initialized the archive {bucket.url}: new objects are {encryption}")
+    else:
+        print(f"The archive {bucket.url} already exists, and is {encryption}")
+
+
 @backup.command("list", arguments="URL")
 def list_spans(url: str) -> None:
     """Print the times and revisions that can be restored.

@@ -11,6 +11,9 @@ Reading, without a cluster:
     exporting    writes it as a snapshot file
     verifying    restores everything, and compares hashes
 
+Changing, without a cluster:
+    labelling    creates an archive, or changes its recipients
+
 The archive:
     names        what the name of an object says
     manifests    the label of the archive, and the cluster and parent of each timeline

@@ -138,6 +138,11 @@ def checked_blocks(name: str, data: bytes) -> bytes:
     return blocks
 
 
+def is_encrypted(name: str, data: bytes) -> bool:
+    """Return whether the object `name` has an encrypted block. The errors are those of `checked_blocks`."""
+    return any(kind == _ENCRYPTED for kind, _ in _blocks(name, data))
+
+
 def read_identities(path: "str | os.PathLike[str]") -> list[str]:
     """Return the private keys in a file as `age-keygen` writes it: one per line, with comments after `#`.
 
