@@ -2,15 +2,15 @@
 
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 
 from raftkv.backup.archive import ArchiveError, BlockEncoder, open_bucket
-from raftkv.backup.archive.names import MICROSECONDS
 from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOptions, Archiver
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.server.config import Config, StartError
-from raftkv.server.gateway.metrics import counter, gauge
+from raftkv.server.gateway.backup_metrics import archiver_metrics
 from raftkv.server.member.resource_scope import ResourceScope
 
 
@@ -29,7 +29,7 @@ class Backup:
             upload_seconds=config.backup_interval_seconds,
             check_seconds=config.backup_check_interval_seconds,
         ).paced()
-        self._archiver: Archiver | None = None
+        self._metrics: Callable[[], Iterable[str]] = tuple
         flag = "--backup-url"
         try:
             self._bucket = open_bucket(config.backup_url) if config.backup_url else None
@@ -53,13 +53,15 @@ class Backup:
             monotonic=time.monotonic,
             rng=random.SystemRandom(),
         )
-        archiver = self._archiver = Archiver(
-            ArchiveContext(replica.components.archive_source, self._bucket, self._encoder, self._options, environment)
+        context = ArchiveContext(
+            replica.components.archive_source, self._bucket, self._encoder, self._options, environment
         )
+        archiver = Archiver(context)
+        self._metrics = partial(archiver_metrics, archiver, context)
         archiver.start()
 
         async def close() -> None:
-            self._archiver = None
+            self._metrics = tuple
             # Skip the final upload if the replica has failed, because its state may be wrong.
             await archiver.close(upload=not replica.fail_stop.failed.done())
 
@@ -67,22 +69,4 @@ class Backup:
 
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4; none without an archiver."""
-        if (archiver := self._archiver) is None:
-            return b""
-        status = archiver.status
-        verified = status.verified.time_us / MICROSECONDS if status.verified else 0
-        own = (
-            gauge("raftkv_backup_age_seconds", "Age of the oldest write that is not archived.", archiver.age_seconds),
-            gauge(
-                "raftkv_backup_backlog_bytes", "Memory for changes that may not be archived.", archiver.backlog_bytes
-            ),
-            counter("raftkv_backup_failures_total", "Failed attempts to use the archive.", status.failures),
-            counter("raftkv_backup_gaps_total", "Gaps in the archive that have required a base backup.", status.gaps),
-            counter(
-                "raftkv_backup_base_backups_total", "Base backups that this member has archived.", status.base_backups
-            ),
-            gauge(
-                "raftkv_backup_verified_timestamp_seconds", "When the archive was last verified; 0: unknown.", verified
-            ),
-        )
-        return "".join(own).encode()
+        return "".join(self._metrics()).encode()
