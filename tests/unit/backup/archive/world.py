@@ -5,7 +5,7 @@ import contextlib
 import random
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +13,8 @@ from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Cata
 from raftkv.backup.archive.catalog import Timeline
 from raftkv.backup.archive.errors import ObjectMissing
 from raftkv.backup.archive.replay import Replay, restore
-from raftkv.backup.archiver import ArchiveEnvironment, ArchiveOptions, Archiver
+from raftkv.backup.archive.verifying import Verification
+from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOptions, Archiver, ArchiveStatus, Problem
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.state.membership import Membership
@@ -54,9 +55,10 @@ class MemoryBucket:
             self.fault("delete", name)
             self.objects.pop(name, None)
 
-    def list(self, after: str = "") -> dict[str, int]:
-        self.fault("list", after)
-        return {name: len(data) for name, data in self.objects.items() if name > after}
+    def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
+        self.fault("list", prefix)
+        names = sorted(name for name in self.objects if name.startswith(prefix) and name > after)
+        return {name: len(self.objects[name]) for name in names}
 
     def fail(self, *operations: str) -> None:
         """Let these operations fail from now on, and no others."""
@@ -67,6 +69,11 @@ class MemoryBucket:
 
         self.fault = fault
 
+    def flip(self, name: str) -> None:
+        """Flip a bit in the first block of an object."""
+        data = self.objects[name]
+        self.objects[name] = data[:20] + bytes([data[20] ^ 1]) + data[21:]
+
 
 class World:
     """The member, once started, and its archive."""
@@ -75,6 +82,9 @@ class World:
         self.data = directory / "data"
         self.bucket = MemoryBucket()
         self.options = ArchiveOptions(**{"retention_seconds": 1e6, **options})
+        self.encoder = BlockEncoder()
+        self.verify: Callable[[str, int], Awaitable[None]] | None = None
+        """The member's means to verify its archive, such as `replay`."""
         self.upload_thread = Thread()
         self.offset_us = 0
         """Added to the member's clock."""
@@ -84,9 +94,9 @@ class World:
     def now_us(self) -> int:
         return EPOCH_US + round(asyncio.get_running_loop().time() * 1e6) + self.offset_us
 
-    async def start(self) -> None:
-        """Start the member, and wait until it has had time for a base backup."""
-        self.data.mkdir(exist_ok=True)
+    async def start(self, seconds: float = 5.1) -> None:
+        """Start the member, and wait. The default suffices for a base backup, and ends between two uploads."""
+        self.data.mkdir(parents=True, exist_ok=True)
         store, log = Store(open_backend(self.data / "store")), str(self.data / "wal")
         membership, contents = Membership(store), None
         if membership.members:
@@ -105,13 +115,15 @@ class World:
             maintenance_thread=Thread().run,
             store_thread=Thread().run,
             now_us=self.now_us,
+            monotonic=asyncio.get_running_loop().time,
             rng=self._rng,
+            verify=self.verify,
         )
-        self.archiver = Archiver(self.replica.components.archive_source, self.bucket, BlockEncoder(), self.options, own)
+        self.source = self.replica.components.archive_source
+        self.archiver = Archiver(ArchiveContext(self.source, self.bucket, self.encoder, self.options, own))
         self.archiver.start()
         self.replica.start()
-        # Writes should not coincide with uploads.
-        await asyncio.sleep(5.1)
+        await asyncio.sleep(seconds)
 
     async def stop(self, *, upload: bool = True) -> None:
         await self.replica.close()
@@ -133,7 +145,21 @@ class World:
     @property
     def timeline(self) -> Timeline:
         """The objects of the member's timeline."""
-        return Catalog(self.listing()).timeline(self.replica.components.archive_source.marker.timeline)
+        return Catalog(self.listing()).timeline(self.source.marker.timeline)
+
+    @property
+    def status(self) -> ArchiveStatus:
+        return self.archiver.status
+
+    @property
+    def problems(self) -> set[Problem]:
+        return {*self.status.problems}
+
+    async def replay(self, timeline: str, since: int) -> None:
+        """Verify a timeline, as the member's child process would."""
+        with tempfile.TemporaryDirectory(dir=self._directory) as directory:
+            found = Catalog.read(self.bucket).timeline(timeline)
+            Verification(self.bucket, BlockDecoder(), found, OsDisk(), directory).run(since, self.now_us())
 
     def listing(self) -> dict[str, int]:
         return {name: len(data) for name, data in self.bucket.objects.items()}
@@ -159,7 +185,8 @@ class World:
     @contextlib.contextmanager
     def restored(self, **target: Any) -> Iterator[Replay]:
         directory = tempfile.mkdtemp(dir=self._directory)
-        with contextlib.closing(restore(self.bucket, BlockDecoder(), Target(**target), OsDisk(), directory)) as replay:
+        replay = restore(self.bucket, BlockDecoder(), Target(**target), OsDisk(), directory, now_us=self.now_us())
+        with contextlib.closing(replay):
             yield replay
         shutil.rmtree(directory)
 
