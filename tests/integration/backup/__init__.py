@@ -1,0 +1,1 @@
+"""Continuous backup on real processes, with the mistakes that operators make, in a directory and on S3."""
