@@ -11,6 +11,7 @@ kubernetes      stored Kubernetes objects, to and from YAML
 The other commands are in `txn`, `watch`, `lease`, `concurrency`, `member`, `endpoint`, `maintenance`, `access`,
 `snapshot`, `backup`, `revert`, `make_mirror`, `check`, `doctor`, `du` and `console`. They share these helpers:
 
+backup_listing  describes the timelines of an archive
 ranges          fetches large ranges
 startup         waits for a cluster that is starting
 discovery       finds endpoints in DNS

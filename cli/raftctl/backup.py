@@ -1,10 +1,11 @@
-"""backup list, verify and export: the commands that read the archive of a continuous backup."""
+"""backup init, list, verify, export and prune: the commands for the archive of a continuous backup."""
 
 import contextlib
 import os
 import shlex
 import sys
-from collections.abc import Callable, Iterator, Sequence
+import time
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 import click
@@ -16,12 +17,13 @@ from raftctl.progress import waiting
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
 from raftctl.times import parse_time
-from raftkv.system.progress_bars import progress_bars
+from raftkv.system.progress_bars import ProgressBars, progress_bars
 from raftkv.tools.doctor.wording import plural
 
 # `raftkv.backup.archive` is imported inside the functions, to keep --help and shell completion fast.
 if TYPE_CHECKING:
-    from raftkv.backup.archive import BlockDecoder, Bucket, Exported, RestorePoint, Span
+    from raftkv.backup.archive import BlockDecoder, Bucket, Exported
+    from raftkv.backup.archive.pruning import PrunePlan
 
 _RESTORE_ADVICE = """\
 To restore it, stop the old cluster. Then run this for each member, adding its --name, --data-dir, --initial-cluster
@@ -36,7 +38,7 @@ The locks, users and passwords of that point return. Kubernetes also needs its e
 
 backup = CommandGroup(
     "backup",
-    help="""List, verify and export a continuous backup.
+    help="""Manage the archive of a continuous backup.
 
     URL is the --backup-url of the cluster: file:///PATH or s3://BUCKET/PREFIX. The credentials and the endpoint of S3
     come from the AWS_* variables. These commands need no running member.
@@ -95,78 +97,74 @@ def init_archive(url: str, *, recipients: tuple[str, ...], force: bool) -> None:
 
 
 @backup.command("list", arguments="URL")
-def list_spans(url: str) -> None:
-    """Print the times and revisions that can be restored.
+def list_timelines(url: str) -> None:
+    """Print the timelines of an archive, with their clusters and what can be restored.
 
-    Every revision and every time within a span is a restore point. Only the names of the objects are read, so no
-    key is needed, and damage is not detected. The exit status is 1 if nothing can be restored.
+    Every revision from the start of a span to its end is a restore point. No key is needed, because the backups are not
+    read: damage shows only if an object is empty, or if a check has recorded it. Commands without --timeline use the
+    default timeline, if there is one. The exit status is 1 if nothing can be restored.
 
     \b
     Examples:
       raftctl backup list file:///mnt/backup
       raftctl backup list s3://backups/production -w table
     """
-    from raftkv.backup.archive import Catalog, format_time
+    from raftctl.backup_listing import HEADINGS, Listing
 
     printer = session().printer("json", "simple", "table")
     with opened_archive(url) as bucket, waiting("listing"):
-        catalog = Catalog.read(bucket)
-    notes = list(catalog.incomplete)
-    if catalog.foreign:
-        more = f" and {len(catalog.foreign) - 1} more" if len(catalog.foreign) > 1 else ""
-        notes.append(f"ignoring what is not part of a backup: {catalog.foreign[0]!r}{more}")
-    _print_notes(notes)
-    if not catalog.spans:
-        raise Failure(f"{bucket.url} holds no complete backup: check the URL, and the log of the cluster's leader")
+        listing = Listing(bucket)
+    _print_notes(listing.notes())
     if session().form == "simple":
-        _print_spans(catalog.spans)
-        return
-    rows = [
-        (
-            span.timeline,
-            f"{span.first.revision} to {span.last.revision}",
-            format_time(span.first.time_us),
-            format_time(span.last.time_us),
-            str(span.base_backups),
-            golang.humanize(span.size_bytes),
-        )
-        for span in catalog.spans
-    ]
-    record = {
-        "spans": [_span_record(span) for span in catalog.spans],
-        "incomplete": catalog.incomplete,
-        "foreign": catalog.foreign,
-        "totalSize": catalog.size_bytes,
-    }
-    printer.table(("TIMELINE", "REVISIONS", "FROM", "TO", "BASE BACKUPS", "SIZE"), rows, record)
+        for timeline in listing.timelines:
+            print(*timeline.lines(), sep="\n")
+    else:
+        printer.table(HEADINGS, [row for one in listing.timelines for row in one.rows()], listing.record())
+    if not any(one.spans for one in listing.timelines):
+        raise Failure(f"{bucket.url} holds no usable backup: check the URL, and the log of the cluster's leader")
 
 
 @backup.command("verify", arguments="URL")
 @identity_option
-@click.option("--timeline", metavar="ID", help="Timeline to verify.  [default: all]")
-def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> None:
-    """Restore an archive into a temporary directory, and compare it with the hashes that the cluster recorded.
+@click.option("--timeline", metavar="ID", help="Timeline to verify, as `raftctl backup list` prints it.")
+@switch("--newest", help="Skip everything before the newest base backup.")
+def verify_archive(url: str, *, identity: str | None, timeline: str | None, newest: bool) -> None:
+    """Replay a timeline in a temporary directory, and compare it with the hashes that the cluster recorded.
 
-    The directory is created in $TMPDIR, which needs about as much free space as a member's data. A success is recorded
-    in the archive, and the cluster then keeps what was verified until a later verification succeeds.
+    A restore point is verified if its hash matches. Changes after the last hash are only replayed, and the exit status
+    is 1 if there is no hash. The result is recorded in the archive: the cluster keeps what was verified, and takes a
+    new base backup after damage. $TMPDIR needs about as much free space as a member's data.
 
     \b
     Examples:
       raftctl backup verify file:///mnt/backup
-      raftctl backup verify s3://backups/production --identity backup.key
+      raftctl backup verify s3://backups/production --newest --identity backup.key
     """
+    from raftctl.backup_listing import point_record, span_record
     from raftkv.backup.archive import verify
 
     printer = session().printer("json", "simple")
     with opened_archive(url) as bucket, _working() as progress:
-        done = verify(bucket, make_decoder(identity), timeline=timeline, progress=progress)
+        done = verify(bucket, make_decoder(identity), timeline=timeline, newest=newest, progress=progress)
     _print_notes(done.notes)
+    point, last = done.point, done.spans[-1]
     if session().form == "json":
-        spans = [_span_record(span) for span in done.spans]
-        printer.table((), (), {"spans": spans, "objects": done.objects, "hashes": done.hashes})
-        return
-    _print_spans(done.spans)
-    print(f"Verified {plural(done.objects, 'object')} and {plural(done.hashes, 'hash', 'hashes')}")
+        result = {"timeline": last.timeline, "verified": None if point is None else point_record(point)}
+        replayed = [span_record(span) for span in done.spans]
+        printer.table((), (), result | {"replayed": replayed, "objects": done.objects, "hashes": done.hashes})
+    else:
+        print(f"Replayed {plural(done.objects, 'object')} of timeline {last.timeline}")
+        for span in done.spans:
+            print(f"  from {span.first}\n  to   {span.last}")
+        if point is not None:
+            print(f"Verified {point}: {plural(done.hashes, 'hash', 'hashes')} matched")
+            if point.revision < last.last.revision:
+                print("Later revisions were only replayed, because the archive has no hash of them")
+    if point is None:
+        raise Failure(
+            "nothing is verified: the replay found no damage, but no hash to compare with either. A running cluster "
+            "records one soon after each base backup, so try again"
+        )
 
 
 @backup.command("export", arguments="URL FILE")
@@ -195,6 +193,7 @@ def export_snapshot(
       raftctl backup export file:///mnt/backup before.db --time "10m ago"
       raftctl backup export s3://backups/production before.db --time 2026-03-01T14:05:00Z --identity backup.key
     """
+    from raftctl.backup_listing import point_record
     from raftkv.backup.archive import Target, export
 
     printer = session().printer("json", "simple")
@@ -210,7 +209,7 @@ def export_snapshot(
     _print_notes(done.notes)
     advice = _RESTORE_ADVICE.format(command=_restore_command(path, done))
     if session().form == "json":
-        record = {"file": path, "timeline": done.timeline, **_point_record(done.point)}
+        record = {"file": path, "timeline": done.timeline, **point_record(done.point)}
         sizes = {"totalKey": done.keys, "totalSize": done.size_bytes}
         restoring = {"bumpRevision": done.bump_revision, "restoreCommand": _restore_command(path, done)}
         printer.table((), (), record | sizes | restoring)
@@ -229,6 +228,72 @@ def _restore_command(path: str, done: "Exported") -> str:
     return f"raftctl snapshot restore {shlex.quote(file)} {flags}"
 
 
+@backup.command("prune", arguments="URL")
+@click.option(
+    "--timeline", "named", multiple=True, metavar="ID", help="Timeline to delete; repeatable.  [default: superseded]"
+)
+@switch("--dry-run", help="Check and print what would be deleted, and change nothing.")
+@switch("--force", help="Delete a named timeline even if no other one can be restored.")
+def prune_archive(url: str, *, named: tuple[str, ...], dry_run: bool, force: bool) -> None:
+    """Delete old timelines, which no retention covers.
+
+    Without --timeline, delete those that a restore has superseded, if the restored cluster has an intact base backup.
+    This includes the changes that the restore has discarded. A timeline that still grows is never deleted. To rule that
+    out, the command may watch it for 37 s plus its --backup-interval. It can be repeated after an interruption.
+
+    \b
+    Examples:
+      raftctl backup prune file:///mnt/backup --dry-run
+      raftctl backup prune s3://backups/production --timeline 69a446e0e4d17386
+    """
+    from raftkv.backup.archive.pruning import Pruning
+
+    session().printer("json", "simple")
+    if force and not named:
+        raise Failure("--force needs --timeline: name the timeline to delete", BAD_ARGUMENTS)
+    with opened_archive(url) as bucket, progress_bars() as bars:
+        pruning = Pruning(bucket, named, force=force, progress=byte_progress(bars))
+        plan, watched = pruning.plan(), 0.0
+
+        def sleep(seconds: float) -> None:
+            nonlocal watched
+            time.sleep(seconds)
+            watched += seconds
+            bars.counter("watching", "{} s".format)(round(watched), round(plan.watch_seconds))
+
+        if plan.watch_seconds:
+            ids = ", ".join(one.id for one in plan.deleted)
+            bars.print(f"Watching for {plan.watch_seconds:.0f} s whether a cluster still writes to {ids}")
+        plan = pruning.confirm(plan, sleep)
+        if not dry_run:
+            pruning.delete(plan)
+    _print_notes(f"there is no timeline {one}" for one in sorted({*named} - {one.id for one in plan.deleted}))
+    _print_pruned(plan, dry_run=dry_run)
+
+
+def _print_pruned(plan: "PrunePlan", *, dry_run: bool) -> None:
+    from raftkv.backup.archive.manifests import describe_writer
+    from raftkv.backup.archive.pruning import objects_of
+
+    lines = []
+    records: dict[str, list[object]] = {"deleted": [], "kept": []}
+    verbs = ("Would delete", "Would keep") if dry_run else ("Deleted", "Kept")
+    for verb, listed, timelines in zip(verbs, records.values(), (plan.deleted, plan.kept), strict=True):
+        for one in timelines:
+            sizes = objects_of(one).values()
+            listed.append({"timeline": one.id, "objects": len(sizes), "size": sum(sizes)})
+            lines.append(
+                f"{verb} timeline {one.id} ({describe_writer(plan.manifests.get(one.id))}; {plural(one.keys, 'key')}): "
+                f"{plural(len(sizes), 'object')}, {golang.humanize(sum(sizes))}"
+            )
+    if session().form == "json":
+        session().printer("json").table((), (), records | {"dryRun": dry_run})
+        return
+    print(*lines, sep="\n")
+    if not plan.deleted:
+        print("Nothing to prune: no timeline is superseded by a restorable one. Name any other with --timeline.")
+
+
 @contextlib.contextmanager
 def opened_archive(url: str) -> Iterator["Bucket"]:
     """Open an archive, and turn its errors into a Failure until the block ends."""
@@ -237,6 +302,7 @@ def opened_archive(url: str) -> Iterator["Bucket"]:
     try:
         yield open_bucket(url)
     except ArchiveError as error:
+        _print_notes(getattr(error, "__notes__", ()))
         raise Failure(str(error)) from error
 
 
@@ -255,27 +321,14 @@ def make_decoder(identity: str | None) -> "BlockDecoder":
 def _working() -> Iterator[Callable[[str, int, int], None]]:
     """Yield a progress callback. During the block, signals raise SystemExit, so temporary files are removed."""
     with unwinding_on_signals(), progress_bars() as bars:
-        yield lambda stage, done, total: bars.counter(stage, golang.humanize)(done, total)
+        yield byte_progress(bars)
 
 
-def _print_notes(notes: Sequence[str]) -> None:
+def byte_progress(bars: ProgressBars) -> Callable[[str, int, int], None]:
+    """Return a callback that shows a stage, its processed bytes and its total bytes."""
+    return lambda stage, done, total: bars.counter(stage, golang.humanize)(done, total)
+
+
+def _print_notes(notes: Iterable[str]) -> None:
     for note in notes:
         print(f"Note: {note}", file=sys.stderr)
-
-
-def _print_spans(spans: Sequence["Span"]) -> None:
-    for span in spans:
-        base_backups = plural(span.base_backups, "base backup")
-        print(f"Timeline {span.timeline}: {base_backups}, {golang.humanize(span.size_bytes)}")
-        print(f"  from {span.first}\n  to   {span.last}")
-
-
-def _point_record(point: "RestorePoint") -> dict[str, object]:
-    from raftkv.backup.archive import format_time
-
-    return {"revision": point.revision, "time": format_time(point.time_us)}
-
-
-def _span_record(span: "Span") -> dict[str, object]:
-    ends = {"first": _point_record(span.first), "last": _point_record(span.last)}
-    return {"timeline": span.timeline, **ends, "baseBackups": span.base_backups, "size": span.size_bytes}

@@ -13,6 +13,7 @@ Reading, without a cluster:
 
 Changing, without a cluster:
     labelling    creates an archive, or changes its recipients
+    pruning      deletes old timelines
 
 The archive:
     names        what the name of an object says

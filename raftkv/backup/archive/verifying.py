@@ -120,8 +120,10 @@ class Verification:
                 if bases := [base for base in timeline.base_backups_of(span) if base.point.index >= since]:
                     self._verify_span(span, bases)
                     done.spans.append(span._replace(first=bases[0].point, base_backups=len(bases)))
-        except Damaged:
+        except Damaged as error:
             self._record(Verdict(timeline.id, False, self._base, timeline.end._replace(time_us=now_us)))
+            for note in done.notes:
+                error.add_note(note)
             raise
         done.notes += [f"there is a gap between {a.last} and {b.first}" for a, b in pairwise(done.spans)]
         if done.point is not None:
