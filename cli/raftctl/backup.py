@@ -16,7 +16,7 @@ from raftctl.flags import UINT, CommandGroup, GoType, switch
 from raftctl.progress import waiting
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
-from raftctl.times import parse_time
+from raftkv.protocol.times import parse_time
 from raftkv.system.progress_bars import ProgressBars, progress_bars
 from raftkv.tools.doctor.wording import plural
 

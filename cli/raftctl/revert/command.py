@@ -17,8 +17,8 @@ from raftctl.revert.diff import describe
 from raftctl.revert.plan import Selection, make_plan, split
 from raftctl.revert.writing import write
 from raftctl.session import session
-from raftctl.times import parse_time
 from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.protocol.times import parse_time
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.wording import plural
 

@@ -8,6 +8,7 @@ Reading, without a cluster:
     targets      the timeline and the span for a revision or a time
     epochs       the entry for a time, or the reason why that is unknown
     replay       rebuilds the store at that restore point
+    revisions    the revision at which a restored cluster starts
     exporting    writes it as a snapshot file
     verifying    restores everything, and compares hashes
 

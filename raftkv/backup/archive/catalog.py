@@ -6,7 +6,18 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from raftkv.backup.archive.bucket import Bucket
-from raftkv.backup.archive.names import DAMAGED, LABEL, PROBE, ArchiveSegment, BaseBackup, RestorePoint, Verdict, parse
+from raftkv.backup.archive.names import (
+    DAMAGED,
+    LABEL,
+    PROBE,
+    ArchiveSegment,
+    BaseBackup,
+    RestorePoint,
+    RestoreRecord,
+    Verdict,
+    parse,
+    parse_record,
+)
 
 
 class Span(NamedTuple):
@@ -99,12 +110,14 @@ class Catalog:
         self.foreign: list[str] = []
         """Names that raftkv does not write. It leaves these objects alone."""
         self.timelines: dict[str, Timeline] = {}
+        self.restores: list[RestoreRecord] = []
+        self.pruned_revision = 0
+        """The highest recorded revision of a deleted timeline."""
         parts: dict[BaseBackup, list[str]] = defaultdict(list)
         for name in sorted(listing):
             found = parse(name.removesuffix(DAMAGED), listing[name])
             if found is None:
-                if name not in (LABEL, PROBE):
-                    self.foreign.append(name)
+                self._add_other(name)
                 continue
             timeline = self.timelines[found.timeline] = self.timeline(found.timeline)
             timeline.sizes[name] = listing[name]
@@ -128,6 +141,15 @@ class Catalog:
         for timeline in self.timelines.values():
             timeline.base_backups.sort(key=lambda base: (base.point.index, base.elapsed_ms))
             timeline.verdicts.sort(key=lambda one: (one.point.index, not one.verified))
+
+    def _add_other(self, name: str) -> None:
+        """Note an object that belongs to no timeline."""
+        if isinstance(record := parse_record(name), RestoreRecord):
+            self.restores.append(record)
+        elif record is not None:
+            self.pruned_revision = max(self.pruned_revision, record.revision)
+        elif name not in (LABEL, PROBE):
+            self.foreign.append(name)
 
     @staticmethod
     def read(bucket: Bucket, timeline: str = "") -> "Catalog":

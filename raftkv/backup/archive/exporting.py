@@ -15,8 +15,10 @@ from raftkv.backup.archive.block_codec import BlockDecoder
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog
 from raftkv.backup.archive.errors import ArchiveError
+from raftkv.backup.archive.manifests import read_manifests
 from raftkv.backup.archive.names import RestorePoint
 from raftkv.backup.archive.replay import Progress, no_progress, restore
+from raftkv.backup.archive.revisions import highest_revision, related_timelines, start_revision
 from raftkv.backup.archive.targets import Target
 from raftkv.backup.snapshot.conversion import ALL_KEYS
 from raftkv.backup.snapshot.etcd_writer import write_snapshot
@@ -45,8 +47,7 @@ class Exported(NamedTuple):
     replay_seconds: float
     """Time for unpacking the base backup and replaying."""
     bump_revision: int
-    """The `--bump-revision` that raises the revision to the current Unix time in microseconds. No client has seen such
-    a revision, even after earlier restores, because no cluster writes a million revisions a second."""
+    """The `--bump-revision` that raises the file's revision to `start_revision`; 0 if that would be too high."""
     notes: list[str]
     """Remarks and warnings for the operator."""
 
@@ -88,6 +89,7 @@ def export(
         ArchiveError: the target cannot be restored, or the file cannot be written. No file is left then.
     """
     catalog, disk, parent = Catalog.read(bucket), OsDisk(), os.path.dirname(os.path.abspath(path))
+    manifests = read_manifests(bucket, catalog.timelines)
     with scratch_directory(parent) as scratch:
         directory, unfinished = os.path.join(scratch, "store"), os.path.join(scratch, "snapshot")
         os.mkdir(directory)
@@ -100,8 +102,12 @@ def export(
     point, notes = replay.point, replay.notes
     if others := [one for one in catalog.timelines if one != replay.timeline and target.timeline is None]:
         notes.append(f"this is timeline {replay.timeline}; the archive also has {', '.join(others)} (--timeline)")
-    # Bump at least to the newest time and past the newest revision in the archive: this machine's clock may be behind.
-    seen = max(max(one.end.revision + 1, one.end.time_us) for one in catalog.timelines.values())
+    related = related_timelines(replay.timeline, catalog.timelines, manifests)
+    try:
+        bump_revision = start_revision(max(highest_revision(catalog, related), point.revision)) - point.revision
+    except ArchiveError as error:
+        bump_revision = 0
+        notes.append(str(error))
     return Exported(
         timeline=replay.timeline,
         point=point,
@@ -110,7 +116,7 @@ def export(
         entries=replay.entries,
         revisions=point.revision - replay.base.point.revision,
         replay_seconds=seconds,
-        bump_revision=max(time.time_ns() // 1000, seen) - point.revision,
+        bump_revision=bump_revision,
         notes=notes,
     )
 

@@ -7,9 +7,11 @@
     TIMELINE-verified-POINT-fromBASE                     a replay from that base backup has matched a hash at POINT
     TIMELINE-failed-POINT-fromBASE                       a replay from that base backup has failed
     NAME.damaged                                         a check has found the object NAME damaged
+    restored-rREVISION-CLUSTER-REQUEST-SOURCE            --restore-from has founded a cluster at this revision
+    pruned-rREVISION                                     a timeline that was deleted had reached this revision
 
 POINT is INDEX-rREVISION-tTIME. Indexes have 20 digits, so a sorted listing has the objects of each kind in log order.
-The last three kinds are empty.
+The last five kinds are empty. The last two belong to no timeline, and are never deleted.
 """
 
 import re
@@ -32,6 +34,8 @@ _MANIFEST = re.compile(r"([0-9a-f]{16})-manifest")
 _NAME = re.compile(rf"([0-9a-f]{{16}})-(base|changes|verified|failed)-{_POINT}-(.*)", re.ASCII)
 _BASE = re.compile(rf"k{_NUMBER}-e{_NUMBER}-x{_NUMBER}-{_NUMBER}of([1-9]\d{{0,8}})", re.ASCII)
 _CHANGES = re.compile(rf"k{_NUMBER}-c(0|[1-9]\d{{0,16}})-from{_NUMBER}", re.ASCII)
+_RESTORED = re.compile(rf"restored-r{_NUMBER}" + "-([0-9a-f]{16})" * 3, re.ASCII)
+_PRUNED = re.compile(rf"pruned-r{_NUMBER}", re.ASCII)
 _REPLAY = re.compile(rf"from{_NUMBER}", re.ASCII)
 
 
@@ -134,6 +138,40 @@ class ManifestName(NamedTuple):
     def name(self) -> str:
         """Name of the object."""
         return f"{self.timeline}-manifest"
+
+
+class RestoreRecord(NamedTuple):
+    """The record of a restore, which keeps a forgotten --restore-from from repeating it."""
+
+    start_revision: int
+    cluster_id: int
+    request: str
+    """Digest of the flags that have selected the restore point."""
+    source: str
+    """Digest of the restore point, which other flags may select too."""
+
+    @property
+    def name(self) -> str:
+        """Name of the object."""
+        return f"restored-r{self.start_revision}-{self.cluster_id:016x}-{self.request}-{self.source}"
+
+
+class PrunedRevision(NamedTuple):
+    """The record of a deleted timeline's last revision, above which later restores must still start."""
+
+    revision: int
+
+    @property
+    def name(self) -> str:
+        """Name of the object."""
+        return f"pruned-r{self.revision}"
+
+
+def parse_record(name: str) -> RestoreRecord | PrunedRevision | None:
+    """Return what an object that outlasts all timelines records; None for any other name."""
+    if match := _RESTORED.fullmatch(name):
+        return RestoreRecord(int(match[1]), int(match[2], 16), match[3], match[4])
+    return PrunedRevision(int(match[1])) if (match := _PRUNED.fullmatch(name)) else None
 
 
 def parse(name: str, size_bytes: int) -> ArchiveSegment | BaseBackup | Verdict | ManifestName | None:

@@ -14,11 +14,11 @@ from typing import NamedTuple
 import pytest
 from pyrage.x25519 import Identity
 
-from raftctl.times import parse_time
 from raftkv.backup.archive import Catalog, format_time, open_bucket
 from raftkv.backup.snapshot import EtcdFile, range_of_file
 from raftkv.client import Put
 from raftkv.pb.rpc_pb2 import RangeRequest
+from raftkv.protocol.times import parse_time
 from raftkv.testing import until
 from tests.support import secrets
 from tests.support.processes import Cluster, cluster

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftctl.times import parse_time
+from raftkv.protocol.times import parse_time
 
 NOON = 1_772_366_400_000_000
 """2026-03-01T12:00:00Z, in microseconds."""
