@@ -95,7 +95,8 @@ class ArchiveAccess:
         self._decide(refusal or (None if exists else self._founding), exists=exists)
         if probe and self._granted:
             # A leader that misses its own uploads needs no advice: it takes a base backup.
-            shared = await context.for_maintenance(partial(self._probe, marker)) or context.source.leads(marker.term)
+            leads = context.source.leads(marker.term)
+            shared = await context.for_maintenance(partial(self._probe, None if leads else marker))
             problem = (
                 f"{context.bucket.url} lacks changes that the leader has archived, so the members do not share one "
                 "archive: check the mount, or AWS_ENDPOINT_URL, of each member"
@@ -152,12 +153,12 @@ class ArchiveAccess:
         timelines = Catalog.read(self._context.bucket).timelines
         return bool(timelines) and marker.timeline not in timelines
 
-    def _probe(self, marker: TimelineMarker) -> bool:
-        """Write, delete and list. Return whether the archive has the changes that a marker reports as uploaded."""
+    def _probe(self, marker: TimelineMarker | None) -> bool:
+        """Write and delete. Return whether the archive has the changes that `marker`, if any, reports as uploaded."""
         bucket = self._context.bucket
         bucket.put(PROBE, b"")
         bucket.delete([PROBE])
-        if not marker.timeline or marker.HasField("exposed_ms"):
+        if marker is None or not marker.timeline or marker.HasField("exposed_ms"):
             return True
         return bool(bucket.list(*changes_from(marker.timeline, marker.index)))
 
