@@ -5,7 +5,7 @@ import shlex
 import signal
 import sys
 
-from benchmarks.commands import compare, distant_reads, failover, kubernetes, outage, run
+from benchmarks.commands import backup_cost, compare, distant_reads, failover, kubernetes, outage, run
 
 PROGRAM = "python -m benchmarks"
 COMMANDS = {
@@ -15,6 +15,7 @@ COMMANDS = {
     "outage": outage,
     "distant-reads": distant_reads,
     "kubernetes": kubernetes,
+    "backup-cost": backup_cost,
 }
 
 
