@@ -48,7 +48,7 @@ _POSITIVE = click.IntRange(min=1)
     metavar="URL_OR_FILE",
     help="Read the old values from an archive or a snapshot file.",
 )
-@click.option("--timeline", metavar="ID", help="Timeline of the archive, as `raftctl backup list` prints it.")
+@click.option("--timeline", metavar="ID", help="Timeline of the archive to read.  [default: the cluster's own history]")
 @identity_option
 @switch("--delete-new", help="Also delete keys that were created since.")
 @switch("--dry-run", help="Print the diff, and change nothing.")
@@ -90,28 +90,34 @@ def revert(
     is made after the diff, and can be repeated after an interruption. Keys that have a lease, or had one then, are
     skipped.
 
+    In an archive, only the cluster's own timeline and its ancestors are read. Any other needs --timeline, as does etcd.
+
     \b
     Examples:
       raftctl revert /app/config --rev 1200
       raftctl revert /app/ --prefix --match '*.json' --rev 1200 --dry-run
       raftctl revert /app/ --prefix --rev 1200 --from backup.db --delete-new --yes
       raftctl revert /app/ --prefix --time "10m ago" --from s3://backups/production --identity backup.key
+      raftctl revert /app/config --rev 1200 --from file:///mnt/backup --timeline 69a446e0e4d17386
     """
     _check_restore_point(rev, time)
     url = _archive_url(source, time=time, timeline=timeline, identity=identity)
     if not (dry_run or yes or sys.stdin.isatty()):
         raise Failure("cannot ask, because standard input is not a terminal: use --dry-run or --yes", BAD_ARGUMENTS)
     selection = Selection(raw(key), prefix, [raw(glob) for glob in globs])
-    repeat = "run the command again"
+    repeat, warning = "run the command again", None
     with session().client() as client:
         # Reading a backup can take minutes, so a wrong endpoint or password should fail first.
         sources.current_revision(client, selection)
         with progress_bars(transient=True) as bars, contextlib.ExitStack() as stack:
             past: Iterable[KeyValue]
             if url is not None:
-                past, rev, timeline = sources.from_archive(
-                    url, selection, bars, revision=rev, time_us=time, timeline=timeline, identity=identity
-                )
+                # Imported here because they are slow, and the other sources do not need them.
+                from raftctl.revert.archive import from_archive
+                from raftkv.backup.archive import Target
+
+                target = Target(rev, time, timeline)
+                past, rev, timeline, warning = from_archive(client, url, target, selection, bars, identity=identity)
                 if time is not None:
                     # Suggest the exact revision, because "10m ago" would select a different restore point in the next
                     # run.
@@ -127,6 +133,10 @@ def revert(
         batches = split(plan.writes, max_ops=max_txn_ops, max_bytes=max_txn_bytes)
         for line in describe(plan, rev, len(batches)):
             write_line(line)
+        if warning is not None:
+            # It follows the diff, which would otherwise push it off the screen.
+            sys.stdout.flush()
+            print(f"Warning: {warning}", file=sys.stderr)
         keys = plural(len(plan.writes), "key")
         if not batches:
             write_line("Nothing to revert.")

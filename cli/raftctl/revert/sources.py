@@ -1,17 +1,13 @@
-"""Reads the selected keys from a cluster, a snapshot file or an archive, sorted by key."""
+"""Reads the selected keys from a cluster or a snapshot file, sorted by key."""
 
 import bisect
 import contextlib
-import os
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
 
 from raftctl import golang
-from raftctl.backup import make_decoder, opened_archive
 from raftctl.failure import Failure
 from raftctl.ranges import fetch
 from raftctl.revert.plan import Selection
-from raftctl.signals import unwinding_on_signals
 from raftkv import errors
 from raftkv.backup.snapshot import EtcdFile, OfflineError
 from raftkv.client import Client
@@ -134,52 +130,3 @@ def from_file(path: str, selection: Selection, revision: int, bars: ProgressBars
             f"{path} has revisions {oldest} to {newest}, but not {revision}: use --rev {nearest}, or another backup"
         )
     return [found[key] for key in sorted(found)]
-
-
-class Archived(NamedTuple):
-    """Keys of an archive, and the restore point at which they were read."""
-
-    keys: list[KeyValue]
-    revision: int
-    timeline: str
-
-
-def from_archive(
-    url: str,
-    selection: Selection,
-    bars: ProgressBars,
-    *,
-    revision: int | None,
-    time_us: int | None,
-    timeline: str | None,
-    identity: str | None,
-) -> Archived:
-    """Export a restore point of an archive to a temporary snapshot, and return the selected keys in it.
-
-    Args:
-        url: the --backup-url of the cluster.
-        selection: the keys to read.
-        bars: shows the progress and notes.
-        revision, time_us: the restore point, as a revision or in Unix microseconds. The other one is None.
-        timeline: ID of the timeline to read, if --timeline was given.
-        identity: file with the private keys, if the archive is encrypted.
-
-    Raises:
-        Failure: the restore point is unavailable, or there is no room for the temporary files.
-    """
-    # Imported here because it is slow, and the other sources do not need it.
-    from raftkv.backup.archive import Target, export
-    from raftkv.backup.archive.exporting import scratch_directory
-
-    def progress(stage: str, done: int, total: int) -> None:
-        bars.counter(stage, golang.humanize)(done, total)
-
-    # Unwind on a signal, so that the scratch directory is removed: its files are not encrypted.
-    with opened_archive(url) as bucket, unwinding_on_signals(), scratch_directory(None) as directory:
-        path = os.path.join(directory, "snapshot.db")
-        done = export(bucket, make_decoder(identity), Target(revision, time_us, timeline), path, progress=progress)
-        keys = from_file(path, selection, done.point.revision, bars)
-    for note in done.notes:
-        bars.print(f"Note: {note}")
-    bars.print(f"Read {done.point} of timeline {done.timeline}")
-    return Archived(keys, done.point.revision, done.timeline)

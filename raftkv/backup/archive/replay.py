@@ -19,7 +19,7 @@ from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span, Timeline
 from raftkv.backup.archive.errors import ArchiveError, Damaged, ObjectMissing
 from raftkv.backup.archive.names import ArchiveSegment, BaseBackup, RestorePoint
-from raftkv.backup.archive.targets import Located, Target, locate, nearest
+from raftkv.backup.archive.targets import Located, Target, locate, nearest, not_in_history
 from raftkv.backup.snapshot.conversion import FLUSH_BYTES
 from raftkv.pb import archive_pb2
 from raftkv.replica.state.changes import HASH_VERSION, StateHash, hash_state
@@ -365,10 +365,7 @@ def restore(
             replay.notes += [f"an earlier base backup was used, because {problem}" for problem in problems]
             replay.advance(timeline, target, target.index or span.last.index)
             if replay.point.revision > last_revision:
-                raise ArchiveError(
-                    f"{asked} is not in the history of timeline {asked.timeline}, which left {span.timeline} after "
-                    f"revision {last_revision}: to read it anyway, use --timeline {span.timeline}"
-                )
+                raise not_in_history(asked, span.timeline, last_revision)
             replay.settle()
         except BaseException as error:
             replay.close()

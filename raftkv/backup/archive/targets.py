@@ -63,6 +63,14 @@ def nearest(point: RestorePoint, timeline: str | None = None) -> str:
     return f"the nearest restore point is {point} (--rev {point.revision}{where})"
 
 
+def not_in_history(target: Target, ancestor: str, last_revision: float) -> ArchiveError:
+    """Return the error for a target that an ancestor has reached only after its child left it at `last_revision`."""
+    return ArchiveError(
+        f"{target} is not in the history of timeline {target.timeline}, which left {ancestor} after "
+        f"revision {last_revision}: to read it anyway, use --timeline {ancestor}"
+    )
+
+
 def successor(timelines: list[Timeline], manifests: Manifests) -> Timeline | None:
     """Return the timeline that has replaced all the others; None if there is none.
 
@@ -93,11 +101,15 @@ def choose_timeline(bucket: Bucket, catalog: Catalog, wanted: str | None) -> Tim
         return found
     related = len({root_of(one.id, manifests) for one in timelines}) == 1
     what = "timelines that have diverged" if related else "unrelated timelines"
-    choices = (
+    raise ArchiveError(f"{bucket.url} has {what}: choose {describe_choices(timelines, manifests)}")
+
+
+def describe_choices(timelines: list[Timeline], manifests: Manifests) -> str:
+    """Return the flag that selects each timeline, with what a user needs to tell them apart."""
+    return " or ".join(
         f"--timeline {one.id} ({describe_writer(manifests.get(one.id))}; {one.keys} keys; ends with {one.end})"
         for one in timelines
     )
-    raise ArchiveError(f"{bucket.url} has {what}: choose {' or '.join(choices)}")
 
 
 def newest_span(catalog: Catalog, timeline: Timeline, url: str) -> Span:
@@ -133,7 +145,7 @@ def locate(bucket: Bucket, decoder: BlockDecoder, catalog: Catalog, target: Targ
     if target.revision is None and target.time_us is None and target.index is None:
         span = newest_span(catalog, timeline, url)
         return Located(span, Target(index=span.last.index), math.inf)
-    limits = _candidates(bucket, catalog, target)
+    limits = candidates(bucket, catalog, target)
     holding = [one for one, limit in limits.items() if _holds(catalog.timelines[one], target, limit)]
     if len(holding) > 1 and not target.ancestors:
         raise ArchiveError(f"several timelines of {url} have {target}: choose with --timeline {' or '.join(holding)}")
@@ -151,7 +163,7 @@ def locate(bucket: Bucket, decoder: BlockDecoder, catalog: Catalog, target: Targ
     raise _refusal(catalog, limits, target, url)
 
 
-def _candidates(bucket: Bucket, catalog: Catalog, target: Target) -> dict[str, float]:
+def candidates(bucket: Bucket, catalog: Catalog, target: Target) -> dict[str, float]:
     """Return the timelines in which to look for a target, children first, each with its last usable revision."""
     if (child := target.timeline) is None:
         return dict.fromkeys(catalog.timelines, math.inf)
@@ -179,6 +191,9 @@ def _refusal(catalog: Catalog, limits: dict[str, float], target: Target, url: st
     spans = [span for span in reversed(catalog.spans) if span.timeline in limits]
     if not spans:
         return _nothing(catalog, url)
+    for span in spans:
+        if target.revision is not None and _within(span, target):
+            return not_in_history(target, span.timeline, limits[span.timeline])
     points = [(point, span.timeline) for span in spans for point in (span.last, span.first)]
     problem = f"{url} does not cover {target}"
     if target.time_us is not None:

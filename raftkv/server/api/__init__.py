@@ -3,6 +3,7 @@
 - `services`: builds the methods of the client port, with their interceptors.
 - `kv`, `range_stream`, `watch`, `lease`, `cluster`, `maintenance`, `auth`: the services of `etcdserverpb`.
 - `lock`, `election`: the concurrency services, both built on `lock_queue`.
+- `backup`: raftkv's own service, which names the cluster's timeline.
 - `messages`: request limits and response encoding.
 - `audit`, `call_checks`, `rate_limits`: the interceptors, in the order in which a call passes them.
 - `access`: what each RPC requires of its caller.

@@ -37,6 +37,7 @@ _TABLE = """
     USER            etcdserverpb.Cluster                     MemberList
     USER            etcdserverpb.Lease                       LeaseGrant
     USER            etcdserverpb.Maintenance                 Status
+    USER            raftkvpb.Backup                          Timeline
     KEYS            etcdserverpb.KV                          Range RangeStream Put DeleteRange Txn
     KEYS            etcdserverpb.Lease                       LeaseRevoke LeaseTimeToLive LeaseLeases
     KEYS            v3lockpb.Lock                            Lock Unlock

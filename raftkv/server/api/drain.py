@@ -10,8 +10,8 @@ from raftkv.transport.grpc.drain import Headers, Rule
 WATCH = "/etcdserverpb.Watch/Watch"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 STATUS = "/etcdserverpb.Maintenance/Status"
-_NEED_QUORUM = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.")
-"""Prefixes of etcd's methods. The others are those of health checks and reflection."""
+_NEED_QUORUM = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.Backup/")
+"""Prefixes of the API's methods. The others are those of health checks and reflection."""
 _LOCAL = frozenset(
     f"/etcdserverpb.{method}"
     for method in (

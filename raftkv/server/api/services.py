@@ -11,6 +11,7 @@ from raftkv.server.api.access import check_access_rules
 from raftkv.server.api.audit import with_audit
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.auth import AuthService
+from raftkv.server.api.backup import BackupService
 from raftkv.server.api.call_checks import with_call_checks
 from raftkv.server.api.cluster import ClusterService
 from raftkv.server.api.election import ElectionService
@@ -57,6 +58,7 @@ def client_methods(
         "etcdserverpb.Cluster": ClusterService(replica),
         "etcdserverpb.Maintenance": MaintenanceService(replica),
         "etcdserverpb.Auth": AuthService(replica, limits),
+        "raftkvpb.Backup": BackupService(replica),
     }
     methods = {path: one for name, service in services.items() for path, one in _methods(name, service).items()}
     public = health.methods(lambda: not replica.status.failed and not absence())

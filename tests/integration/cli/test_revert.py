@@ -4,25 +4,31 @@ import contextlib
 import os
 import pty
 import re
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 from pyrage.x25519 import Identity
 
 from raftkv.backup.archive import Catalog, RestorePoint, format_time, open_bucket
+from raftkv.backup.archive.manifests import read_manifests
 from raftkv.client import Client, Put
+from raftkv.client.rpcs import MEMBER_ADD
+from raftkv.pb.rpc_pb2 import MemberAddRequest
 from raftkv.testing import until
 from tests.support import secrets, zygote
 from tests.support.interceptor import Interceptor, Send
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS
+from tests.support.processes import CALL_SECONDS, Cluster
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment, run
 from tests.support.servers import KINDS, serve
 from tests.support.terminal import run_on_terminal
+from tests.support.users import CHEAP, PASSWORD, set_up
 
 
 class Keys:
@@ -386,6 +392,107 @@ def test_keys_come_back_from_an_encrypted_archive(tmp_path: Path) -> None:
         advice = re.search(r"\(with (--rev \d+ --timeline \w+) instead of --time\)", cut.stderr)
         assert revert(*advice[1].split(), *key).status == 0
         assert keys.values() == {"b": b"first", "a": b"second"}
+
+
+class Original(NamedTuple):
+    """A stopped cluster. /ann/key was "early" at revision 2, and "late" at revision 3."""
+
+    archive: Path
+    timeline: str
+    copy: Path
+    """Its data directory at revision 2."""
+    stopped: Cluster
+
+    @contextlib.contextmanager
+    def restarted(self, data: Path, *flags: str) -> Iterator[Keys]:
+        """Run its member with other data and flags. The cluster ID stays the same."""
+        (member,) = self.stopped.members
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(member, "arguments", [*member.arguments, *flags])
+            member.set_flag("--data-dir", str(data))
+            try:
+                self.stopped.start()
+                with member.client() as client:
+                    yield Keys(member.endpoint, client, "/ann/")
+            finally:
+                member.kill()
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original]:
+    directory = tmp_path_factory.mktemp("original")
+    url = f"file://{directory}/archive"
+    with Cluster(directory, 1, *CHEAP) as stopped:
+        original = Original(directory / "archive", "", directory / "early", stopped)
+        for value in ("early", "late"):
+            with original.restarted(directory / "data", "--backup-url", url) as keys:
+                if value == "early":
+                    archived(url, 1)
+                    # --force-new-cluster has no effect on a cluster of one.
+                    keys.client.call(MEMBER_ADD, MemberAddRequest(peerURLs=["http://127.0.0.1:1"], isLearner=True))
+                archived(url, keys.put(key=value))
+            shutil.copytree(directory / "data", directory / value)
+        (timeline,) = Catalog.read(open_bucket(url)).timelines
+        yield original._replace(timeline=timeline)
+
+
+def test_a_cluster_without_a_timeline_must_name_even_the_only_one(keys: Keys, original: Original) -> None:
+    keys.prefix, source = "/ann/", ("--from", f"file://{original.archive}", "--yes")
+    refused = keys.revert(2, *source)
+    assert (refused.status, refused.stdout, keys.values()) == (1, b"", {})
+    advice = re.search(r"no backup of this cluster .* choose (--timeline \w+) \(cluster \w+ of ", refused.stderr)
+    named = keys.revert(2, *source, *advice[1].split())
+    assert (named.status, keys.values()) == (0, {"key": b"early"})
+    assert named.stderr.splitlines()[-1].startswith("Warning: these values may be another cluster's")
+
+
+def test_a_user_reads_its_own_timeline_beside_one_with_the_same_cluster_id(original: Original, tmp_path: Path) -> None:
+    url = f"file://{shutil.copytree(original.archive, tmp_path / 'archive')}"
+    with original.restarted(tmp_path / "data", "--backup-url", url) as keys:
+        keys.put(key="own")
+        set_up(keys.client)
+
+        def revert(revision: int, *flags: str, source: str = url) -> Result:
+            return keys.revert(revision, "--from", source, "--user", f"ann:{PASSWORD}", "--dry-run", *flags)
+
+        until(lambda: revert(2).status == 0, "revision 2 is archived")
+        catalog = Catalog.read(open_bucket(url))
+        first, second = read_manifests(open_bucket(url), catalog.timelines).values()
+        assert first.cluster_id == second.cluster_id
+        own = revert(2)
+        assert (own.stdout.endswith(b"Nothing to revert.\n"), "Warning" in own.stderr) == (True, False)
+        assert "does not cover revision 3" in revert(3).stderr
+        assert "has no backup of this cluster (its timeline is" in revert(2, source=f"file://{original.archive}").stderr
+        foreign = revert(2, "--timeline", original.timeline)
+        assert (b"-own\n+early\n" in foreign.stdout, "Warning: these values may be" in foreign.stderr) == (True, True)
+        (tmp_path / "link").symlink_to("archive")
+        assert f"Warning: the cluster archives to {url}:" in revert(2, source=f"file://{tmp_path}/link").stderr
+
+
+@pytest.mark.parametrize("archiving", [True, False])
+def test_a_restored_cluster_reads_its_parent_up_to_the_restore(
+    original: Original, tmp_path: Path, archiving: bool
+) -> None:
+    url = f"file://{shutil.copytree(original.archive, tmp_path / 'archive')}"
+    flags = ("--force-new-cluster", *(("--backup-url", url) if archiving else ()))
+    with original.restarted(shutil.copytree(original.copy, tmp_path / "data"), *flags) as keys:
+        if archiving:
+            until(lambda: len({one.timeline for one in Catalog.read(open_bucket(url)).spans}) == 2, "a new timeline")
+        for shared in ((1,), (2, "--timeline", original.timeline)):
+            read = keys.revert(*shared, "--from", url, "--yes")
+            assert (read.status, read.stderr.split()[-1]) == (0, original.timeline), read.stderr
+        refused = keys.revert(3, "--from", url, "--yes")
+        assert (refused.status, keys.values()) == (1, {"key": b"early"})
+        advice = re.search(r"not in the history .* after revision 2: to read it anyway, use (.*)", refused.stderr)
+        named = keys.revert(3, "--from", url, "--yes", *advice[1].split())
+        assert (keys.values(), "Warning: revision 3 of timeline" in named.stderr) == ({"key": b"late"}, True)
+
+
+def test_a_copy_without_a_backup_does_not_read_what_the_original_wrote(original: Original, tmp_path: Path) -> None:
+    with original.restarted(shutil.copytree(original.copy, tmp_path / "data")) as keys:
+        refused = keys.revert(keys.put(key="copy"), "--from", f"file://{original.archive}", "--yes")
+        assert (refused.status, keys.values()) == (1, {"key": b"copy"})
+        assert "a copy of it may have written revision 3" in refused.stderr
 
 
 def test_the_examples_of_the_guide(tmp_path: Path) -> None:

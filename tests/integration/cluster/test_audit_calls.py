@@ -19,6 +19,7 @@ from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
+from raftkv.pb.backup_pb2 import TimelineRequest
 from raftkv.pb.descriptors import POOL
 from raftkv.protocol.status import GO_NAMES, Code
 from raftkv.server.api.access import RULES, Rule
@@ -199,6 +200,7 @@ READS: dict[str, Case] = {
     LEASE + "LeaseTimeToLive": Case(pb.LeaseTimeToLiveRequest(ID=106), {"ID": 106}, before=[lease(106)]),
     LEASE + "LeaseLeases": Case(pb.LeaseLeasesRequest(), {}),
     CLUSTER + "MemberList": Case(pb.MemberListRequest(linearizable=True), {"linearizable": True}),
+    "/raftkvpb.Backup/Timeline": Case(TimelineRequest(), {}),
     MAINTENANCE + "Status": Case(pb.StatusRequest(), {}),
     MAINTENANCE + "Hash": Case(pb.HashRequest(), {}),
     MAINTENANCE + "HashKV": Case(pb.HashKVRequest(revision=0), {}),

@@ -84,7 +84,13 @@ RAW = {
     "/v3electionpb.Election/Observe": b"\x0a\x06secret",
 }
 ALARM, STATUS = "/etcdserverpb.Maintenance/Alarm", "/etcdserverpb.Maintenance/Status"
-OPEN_TO_USERS = {"/etcdserverpb.Lease/LeaseGrant", "/etcdserverpb.Cluster/MemberList", ALARM, STATUS}
+OPEN_TO_USERS = {
+    "/etcdserverpb.Lease/LeaseGrant",
+    "/etcdserverpb.Cluster/MemberList",
+    "/raftkvpb.Backup/Timeline",
+    ALARM,
+    STATUS,
+}
 
 
 def request_for(path: str) -> bytes:
