@@ -89,6 +89,11 @@ class ArchiveSource:
         return self._state.store.count((b"", None))
 
     @property
+    def size_bytes(self) -> int:
+        """Size of the store's files."""
+        return self._state.store.backend.size_bytes
+
+    @property
     def member_names(self) -> list[str]:
         """The sorted names of the members. One that has never started has its hexadecimal ID instead."""
         return sorted(member.name or f"{member.ID:x}" for member in self._state.membership.members)

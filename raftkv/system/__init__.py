@@ -8,6 +8,7 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 - `signals`: signal numbers and handlers.
 - `processes`: fork hooks, child processes and thread names.
 - `resources`: limits on open files and memory.
+- `memory`: the memory that the machine and the control group have left.
 - `terminal`: broken pipes, and whether there is a desktop.
 - `clocks`: a clock that tests cannot freeze.
 

@@ -1,4 +1,4 @@
-"""Fork hooks, children that die with their parent, and the state of processes and threads."""
+"""Fork hooks, children that die with their parent, and the state and priority of processes and threads."""
 
 import contextlib
 import os
@@ -117,3 +117,23 @@ def output_of(program: str, *arguments: str) -> str:
     # lsof is in /usr/sbin, which tools such as tox and cron leave out of PATH.
     environment = {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin", "LC_ALL": "C"}
     return subprocess.run([program, *arguments], capture_output=True, text=True, env=environment, check=False).stdout
+
+
+def lower_priority_after(cpu_seconds: float) -> None:
+    """Give this process group the lowest priority once this process has computed for `cpu_seconds` more.
+
+    Call it from the main thread of a process that has a group of its own. Linux keeps a priority for each thread, and
+    only a group reaches all of them at once (setpriority(2)).
+    """
+    if sys.platform != "win32":
+        import atexit
+        import signal
+
+        def lower(*_: object) -> None:
+            with contextlib.suppress(PermissionError):
+                os.setpriority(os.PRIO_PGRP, 0, 19)
+
+        signal.signal(signal.SIGPROF, lower)
+        signal.setitimer(signal.ITIMER_PROF, cpu_seconds)
+        # Python resets the handler while it exits, and the signal would then be fatal.
+        atexit.register(signal.setitimer, signal.ITIMER_PROF, 0)

@@ -16,6 +16,7 @@ On the leader:
     base_backups  uploads a copy of the store
     scrubber      reads objects back, and checks their checksums
     verifier      has the archive replayed and compared with the cluster's hashes
+                  (a real member runs `verifier_main` for that, in a `verifier_process`)
     retention     the policy: what is due, what expires, and what is merged
 """
 

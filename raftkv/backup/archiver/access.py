@@ -25,6 +25,8 @@ READS_PER_PROBE = 40
 """Reads of the label between two probes. S3 charges over ten times as much for a probe's write and listing."""
 ASK_SECONDS = 2.0
 """Time that the other voters have to tell their recipients, before the archive is created."""
+HUNG_SECONDS = 20.0
+"""Duration of a proof at which the archive is reported. A call to a hard NFS mount never fails, but waits for ever."""
 Refusal = tuple[Problem, str]
 
 
@@ -54,7 +56,9 @@ class ArchiveAccess:
         status, reads = self._context.status, 0
         while True:
             self._changed.clear()
-            passed = await status.attempt(Problem.UNREACHABLE, self._prove(probe=reads % READS_PER_PROBE == 0))
+            passed = await status.attempt(
+                Problem.UNREACHABLE, self._prove_or_report(probe=reads % READS_PER_PROBE == 0)
+            )
             reads = reads + 1 if passed and self._granted and Problem.UNSHARED not in status.problems else 0
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._context.options.access_seconds):
@@ -85,6 +89,16 @@ class ArchiveAccess:
         self._decide(refusal, exists=True)
         if refusal is not None:
             raise Refused(refusal[1])
+
+    async def _prove_or_report(self, *, probe: bool) -> None:
+        """Run a proof, and report if it hangs. It is not given up, because the next one would only queue behind it."""
+        context = self._context
+        problem = f"{context.bucket.url} has not responded for {HUNG_SECONDS:.0f} s: check its server and the network"
+        timer = asyncio.get_running_loop().call_later(HUNG_SECONDS, context.status.report, Problem.UNREACHABLE, problem)
+        try:
+            await self._prove(probe=probe)
+        finally:
+            timer.cancel()
 
     async def _prove(self, *, probe: bool) -> None:
         context, marker = self._context, self._context.source.marker

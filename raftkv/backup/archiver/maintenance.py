@@ -18,7 +18,7 @@ from raftkv import errors
 from raftkv.backup.archive.block_codec import with_trailer
 from raftkv.backup.archive.catalog import Span, Timeline
 from raftkv.backup.archive.epochs import time_ahead
-from raftkv.backup.archive.names import PROBE, ArchiveSegment, Verdict, format_time
+from raftkv.backup.archive.names import MICROSECONDS, PROBE, ArchiveSegment, Verdict, format_time
 from raftkv.backup.archiver import retention
 from raftkv.backup.archiver.access import ArchiveAccess
 from raftkv.backup.archiver.base_backups import BaseBackups
@@ -174,6 +174,7 @@ class ArchiveMaintenance:
             except Refused:
                 # Earlier checks say nothing about an archive that is gone.
                 status.intact = status.verified = None
+                status.oldest_revision = 0
             await asyncio.sleep(self._context.options.marker_seconds)
 
     def _backs_off(self, timeline: Timeline, failed_bases: int) -> bool:
@@ -191,9 +192,25 @@ class ArchiveMaintenance:
         status.intact = found.intact
         status.verified = None if found.verified is None else Checked(*found.verified.point)
         status.oldest_revision = 0 if found.span is None else found.span.first.revision
+        self._date_checks(timeline, found)
         for kind, message in found.problems.items():
             status.report(kind, message)
         return found
+
+    def _date_checks(self, timeline: Timeline, found: _Assessment) -> None:
+        """Publish the monotonic times of the last checks, so that no wrong clock hides a check that is overdue."""
+        status, now, monotonic = self._context.status, self._now(), self._context.environment.monotonic()
+        if found.intact is not None:
+            status.unchecked_since = monotonic - max(0, now.time_us - found.intact.time_us) / MICROSECONDS
+        elif status.unchecked_since is None:
+            status.unchecked_since = self._began
+        age_ms = now.elapsed_ms
+        if (verdict := found.verified) is not None:
+            # Any machine may have dated the verdict. It cannot be older than its base backup, or lie in the future.
+            age_ms -= min(base.elapsed_ms for base in timeline.base_backups if base.point.index == verdict.base)
+            if verdict.point.time_us <= now.time_us:
+                age_ms = min(age_ms, (now.time_us - verdict.point.time_us) // 1000)
+        status.unverified_since = monotonic - max(0, age_ms) / 1000
 
     def _assess(self, timeline: Timeline) -> _Assessment:
         context, now, spans = self._context, self._now(), timeline.intact().spans()

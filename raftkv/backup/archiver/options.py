@@ -78,4 +78,4 @@ class ArchiveEnvironment:
     rng: Random
     verify: Callable[[str, int], Awaitable[None]] | None = None
     """Runs a `Verification` of a timeline from the base backup at an index, without slowing the member down. It raises
-    `Damaged` after a failed verdict, and another `ArchiveError` without a verdict. None: the member has no key."""
+    `Damaged` after a failed verdict, and another `ArchiveError` without a verdict. None: the operator verifies."""

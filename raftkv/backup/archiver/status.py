@@ -84,6 +84,10 @@ class ArchiveStatus:
     """The newest restore point whose objects have all been read back with the right checksums."""
     verified: Checked | None = None
     """The newest restore point that was replayed, and has matched the hash of a majority of the voters."""
+    unchecked_since: float | None = None
+    """When `intact` was checked, or else when this member began to lead (monotonic seconds)."""
+    unverified_since: float | None = None
+    """When `verified` was checked, or else when the timeline began (monotonic seconds)."""
     oldest_revision: int = 0
     """The revision from which the archive has no known gap; 0: unknown."""
     failures: int = 0
@@ -111,6 +115,7 @@ class ArchiveStatus:
         """Forget what only a leader keeps up to date."""
         self.problems = {kind: message for kind, message in self.problems.items() if kind in ACCESS_PROBLEMS}
         self.intact = self.verified = None
+        self.unchecked_since = self.unverified_since = None
         self.oldest_revision = 0
 
     async def attempt(self, kind: Problem, work: Awaitable[object]) -> bool:

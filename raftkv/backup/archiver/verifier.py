@@ -11,6 +11,8 @@ from raftkv.backup.archiver.status import Problem
 
 REST = 10
 """Minimum pause after a verification, as a multiple of its duration. It is never longer than the check interval."""
+IDLE_REST_SECONDS = 30.0
+"""Limit of that pause instead of a shorter check interval, while the current revision is already verified."""
 
 
 class ArchiveVerifier:
@@ -22,7 +24,7 @@ class ArchiveVerifier:
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
         self._last_at = self._loop.time()
-        self._not_before = 0.0
+        self._not_before = self._rested_at = 0.0
         self._fruitless = 0
         """Number of verifications since the newest base backup was last found verified."""
         self.postpone()
@@ -40,7 +42,9 @@ class ArchiveVerifier:
             return
         if current := verified is not None and verified.base == newest:
             self._fruitless = 0
-        if now < self._not_before or (current and now - self._last_at < context.options.check_seconds):
+        resting = verified is not None and verified.point.revision == context.source.revision and now < self._rested_at
+        recent = resting or now - self._last_at < context.options.check_seconds
+        if now < self._not_before or (current and recent and Problem.REPLAY not in context.status.problems):
             return
         # Continue from the last verified base backup, so that every change is replayed once. After any trouble, prove
         # the newest one first. Older base backups may also be encrypted, if the recipients have changed.
@@ -65,7 +69,9 @@ class ArchiveVerifier:
 
         self._last_at = self._loop.time()
         await status.attempt(Problem.REPLAY, once())
-        pause = max(REST * (self._loop.time() - self._last_at), options.round_seconds * 2 ** min(self._fruitless, 6))
+        rest = REST * (self._loop.time() - self._last_at)
+        self._rested_at = self._loop.time() + min(rest, IDLE_REST_SECONDS)
+        pause = max(rest, options.round_seconds * 2 ** min(self._fruitless, 6))
         self._not_before = max(self._not_before, self._loop.time() + min(pause, options.check_seconds))
         self._fruitless += 1
         self._on_verdict()

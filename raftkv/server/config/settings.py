@@ -167,7 +167,8 @@ class Config:
     )
     backup_url: str = _setting(
         "",
-        "Archive every change continuously, to file:///PATH or s3://BUCKET/PREFIX. Use the same on all members.",
+        "Archive every change continuously, to file:///PATH or s3://BUCKET/PREFIX. Use the same on all members. "
+        "none: end an earlier backup on purpose.",
         group="Backup",
     )
     backup_interval_seconds: float = _setting(
@@ -177,6 +178,9 @@ class Config:
     )
     backup_check_interval_seconds: float = _setting(
         24 * 3600.0, "Time after which the leader checks the whole archive again.", shown="24h"
+    )
+    backup_verify: bool = _setting(
+        True, "Let the leader verify an unencrypted archive, by restoring it in its data directory."
     )
     backup_retention_seconds: float = _setting(
         7 * 24 * 3600.0, "How far back the archive can be restored.", shown="168h"
@@ -317,7 +321,7 @@ def check(config: Config) -> None:
         raise ConfigError("--backup-interval must be between 100ms and 1h")
     if config.backup_check_interval_seconds < 1:
         raise ConfigError("--backup-check-interval must be at least 1s; a day is 24h")
-    if config.backup_recipient and not config.backup_url:
+    if config.backup_recipient and config.backup_url in ("", "none"):
         raise ConfigError("--backup-recipient needs --backup-url")
     retention = config.auto_compaction_retention
     if not (retention.isascii() and retention.isdigit()):

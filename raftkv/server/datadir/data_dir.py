@@ -24,6 +24,8 @@ TOOK_PART = "took-part"
 
 A directory with only this file counts as empty.
 """
+VERIFICATION = "verification"
+"""Name of the directory in which a leader restores its archive to verify it. It never counts as data."""
 _FIXTURES = "fixtures"
 _IGNORED = frozenset({"lost+found"})
 """Entries of a newly created file system."""
@@ -92,6 +94,8 @@ class DataDir:
             self._acquire(shared=read_only)
             self._check_contents()
             if not read_only:
+                # A crash may have left a whole store there, whose space the member may need to start.
+                shutil.rmtree(os.path.join(self.path, VERIFICATION), ignore_errors=True)
                 self._try_to_write()
         except platforms.UnsupportedSystem as error:
             raise StartError(str(error)) from error
@@ -161,7 +165,7 @@ class DataDir:
             raise StartError(self._etcd_problem(also_ours=os.path.lexists(self.store)))
 
     def _check_contents(self) -> None:
-        names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART}
+        names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART, VERIFICATION}
         self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
         self.was_empty = not names
         if MEMBER in names:

@@ -1,17 +1,32 @@
 """The continuous backup of a member: its settings, its threads and its metrics."""
 
+import asyncio
+import contextlib
+import logging
+import os
 import random
 import time
 from collections.abc import Callable, Iterable
 from functools import partial
+from pathlib import Path
 
 from raftkv.backup.archive import ArchiveError, BlockEncoder, open_bucket
 from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOptions, Archiver
+from raftkv.backup.archiver.verifier_process import VerifierProcess
+from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.server.config import Config, StartError
-from raftkv.server.gateway.backup_metrics import archiver_metrics
+from raftkv.server.datadir.data_dir import VERIFICATION, member_directory
+from raftkv.server.gateway.backup_metrics import archiver_metrics, stopped_metrics
 from raftkv.server.member.resource_scope import ResourceScope
+
+logger = logging.getLogger(__name__)
+
+CHILD_EXIT_SECONDS = 1.0
+"""Longest wait for a cancelled verification when the member stops. A hung mount can keep its process from dying."""
+MARKER_SECONDS = 2.0
+"""Pause between two looks for a timeline marker, on a member without --backup-url."""
 
 
 class Backup:
@@ -23,7 +38,9 @@ class Backup:
         Raises:
             StartError: a setting is invalid, or needs an extra that is not installed.
         """
+        self._config = config
         self._scope = scope
+        self._directory = member_directory(os.path.abspath(config.data_dir))
         self._options = ArchiveOptions(
             retention_seconds=config.backup_retention_seconds,
             upload_seconds=config.backup_interval_seconds,
@@ -32,7 +49,7 @@ class Backup:
         self._metrics: Callable[[], Iterable[str]] = tuple
         flag = "--backup-url"
         try:
-            self._bucket = open_bucket(config.backup_url) if config.backup_url else None
+            self._bucket = open_bucket(config.backup_url) if config.backup_url not in ("", "none") else None
             flag = "--backup-recipient"
             self._encoder = BlockEncoder(config.backup_recipient)
         except ArchiveError as error:
@@ -43,8 +60,14 @@ class Backup:
 
         `thread` starts a worker thread with the given name.
         """
+        source = replica.components.archive_source
+        self._scope.closing.callback(self._forget_metrics)
         if self._bucket is None:
+            if not self._config.backup_url:
+                self._metrics = partial(stopped_metrics, source)
+                self._scope.task(_warn_if_stopped(source))
             return
+        verifies = self._config.backup_verify and not self._encoder.recipients
         environment = ArchiveEnvironment(
             upload_thread=thread("backup-upload"),
             maintenance_thread=thread("backup-maintenance"),
@@ -52,21 +75,59 @@ class Backup:
             now_us=lambda: time.time_ns() // 1000,
             monotonic=time.monotonic,
             rng=random.SystemRandom(),
+            verify=self._verifier(source, self._bucket.url, thread("backup-verify")).verify if verifies else None,
         )
-        context = ArchiveContext(
-            replica.components.archive_source, self._bucket, self._encoder, self._options, environment
-        )
+        # Errors are ignored here, because the archiver reports an archive that it cannot reach.
+        environment.maintenance_thread(partial(_warn_if_local, self._bucket.url, self._directory), lambda _: None)
+        context = ArchiveContext(source, self._bucket, self._encoder, self._options, environment)
         archiver = Archiver(context)
         self._metrics = partial(archiver_metrics, archiver, context)
         archiver.start()
 
         async def close() -> None:
-            self._metrics = tuple
             # Skip the final upload if the replica has failed, because its state may be wrong.
             await archiver.close(upload=not replica.fail_stop.failed.done())
 
         self._scope.closing.push_async_callback(close)
 
     def render(self) -> bytes:
-        """Return the metrics in Prometheus' text format 0.0.4; none without an archiver."""
+        """Return the metrics in Prometheus' text format 0.0.4; none if there has never been a backup."""
         return "".join(self._metrics()).encode()
+
+    def _forget_metrics(self) -> None:
+        self._metrics = tuple
+
+    def _verifier(self, source: ArchiveSource, url: str, thread: Blocking) -> VerifierProcess:
+        directory = os.path.join(self._directory, VERIFICATION)
+        verifier = VerifierProcess(source, url, directory, thread, self._options.check_bytes_per_second)
+
+        async def close() -> None:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(verifier.wait_idle(), CHILD_EXIT_SECONDS)
+
+        self._scope.closing.push_async_callback(close)
+        return verifier
+
+
+async def _warn_if_stopped(source: ArchiveSource) -> None:
+    """Warn once the state shows that the cluster has had an archive."""
+    # Poll, because a subscription would make every write of a cluster without a backup record its changes.
+    while not (url := source.marker.url):
+        await asyncio.sleep(MARKER_SECONDS)
+    logger.warning(
+        "this cluster's data has been archived to %s, but this member has no --backup-url, so it archives nothing. Set "
+        "that flag, or confirm that no backup is wanted with --backup-url none",
+        url,
+    )
+
+
+def _warn_if_local(url: str, data_directory: str) -> None:
+    """Warn if an archive is, or would be created, on the file system of the data. Blocks while a mount hangs."""
+    if url.startswith("file://"):
+        path = Path(url.removeprefix("file://"))
+        if (path if path.exists() else path.parent).stat().st_dev == os.stat(data_directory).st_dev:
+            logger.warning(
+                "the archive %s is on the same file system as this member's data, and would be lost with it: check "
+                "that its storage is mounted",
+                url,
+            )

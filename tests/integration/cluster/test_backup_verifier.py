@@ -1,0 +1,127 @@
+"""The child process that verifies the archive never outlives or endangers its member. Nor does a hung archive."""
+
+import contextlib
+import os
+import signal
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.backup.archive.names import LABEL
+from raftkv.testing import until
+from tests.integration.cluster.archives import metric
+from tests.integration.cluster.store_files import Failpoints
+from tests.support.processes import Cluster, Process, wait_log
+from tests.support.remedies import check_healthy, doctor, follower, write
+from tests.support.s3_server import CREDENTIALS
+from tests.support.small_disk import mounted
+
+PAUSED = "verification-create=delay(600)"
+"""Holds the child when it creates the first file of its store."""
+
+
+@pytest.fixture
+def sole(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(tmp_path, 1, "--backup-url", f"file://{tmp_path}/archive", "--backup-check-interval", "1s") as members:
+        yield members
+
+
+def scratch(member: Process) -> Path:
+    return member.data / "member/verification"
+
+
+def children(member: Process) -> list[Path]:
+    """Return the directories in /proc of the living processes that verify for a member."""
+    found = []
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            if bytes(scratch(member)) in Path(f"/proc/{pid}/cmdline").read_bytes():
+                found.append(Path(f"/proc/{pid}"))
+    return found
+
+
+def paused_child(member: Process) -> Path:
+    until(lambda: scratch(member).is_dir() and os.listdir(scratch(member)), "the child has begun its store")
+    (child,) = children(member)
+    return child
+
+
+def test_the_child_yields_to_its_member_and_ends_with_it(sole: Cluster) -> None:
+    member = sole.members[0]
+    failpoints = Failpoints(member)
+    failpoints.set(PAUSED)
+    sole.start()
+    write(sole)
+    wait_log(member, "is on the same file system")
+    child = paused_child(member)
+    assert (child / "oom_score_adj").read_text() == "1000\n"
+    for link in (child / "fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            target = os.readlink(link)
+            assert target.startswith(str(scratch(member))) or not target.startswith(("socket:", str(member.data)))
+
+    member.kill()
+    until(lambda: not children(member), "the child has died with its member")
+    (left,) = scratch(member).iterdir()
+    sole.start()
+    assert not left.exists()
+
+    paused_child(member)
+    failpoints.set("free-space=enospc")
+    wait_log(member, "the verification was stopped, because it needs 384 MiB of free disk space")
+    assert not children(member)
+    assert not scratch(member).exists()
+
+    failpoints.set("")
+    until(lambda: metric(member, "verified_revision") == 2, "the write is verified")
+    assert "verified (replayed and matched) up to revision 2" in doctor(sole.endpoints, "--observe=1s")["summary"]
+
+
+@pytest.mark.soak
+def test_a_killed_child_is_reported_and_a_former_leader_kills_its_own(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2, "--backup-url", f"file://{tmp_path}/archive", "--backup-check-interval", "1s") as two:
+        for member in two.members:
+            member.set_flag("--election-timeout", "50000")
+            Failpoints(member).set(PAUSED)
+        two.start()
+        first, second = two.leader(), follower(two)
+        os.kill(int(paused_child(first).name), signal.SIGKILL)
+        wait_log(first, "the verification was killed by signal 9")
+        paused_child(first)
+        with first.client() as client:
+            client.admin.move_leader(second.id)
+        until(lambda: not children(first) and not scratch(first).exists(), "the verification is cancelled")
+        paused_child(second)
+        second.stop()
+        until(lambda: not children(second), "the child has ended with its member")
+
+
+@pytest.mark.soak
+def test_an_archive_on_another_file_system_causes_no_warning(sole: Cluster, tmp_path: Path) -> None:
+    with mounted(tmp_path / "archive"):
+        sole.start()
+        wait_log(sole.members[0], "archived a base backup")
+        assert "same file system" not in sole.members[0].log()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("storage", ["directory", "s3"])
+def test_every_member_reports_a_hung_archive_and_still_stops(tmp_path: Path, storage: str) -> None:
+    # Opening a FIFO without a writer blocks, like any access to a hard NFS mount whose server is gone.
+    os.mkfifo(tmp_path / LABEL)
+    url = "s3://bucket/folder" if storage == "s3" else f"file://{tmp_path}"
+    with socket.create_server(("127.0.0.1", 0)) as silent, Cluster(tmp_path / "members", 2, "--backup-url", url) as two:
+        variables = {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{silent.getsockname()[1]}", **CREDENTIALS}
+        for member in two.members:
+            for name, value in variables.items():
+                member.set_variable(name, value)
+        two.start()
+        write(two)
+        for member in two.members:
+            wait_log(member, "the backup has a problem (unreachable)")
+        assert doctor(two.endpoints)["summary"].endswith("nothing is known to be restorable.")
+        check_healthy(two)
+        for member in two.members:
+            member.stop()
