@@ -110,13 +110,41 @@ class Remedy(Enum):
     )
     RAISE_ELECTION_TIMEOUT = "If there is none, raise --election-timeout on all members."
 
-    # Backups, certificates, and what could not be examined
+    # Backups
     OPEN_ARCHIVE = (
-        "Read the cause in the leader's log, and make --backup-url reachable and writable for every member. Archiving "
-        "then resumes by itself. A large first base backup may only need more time."
+        "Read the cause in the log. Every member must be able to reach --backup-url, and to read, write, list and "
+        "delete there. The backup then resumes by itself."
     )
     SAVE_SNAPSHOT = "Until then, save a snapshot:"
     SAME_BACKUP_FLAGS = "Give all members the same --backup-… flags, restarting one member at a time. Then verify:"
+    RESUME_BACKUP = "Restart the members with --backup-url, one at a time."
+    END_BACKUP = "If no backup is wanted, confirm that with --backup-url none."
+    SHARE_ARCHIVE = "Give all members the same storage: check the mount, or AWS_ENDPOINT_URL, of each."
+    CREATE_ARCHIVE = "Only if the archive or its label is really lost, create it again:"
+    MATCH_ARCHIVE = "Restart each of these members with the archive's URL and recipients, which its log names."
+    CHANGE_ARCHIVE = (
+        "If the change is intended, make it on all members, and run the `raftctl backup init` command in that log."
+    )
+    REPLACE_OBJECTS = (
+        "The leader takes a new base backup if the newest changes need one. Replace each damaged object with an intact "
+        "copy, or delete it. See what can be restored:"
+    )
+    VERIFY_NEWEST = "Wait for the new base backup that the leader takes, and verify that one:"
+    ROOM_TO_VERIFY = "If its log asks for disk space or memory, provide that. It tries again by itself."
+    VERIFY_ELSEWHERE = "Otherwise set --backup-verify=false, and verify on another machine:"
+    VERIFY_REGULARLY = "Verify it once in each check interval, with permission to write the result to the archive:"
+    OWN_ARCHIVE = "Stop the other cluster, or give it a --backup-url of its own. See which one it is:"
+    RESTORE_TIMELINE = (
+        "If this cluster has lost that data, stop its members, move their data away, and start them with "
+        "--restore-from and --restore-timeline."
+    )
+    PRUNE_TIMELINE = "If nobody needs it, delete it with `raftctl backup prune URL --timeline ID`. Find its ID:"
+    SET_CLOCKS = (
+        "Synchronise the clocks of all members. Changes that have a wrong time keep it until they expire, so restore "
+        "those by revision."
+    )
+
+    # Certificates, and what could not be examined
     RENEW_MEMBER = (
         "Issue a new one and replace the file. Members load their own certificates without a restart. Verify:"
     )

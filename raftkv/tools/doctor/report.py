@@ -59,7 +59,7 @@ class Report:
     tolerated_failures: int | None
     """Number of further voters that may fail; None: there is no quorum, or no member list."""
     backup_age_seconds: float | None
-    """Age of the oldest change that is not archived yet; 0: all are. None: no serving member has `--backup-url`."""
+    """Age of the oldest change that is not uploaded yet; 0: all are. None: no backup is known to exist."""
     observed_seconds: float
     members: list[MemberReport]
     findings: list[Finding]

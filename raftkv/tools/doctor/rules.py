@@ -63,7 +63,11 @@ RULES = (
     speed.elections,
     data.compaction,
     backups.members_without_backup,
+    backups.stopped_backup,
+    backups.different_flags,
+    backups.problems,
     backups.old_backup,
+    backups.overdue_checks,
     certificates,
     repairs.damaged_stores,
     availability.membership,
@@ -93,16 +97,15 @@ def judge(facts: Facts) -> Report:
         failures = plural(tolerated, f"{more}failure") if tolerated else f"no {more}failures"
         verb = "works" if working == 1 else "work"
         summary += f" {working} of {plural(len(voters), 'voter')} {verb}, and the cluster tolerates {failures}."
-    age = backups.age_seconds(facts)
-    if age is not None:
-        summary += f" The backup is {duration(age)} old." if age else " The backup has every change."
+    if backup := backups.summary(facts):
+        summary += f" {backup}"
     return Report(
         "healthy" if not problems else "critical" if problems[0].severity == "critical" else "warning",
         summary,
         len(voters),
         working,
         tolerated,
-        age,
+        backups.age_seconds(facts),
         facts.seconds,
         [_member(facts, one, problems) for one in facts.members],
         findings,
