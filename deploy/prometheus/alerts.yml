@@ -143,9 +143,9 @@ groups:
       - alert: RaftkvBackupOld
         expr: |
           max by (job) (
-            raftkv_backup_age_seconds{job=~".*raftkv.*"}
+            raftkv_backup_age_seconds{job=~".*raftkv.*"} > 60 + raftkv_backup_interval_seconds{job=~".*raftkv.*"}
             unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
-          ) > 60
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -156,11 +156,37 @@ groups:
         expr: |
           count by (job) (raftkv_backup_age_seconds{job=~".*raftkv.*"})
           < count by (job) (etcd_server_id{job=~".*raftkv.*"})
+          or count by (job) (raftkv_backup_stopped{job=~".*raftkv.*", timeline!=""} == 1)
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Only some members of {{ $labels.job }} have --backup-url."
+          summary: "{{ $labels.job }} has had a backup, but some or all members lack --backup-url."
           runbook: docs/guides/runbook.md#backup-behind
+
+      - alert: RaftkvBackupProblem
+        expr: |
+          max by (job, kind) (
+            raftkv_backup_problem{job=~".*raftkv.*"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          ) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.job }} has the problem {{ $labels.kind }}."
+          runbook: docs/guides/runbook.md#backup-problem
+
+      - alert: RaftkvBackupUnchecked
+        expr: |
+          max by (job, check) (
+            raftkv_backup_unchecked_seconds{job=~".*raftkv.*"}
+            > ignoring (check) group_left 600 + 2 * raftkv_backup_check_interval_seconds{job=~".*raftkv.*"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.job }} was not found {{ $labels.check }} for {{ $value | humanizeDuration }}."
+          runbook: docs/guides/runbook.md#backup-unchecked
 
       - alert: RaftkvClientsRefused
         expr: |

@@ -195,6 +195,8 @@ tests:
       - {series: 'etcd_debugging_server_alarms{job="raftkv", instance="a", server_id="1", alarm_type="NOSPACE"}', values: 1x9}
       - {series: 'etcd_debugging_server_alarms{job="raftkv", instance="a", server_id="1", alarm_type="CORRUPT"}', values: 1x9}
       - {series: 'raftkv_backup_age_seconds{job="raftkv", instance="a"}', values: 70+60x9}
+      - {series: 'raftkv_backup_interval_seconds{job="raftkv", instance="a"}', values: 0.5x9}
+      - {series: 'raftkv_backup_problem{job="raftkv", instance="a", kind="upload"}', values: 1x9}
     promql_expr_test:
       - expr: *firing
         eval_time: 8m
@@ -271,6 +273,7 @@ tests:
     input_series:
       - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
       - {series: 'raftkv_backup_age_seconds{job="raftkv", instance="a"}', values: 3x9 70+60x10}
+      - {series: 'raftkv_backup_interval_seconds{job="raftkv", instance="a"}', values: 0.5x20}
       - {series: 'etcd_server_id{job="raftkv", instance="a"}', values: 1x20}
     promql_expr_test:
       - expr: *firing
@@ -297,6 +300,68 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="RaftkvBackupPartial"}', value: 1}
+
+  - name: changes may wait for a long --backup-interval
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_backup_age_seconds{job="raftkv", instance="a"}', values: 0+60x30}
+      - {series: 'raftkv_backup_interval_seconds{job="raftkv", instance="a"}', values: 600x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 16m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="RaftkvBackupOld"}', value: 1}
+
+  - name: a cluster loses --backup-url, and a restored copy has never had it
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_backup_stopped{job="raftkv", instance="a", timeline="1"}', values: 0x4 1x20}
+      - {series: 'raftkv_backup_stopped{job="raftkv-2", instance="b"}', values: 1x25}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 19m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="RaftkvBackupPartial"}', value: 1}
+
+  - name: a brief problem of the backup is quiet, one that outlasts its leader is not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_backup_problem{job="raftkv", instance="a", kind="upload"}', values: 0 1 1 0x9}
+      - {series: 'raftkv_backup_problem{job="raftkv", instance="a", kind="deletion"}', values: 0 0 1 0x9}
+      - {series: 'raftkv_backup_problem{job="raftkv", instance="b", kind="deletion"}', values: 0 0 0 1x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="RaftkvBackupProblem"}', value: 1}
+
+  - name: checksums are checked, but nobody verifies
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_backup_check_interval_seconds{job="raftkv", instance="a"}', values: 300x40}
+      - {series: 'raftkv_backup_unchecked_seconds{job="raftkv", instance="a", check="intact"}', values: 300x40}
+      - {series: 'raftkv_backup_unchecked_seconds{job="raftkv", instance="a", check="verified"}', values: 0+60x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 35m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 36m
+        exp_samples:
+          - {labels: '{alertname="RaftkvBackupUnchecked"}', value: 1}
 
   - name: one burst of refusals is quiet, lasting ones are not
     interval: 1m

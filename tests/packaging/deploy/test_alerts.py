@@ -101,9 +101,10 @@ def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
             return
         assert firing() == set(wanted)
 
-    (tmp_path / "archive").mkdir()
+    # A verification depends on the free memory of this machine, and would take its processor time.
+    backup = "--backup-url", f"file://{tmp_path}/archive", "--backup-verify=false"
     with (
-        cluster(tmp_path / "members", 3, *STABLE_LEADER, "--backup-url", f"file://{tmp_path}/archive") as members,
+        cluster(tmp_path / "members", 3, *STABLE_LEADER, *backup) as members,
         prometheus(tmp_path, [member.endpoint for member in members.members]) as query,
     ):
         leader = members.leader()
@@ -112,6 +113,7 @@ def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
             client.put("key", "value")
             # Rates need two samples.
             until(lambda: len(query("count_over_time(etcd_server_id[5m]) > 2")) == 3, "rates exist", pause=0.2)
+            until(lambda: query("raftkv_backup_intact_revision > 0"), "the archive is checked", pause=0.2)
             expect()
 
             for kind in ("NOSPACE", "CORRUPT"):
