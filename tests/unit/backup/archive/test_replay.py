@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Target, export, replay, verify
+from raftkv.backup.archive.block_codec import checked_blocks, with_trailer
 from raftkv.backup.archive.names import ArchiveSegment
-from raftkv.backup.archiver.maintenance import merge
 from raftkv.backup.snapshot import examine
 from raftkv.pb import archive_pb2
 from raftkv.store.lease import stored_leases
 from tests.support.replica.alone import in_virtual_time
-from tests.unit.backup.archive.world import World, keys_of
+from tests.unit.backup.archive.world import MemoryBucket, World, keys_of
 
 HOUR_US = 3_600_000_000
 
@@ -27,10 +27,16 @@ def holding(world: World, revision: int) -> ArchiveSegment:
     return next(changes for changes in world.timeline.changes if changes.last.revision >= revision)
 
 
-def rewritten(data: bytes, change: Callable[[archive_pb2.ArchivedChanges], None]) -> bytes:
-    (block,) = map(archive_pb2.ArchivedChanges.FromString, BlockDecoder().decode("", data))
+def rewritten(world: World, name: str, change: Callable[[archive_pb2.ArchivedChanges], None]) -> bytes:
+    (block,) = map(archive_pb2.ArchivedChanges.FromString, BlockDecoder().decode(name, world.bucket.objects[name]))
     change(block)
-    return BlockEncoder().encode(block.SerializeToString())
+    return BlockEncoder().encode_object(name, [block.SerializeToString()])
+
+
+def merge(bucket: MemoryBucket, run: list[ArchiveSegment]) -> None:
+    name = run[-1]._replace(first=run[0].first).name
+    blocks = [checked_blocks(one.name, bucket.objects.pop(one.name)) for one in run]
+    bucket.objects[name] = with_trailer(name, b"".join(blocks))
 
 
 def change_value(block: archive_pb2.ArchivedChanges) -> None:
@@ -83,10 +89,10 @@ async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(
         revision, time_us = world.store.revision, world.now_us()
         await world.write(2, pause=1)
         helped = holding(world, 3)
-        data = rewritten(world.bucket.objects[helped.name], delay)
+        data = checked_blocks(helped.name, rewritten(world, helped.name, delay))
         merge(world.bucket, [one for one in world.timeline.changes if helped.first <= one.first][:4])
-        late = helped._replace(last=helped.last._replace(time_us=helped.last.time_us + HOUR_US))
-        world.bucket.objects[late.name] = data
+        late = helped._replace(epoch_us=0, last=helped.last._replace(time_us=helped.last.time_us + HOUR_US))
+        world.bucket.objects[late.name] = with_trailer(late.name, data)
         with world.restored(time_us=time_us - 1) as found:
             assert found.point.revision == revision
         flip(world, holding(world, revision).name)
@@ -116,8 +122,7 @@ def remove(world: World, name: str) -> None:
 
 
 def flip(world: World, name: str) -> None:
-    data = world.bucket.objects[name]
-    world.bucket.objects[name] = data[:-3] + bytes([data[-3] ^ 1]) + data[-2:]
+    world.bucket.flip(name)
 
 
 def exchange(world: World, name: str) -> None:
@@ -125,11 +130,11 @@ def exchange(world: World, name: str) -> None:
 
 
 def alienate(world: World, name: str) -> None:
-    world.bucket.objects[name] = rewritten(world.bucket.objects[name], lambda one: setattr(one, "timeline", "0" * 16))
+    world.bucket.objects[name] = rewritten(world, name, lambda one: setattr(one, "timeline", "0" * 16))
 
 
 def shorten(world: World, name: str) -> None:
-    world.bucket.objects[name] = rewritten(world.bucket.objects[name], lambda one: one.entries.pop() and None)
+    world.bucket.objects[name] = rewritten(world, name, lambda one: one.entries.pop() and None)
 
 
 @pytest.mark.parametrize("fault", [remove, flip, exchange, alienate, shorten])
@@ -172,7 +177,7 @@ async def test_objects_that_contradict_each_other_are_refused(tmp_path: Path) ->
         world.bucket.fail()
         await asyncio.sleep(10)
         name = holding(world, 2).name
-        world.bucket.objects[name] = rewritten(world.bucket.objects[name], change_value)
+        world.bucket.objects[name] = rewritten(world, name, change_value)
         with pytest.raises(ArchiveError, match="contradicts another object"):
             world.check_restores()
 
@@ -188,8 +193,8 @@ async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
     async with World(tmp_path, base_backup_seconds=50, **options) as world:
         await world.write(4, pause=10)
         name = holding(world, 3).name
-        world.bucket.objects[name] = rewritten(world.bucket.objects[name], change_value)
-        world.bucket.fail("get")
+        world.bucket.objects[name] = rewritten(world, name, change_value)
+        world.bucket.fail("get", on="-changes-")
         await asyncio.sleep(20)
         await world.write(1, pause=5)
         world.bucket.fail()
@@ -197,8 +202,9 @@ async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
             verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
 
 
+@pytest.mark.parametrize("by_time", [False, True])
 @in_virtual_time
-async def test_objects_may_be_merged_during_a_restore(tmp_path: Path) -> None:
+async def test_objects_may_be_merged_during_a_restore(tmp_path: Path, by_time: bool) -> None:
     async with World(tmp_path) as world:
         await world.write(10)
         run, trigger = world.timeline.changes, holding(world, 6).name
@@ -209,17 +215,18 @@ async def test_objects_may_be_merged_during_a_restore(tmp_path: Path) -> None:
                 merge(world.bucket, run)
 
         world.bucket.fault = merge_once
-        world.check_restores()
+        with world.restored(time_us=holding(world, 6).last.time_us - 1 if by_time else None) as found:
+            assert found.point.revision in ((5, 6) if by_time else (11,))
         assert len(world.timeline.changes) == 1
 
 
 @in_virtual_time
 async def test_the_bump_exceeds_all_that_clients_have_seen(tmp_path: Path) -> None:
-    """Even if the exporting machine's clock is far behind that of the cluster."""
+    """It stays within the 14 digits of Lua, whatever the cluster's clock shows."""
     world = World(tmp_path)
     world.offset_us = 10**15
     async with world:
         await world.write(10)
         exported = export(world.bucket, BlockDecoder(), Target(revision=4), str(tmp_path / "file"))
         assert examine(str(tmp_path / "file")).revision == 4
-        assert 4 + exported.bump_revision >= world.timeline.end.time_us
+        assert 4 + exported.bump_revision in range(world.store.revision + 10**9, 10**14)

@@ -7,7 +7,7 @@ import shutil
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Catalog, Target
 from raftkv.backup.archive.catalog import Timeline
@@ -16,6 +16,8 @@ from raftkv.backup.archive.replay import Replay, restore
 from raftkv.backup.archive.verifying import Verification
 from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOptions, Archiver, ArchiveStatus, Problem
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.pb.peer_pb2 import ArchiverDescription
+from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.state.membership import Membership
 from raftkv.server.assembly import assemble
@@ -28,6 +30,7 @@ from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
 
 EPOCH_US = 1_800_000_000_000_000
+DAY_US = 86_400_000_000
 
 
 class MemoryBucket:
@@ -60,19 +63,49 @@ class MemoryBucket:
         names = sorted(name for name in self.objects if name.startswith(prefix) and name > after)
         return {name: len(self.objects[name]) for name in names}
 
-    def fail(self, *operations: str) -> None:
-        """Let these operations fail from now on, and no others."""
+    def fail(self, *operations: str, on: str = "") -> None:
+        """Let these operations fail from now on for names that contain `on`, and no others."""
 
         def fault(operation: str, name: str) -> None:
-            if operation in operations:
+            if operation in operations and on in name:
                 raise ArchiveError(f"cannot {operation}")
 
         self.fault = fault
+
+    def record(self, wanted: str, on: str = "") -> Sequence[float]:
+        """Return a growing list with the loop time of each such operation on a name that contains `on`."""
+        times = []
+
+        def fault(operation: str, name: str) -> None:
+            if operation == wanted and on in name:
+                times.append(asyncio.get_running_loop().time())
+
+        self.fault = fault
+        return times
 
     def flip(self, name: str) -> None:
         """Flip a bit in the first block of an object."""
         data = self.objects[name]
         self.objects[name] = data[:20] + bytes([data[20] ^ 1]) + data[21:]
+
+
+def true_time_us() -> int:
+    return EPOCH_US + round(asyncio.get_running_loop().time() * 1e6)
+
+
+class _WithPeers:
+    """An `ArchiveSource` with imaginary voters, whose clocks are right."""
+
+    def __init__(self, source: ArchiveSource, peers: dict[int, list[str] | None]) -> None:
+        self._source = source
+        self.other_voters = peers
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._source, name)
+
+    async def ask(self, member: int, seconds: float) -> ArchiverDescription | None:
+        recipients = self.other_voters[member]
+        return None if recipients is None else ArchiverDescription(time_us=true_time_us(), recipients=recipients)
 
 
 class World:
@@ -82,6 +115,8 @@ class World:
         self.data = directory / "data"
         self.bucket = MemoryBucket()
         self.options = ArchiveOptions(**{"retention_seconds": 1e6, **options})
+        self.peers: dict[int, list[str] | None] = {}
+        """The recipients of the other voters that the archiver sees; None: that one does not respond."""
         self.encoder = BlockEncoder()
         self.verify: Callable[[str, int], Awaitable[None]] | None = None
         """The member's means to verify its archive, such as `replay`."""
@@ -92,7 +127,7 @@ class World:
         self._rng = random.Random(1)
 
     def now_us(self) -> int:
-        return EPOCH_US + round(asyncio.get_running_loop().time() * 1e6) + self.offset_us
+        return true_time_us() + self.offset_us
 
     async def start(self, seconds: float = 5.1) -> None:
         """Start the member, and wait. The default suffices for a base backup, and ends between two uploads."""
@@ -119,8 +154,9 @@ class World:
             rng=self._rng,
             verify=self.verify,
         )
-        self.source = self.replica.components.archive_source
-        self.archiver = Archiver(ArchiveContext(self.source, self.bucket, self.encoder, self.options, own))
+        self.source = cast(ArchiveSource, _WithPeers(self.replica.components.archive_source, self.peers))
+        self.context = ArchiveContext(self.source, self.bucket, self.encoder, self.options, own)
+        self.archiver = Archiver(self.context)
         self.archiver.start()
         self.replica.start()
         await asyncio.sleep(seconds)
@@ -130,6 +166,10 @@ class World:
         await self.archiver.close(upload=upload)
         self._wal.close()
         self.store.backend.close()
+
+    async def restart(self, seconds: float = 5.1) -> None:
+        await self.stop()
+        await self.start(seconds)
 
     async def __aenter__(self) -> "World":
         await self.start()

@@ -217,7 +217,7 @@ async def test_an_archive_is_restored_only_up_to_a_cluster_version_that_is_too_n
             world.check_restores()
         world.check_restores(3)
         cluster_version.SUPPORTED_VERSION = 2
-        world.bucket.objects.clear()
+        world.bucket.delete([*world.timeline.sizes])
         await asyncio.sleep(120)
         world.check_restores()
         roll_back()
