@@ -22,6 +22,8 @@ AHEAD_US = 5 * MICROSECONDS
 OUTWEIGHS = 10
 """Factor by which an epoch must be longer than all that contradict it. A few seconds with a wrong clock should not
 make the times of a whole week unusable."""
+UNRECORDED_US = 35 * MICROSECONDS
+"""Time for which a clock may have run before or after its epoch without an entry. An idle cluster has one in 30 s."""
 
 
 class InexactTime(ArchiveError):
@@ -35,7 +37,7 @@ class Epoch(NamedTuple):
 
     @property
     def start_us(self) -> int:
-        """Time of its first entry, which may have expired (Unix microseconds)."""
+        """A time at or before its first entry, which may have expired (Unix microseconds)."""
         return self.segments[0].epoch_us
 
     @property
@@ -71,14 +73,16 @@ def choose_epoch(timeline: Timeline, time_us: int, now_us: int) -> Epoch:
     """
     epochs = epochs_of(timeline)
     found, *others = (epoch for epoch in epochs if epoch.holds(time_us))
-    if others:
+    place = epochs.index(found)
+    set_back = [epoch for epoch in epochs[:place] if epoch.end_us > found.start_us + MICROSECONDS]
+    set_back += [epoch for epoch in epochs[place + 1 :] if found.end_us > epoch.start_us + MICROSECONDS]
+    if others or any(epoch.start_us - UNRECORDED_US <= time_us <= epoch.end_us + UNRECORDED_US for epoch in set_back):
         raise InexactTime("the cluster's clock has shown that time more than once")
     if found.end_us > now_us + AHEAD_US:
         raise InexactTime(
             f"the cluster's clock went on to {format_time(found.end_us)}, which is in the future, so that clock or "
             "this machine's is wrong"
         )
-    place = epochs.index(found)
     # An epoch that lies in the future is known to be wrong, and so casts no doubt on another.
     contradicting = [epoch for epoch in epochs[:place] if time_us < epoch.end_us <= now_us + AHEAD_US]
     contradicting += [epoch for epoch in epochs[place + 1 :] if epoch.start_us < time_us]

@@ -42,6 +42,7 @@ class ArchiveClock:
         self._context = context
         self._last: _Reading | None = None
         self._time_us = self._epoch_us = 0
+        self._stamped_at = context.environment.monotonic()
         self._confirmed: deque[int] = deque(maxlen=KEPT_EPOCHS)
         self._compared_at = -math.inf
 
@@ -54,16 +55,24 @@ class ArchiveClock:
         self._last = None
 
     def stamp(self) -> tuple[int, int]:
-        """Return the time and the start of its epoch (Unix microseconds). Times increase within an epoch."""
+        """Return the time of an entry and the start of its epoch (Unix microseconds). Times increase within an
+        epoch."""
+        epoch_us, self._stamped_at = self._read(), self._context.environment.monotonic()
+        return self._time_us, epoch_us
+
+    def _read(self) -> int:
+        """Read both clocks, and return the start of the current epoch."""
         monotonic = self._context.environment.monotonic
         last, now = self._last, _Reading(monotonic(), self.now_us(), monotonic())
-        self._last = now
-        if last is None or _has_stepped(last, now):
-            self._time_us = self._epoch_us = now.wall_us
+        self._last, step = now, 0.0 if last is None else _step_seconds(last, now)
+        if last is None or step:
+            # The clock may have been set back right after the last entry. Overlapping epochs tell a reader so.
+            unseen_us = int((now.after - self._stamped_at) * MICROSECONDS) if step < 0 else 0
+            self._time_us, self._epoch_us = now.wall_us, max(1, now.wall_us - unseen_us)
             self._compared_at = -math.inf
         else:
             self._time_us = max(now.wall_us, self._time_us + 1)
-        return self._time_us, self._epoch_us
+        return self._epoch_us
 
     def is_confirmed(self, epoch_us: int) -> bool:
         """Return whether a majority agreed with the clock of an epoch at the last comparison."""
@@ -71,7 +80,7 @@ class ArchiveClock:
 
     async def compare(self) -> None:
         """Compare the clock with those of the other voters, unless that was done recently in this epoch."""
-        context, (_, epoch_us) = self._context, self.stamp()
+        context, epoch_us = self._context, self._read()
         if context.environment.monotonic() - self._compared_at < context.options.access_seconds:
             return
         voters = context.source.other_voters
@@ -79,7 +88,7 @@ class ArchiveClock:
         differing = [lead for lead in leads if abs(lead) > SKEW_SECONDS]
         agreed = 2 * (1 + len(leads) - len(differing)) > 1 + len(voters)
         # Silence proves nothing, and neither does a comparison during which the clock was set.
-        if self.stamp()[1] != epoch_us or not (agreed or differing):
+        if self._read() != epoch_us or not (agreed or differing):
             return
         self._compared_at = context.environment.monotonic()
         if epoch_us in self._confirmed:
@@ -104,13 +113,13 @@ class ArchiveClock:
         return (min(max(answer.time_us, sent_us), received_us) - answer.time_us) / MICROSECONDS
 
 
-def _has_stepped(last: _Reading, now: _Reading) -> bool:
-    """Return whether the wall clock was set between two readings, and log that."""
+def _step_seconds(last: _Reading, now: _Reading) -> float:
+    """Return by how much the wall clock was set between two readings, and log it; 0: it was not."""
     passed, least, most = (now.wall_us - last.wall_us) / MICROSECONDS, now.before - last.after, now.after - last.before
     slack = STEP_SECONDS + DRIFT * most
     if least - slack <= passed <= most + slack:
-        return False
+        return 0.0
     logger.warning(
         "the clock has jumped by %+.1f s; changes around this moment are restored by revision", passed - most
     )
-    return True
+    return passed - most
