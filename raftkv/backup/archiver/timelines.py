@@ -42,7 +42,7 @@ class TimelineSurvey:
         catalog = Catalog.read(bucket, "" if whole else own)
         if whole:
             self._survey({one.id: one for one in catalog.timelines.values() if one.id != own and one.end.index})
-        self._update_manifest(members)
+        self._update_manifest(members, is_new=not catalog.timeline(own).base_backups)
         self._rounds += 1
         return catalog.timeline(own)
 
@@ -55,14 +55,15 @@ class TimelineSurvey:
             if one.end.index > self._ends.get(one.id, 0):
                 self._ends[one.id], self._grew_at[one.id] = one.end.index, self._surveyed_at
 
-    def _update_manifest(self, members: list[str]) -> None:
+    def _update_manifest(self, members: list[str], *, is_new: bool) -> None:
         context, own, ancestry = self._context, self._marker.timeline, self._marker.ancestry
         stored = read_manifests(context.bucket, [own]).get(own)
         if (known := self._manifests.get(own) if stored is None else stored) is not None:
             supersedes = dict(known.supersedes)
         else:
+            # If the manifest was lost, a related timeline may have grown since, or may even have replaced this one.
             related = [one for one in self._others.values() if root_of(one.id, self._manifests) == ancestry.root]
-            supersedes = {one.id: one.end.index for one in related if ancestry.restored}
+            supersedes = {one.id: one.end.index for one in related if ancestry.restored and is_new}
         manifest = self._manifests[own] = TimelineManifest(
             cluster_id=context.source.cluster_id,
             members=members,
