@@ -11,10 +11,11 @@ On every member:
     options       limits, threads and clocks; `context` hands them to all parts
 
 On the leader:
-    maintenance   one round a minute: lists the archive, deletes and merges, and calls the four below
+    maintenance   one round a minute: lists the archive, deletes and merges, and calls those below
     timelines     writes the manifest, and reports other writers
     base_backups  uploads a copy of the store
     scrubber      reads objects back, and checks their checksums
+    losses        notices objects that vanish before they expire
     verifier      has the archive replayed and compared with the cluster's hashes
                   (a real member runs `verifier_main` for that, in a `verifier_process`)
     retention     the policy: what is due, what expires, and what is merged

@@ -8,7 +8,7 @@ cluster's archive is. A member uploads nothing unless its own flags agree with t
 import asyncio
 import contextlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from raftkv.backup.archive.catalog import Catalog
@@ -22,7 +22,7 @@ from raftkv.pb.log_pb2 import TimelineMarker
 logger = logging.getLogger(__name__)
 
 READS_PER_PROBE = 40
-"""Reads of the label between two probes. S3 charges over ten times as much for a probe's write and listing."""
+"""Most reads of the label between two probes. S3 charges over ten times as much for a probe's write and listing."""
 ASK_SECONDS = 2.0
 """Time that the other voters have to tell their recipients, before the archive is created."""
 HUNG_SECONDS = 20.0
@@ -34,6 +34,8 @@ class ArchiveAccess:
     """Decides whether this member may write to the archive, and reports why not."""
 
     def __init__(self, context: ArchiveContext) -> None:
+        self.on_refusal: Callable[[], None] = lambda: None
+        """Called whenever a proof finds that this member must not write."""
         self._context = context
         self._granted = False
         self._founding: Refusal | None = None
@@ -53,15 +55,14 @@ class ArchiveAccess:
 
     async def run(self) -> None:
         """Repeat the proof until cancelled."""
-        status, reads = self._context.status, 0
+        status, options, reads = self._context.status, self._context.options, 0
+        per_probe = max(1, min(READS_PER_PROBE, options.check_seconds // options.access_seconds))
         while True:
             self._changed.clear()
-            passed = await status.attempt(
-                Problem.UNREACHABLE, self._prove_or_report(probe=reads % READS_PER_PROBE == 0)
-            )
+            passed = await status.attempt(Problem.UNREACHABLE, self._prove_or_report(probe=reads % per_probe == 0))
             reads = reads + 1 if passed and self._granted and Problem.UNSHARED not in status.problems else 0
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._context.options.access_seconds):
+                async with asyncio.timeout(options.access_seconds):
                     await self._changed.wait()
                     reads = 0
 
@@ -121,6 +122,8 @@ class ArchiveAccess:
         self._granted = exists and refusal is None
         for kind in (Problem.MISSING, Problem.URL, Problem.RECIPIENTS):
             self._context.status.report(kind, refusal[1] if refusal and refusal[0] is kind else None)
+        if refusal is not None:
+            self.on_refusal()
 
     def _is_elsewhere(self, marker: TimelineMarker) -> bool:
         return bool(marker.timeline) and marker.url != self._context.bucket.url

@@ -302,7 +302,9 @@ class Archiver:
         return [*takewhile(lambda entry: entry.changes.term <= term, entries)]
 
     async def _keep_marking(self, first: TimelineMarker, maintenance: ArchiveMaintenance) -> None:
-        options, marked_at, marked = self._options, self._loop.time(), (self._writes, maintenance.exposed_at)
+        options, marked_at = self._options, self._loop.time()
+        # The first marker comes early even without writes, so that short terms count towards the retention too.
+        marked: tuple[int, float | None] | None = None
         while True:
             await asyncio.sleep(options.marker_seconds / 4)
             # A state hash is uploaded with the next log entry, and markers are the only entries of an idle cluster.
@@ -324,7 +326,7 @@ class Archiver:
                 try:
                     await self._source.put_marker(marker)
                 except StatusError:
-                    marked = (-1, None)
+                    marked = None
 
     async def _keep_hashing(self, term: int) -> None:
         """Record a state hash after each base backup, and from time to time while there are writes."""

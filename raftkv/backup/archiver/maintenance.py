@@ -11,19 +11,21 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from itertools import islice, takewhile
+from itertools import islice
 from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.backup.archive.block_codec import with_trailer
 from raftkv.backup.archive.catalog import Span, Timeline
 from raftkv.backup.archive.epochs import time_ahead
+from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.names import MICROSECONDS, PROBE, ArchiveSegment, Verdict, format_time
 from raftkv.backup.archiver import retention
 from raftkv.backup.archiver.access import ArchiveAccess
 from raftkv.backup.archiver.base_backups import BaseBackups
 from raftkv.backup.archiver.clock import ArchiveClock
 from raftkv.backup.archiver.context import ArchiveContext
+from raftkv.backup.archiver.losses import Losses
 from raftkv.backup.archiver.scrubber import ArchiveScrubber
 from raftkv.backup.archiver.status import Checked, Problem, Refused
 from raftkv.backup.archiver.timelines import TimelineSurvey
@@ -41,11 +43,11 @@ class _Assessment(NamedTuple):
     end: int
     """The highest index in the name of an object."""
     span: Span | None
-    """The newest span without known damage."""
+    """The span without known damage that holds the last upload, or else the newest one."""
     due: bool
-    """Whether the newest base backup is old, or encrypted for other recipients."""
-    failed_bases: int
-    """Number of base backups since the last one that has not failed a check."""
+    """Whether the newest base backup is old, has failed, or is encrypted for other recipients."""
+    backs_off: bool
+    """Whether the next base backup has to wait, even if it is needed."""
     intact: Checked | None
     verified: Verdict | None
     problems: dict[Problem, str | None]
@@ -86,6 +88,7 @@ class ArchiveMaintenance:
         self._survey = TimelineSurvey(context)
         self._base_backups = BaseBackups(context, access, self._now)
         self._scrubber = ArchiveScrubber(context)
+        self._losses = Losses(context.options)
         self._verifier = ArchiveVerifier(context, self._wanted.set)
         self._hurried = 0
         """Number of consecutive rounds that have asked for the next one to begin early."""
@@ -111,6 +114,7 @@ class ArchiveMaintenance:
     async def run(self) -> None:
         """Work until cancelled. Return only if another history turns out to write to this timeline."""
         status, interval = self._context.status, self._context.options.round_seconds
+        self._access.on_refusal = self._wanted.set
         with contextlib.closing(self._verifier):
             while True:
                 due = self._loop.time() + interval
@@ -131,7 +135,7 @@ class ArchiveMaintenance:
         await self._require_access()
         self._wanted.clear()
         uploaded = self._uploaded()
-        timeline = await context.for_maintenance(partial(self._survey.read, source.member_names))
+        timeline = await context.for_maintenance(partial(self._list, source.member_names))
         found = await self._report(timeline)
         if found.end > source.index:
             # This member has not applied these entries. So they come from a later leader, or from a copy of this
@@ -144,8 +148,13 @@ class ArchiveMaintenance:
             self.exposed_at = None
         # Delete before uploading, because the archive may be full.
         can_delete = await status.attempt(Problem.DELETION, self._delete_obsolete(timeline))
-        if (not covered or found.due or found.failed_bases) and not self._backs_off(timeline, found.failed_bases):
-            await self._base_backups.take(timeline.id)
+        if (not covered or found.due) and not found.backs_off:
+            try:
+                await self._base_backups.take(timeline.id)
+            except ArchiveError:
+                # Nothing expires before it has been checked, so a full archive would otherwise stay full.
+                await self._scrub(timeline)
+                raise
             self._verifier.postpone()
             self._wanted.set()
             return True
@@ -153,15 +162,25 @@ class ArchiveMaintenance:
         # A merge whose inputs cannot be deleted would only add to the archive.
         if can_delete:
             await status.attempt(Problem.MERGE, self._merge(timeline))
-        until = self._loop.time() + context.options.round_seconds / 2
-        scrub = self._scrubber.run(timeline, lambda: self._wanted.is_set() or self._loop.time() >= until)
-        await status.attempt(Problem.SCRUB, scrub)
+        await self._scrub(timeline)
         found = await self._report(timeline)
         if len(timeline.damaged) > damaged:
             self._wanted.set()
-        elif covered and not found.failed_bases:
+        elif covered and not found.due:
             self._verifier.consider(timeline, found.verified)
         return True
+
+    def _list(self, members: list[str]) -> Timeline:
+        """Return a fresh listing of the timeline, with all known damage. Blocks."""
+        timeline = self._survey.read(members)
+        self._scrubber.update(timeline)
+        self._losses.compare(timeline, self._now())
+        return timeline
+
+    async def _scrub(self, timeline: Timeline) -> None:
+        until = self._loop.time() + self._context.options.round_seconds / 2
+        scrub = self._scrubber.run(timeline, lambda: self._wanted.is_set() or self._loop.time() >= until)
+        await self._context.status.attempt(Problem.SCRUB, scrub)
 
     async def _require_access(self) -> None:
         # A former leader's state may be stale, and a base backup would present it as the state at the current time.
@@ -173,16 +192,10 @@ class ArchiveMaintenance:
                 return await self._access.require()
             except Refused:
                 # Earlier checks say nothing about an archive that is gone.
+                self._losses = Losses(self._context.options)
                 status.intact = status.verified = None
                 status.oldest_revision = 0
             await asyncio.sleep(self._context.options.marker_seconds)
-
-    def _backs_off(self, timeline: Timeline, failed_bases: int) -> bool:
-        """Return whether the next base backup has to wait, because the storage seems to damage each of them."""
-        if failed_bases < 2:
-            return False
-        _, age_seconds = self._now().ages(timeline.base_backups[-1])
-        return age_seconds < self._context.options.round_seconds * (1 << min(failed_bases - 2, 6))
 
     # Reporting
 
@@ -213,17 +226,24 @@ class ArchiveMaintenance:
         status.unverified_since = monotonic - max(0, age_ms) / 1000
 
     def _assess(self, timeline: Timeline) -> _Assessment:
-        context, now, spans = self._context, self._now(), timeline.intact().spans()
-        bases = timeline.base_backups
+        context, now, usable = self._context, self._now(), self._scrubber.distrusting(timeline)
+        bases, spans = timeline.base_backups, usable.intact().spans()
+        # A new base backup is ahead of the uploads until their interval has passed. That is not a gap.
+        reaching = [span for span in spans if span.last.index >= self._uploaded()] or spans[-1:]
         current = bool(bases) and bases[-1].fingerprint == context.encoder.fingerprint
+        refuted = self._verifier.has_unrecorded_failure(timeline)
+        problems = self._survey.problems() | _problems(timeline, now, context, refuted=refuted)
+        problems[Problem.DAMAGED] = problems[Problem.DAMAGED] or self._losses.problem
         return _Assessment(
             end=timeline.end.index,
-            span=spans[-1] if spans else None,
-            due=not current or retention.base_backup_is_due(timeline, now, context.options),
-            failed_bases=len([*takewhile(partial(retention.has_failed, timeline=timeline), reversed(bases))]),
+            span=reaching[0] if reaching else None,
+            due=not current
+            or retention.needs_replacement(usable)
+            or retention.base_backup_is_due(timeline, now, context.options),
+            backs_off=retention.backs_off(usable, now, context.options),
             intact=self._scrubber.newest_intact(timeline),
-            verified=timeline.verified(),
-            problems=self._survey.problems() | _problems(timeline, now.time_us, context.bucket.url),
+            verified=None if refuted else usable.verified(),
+            problems=problems,
         )
 
     # Deleting and merging
@@ -250,9 +270,9 @@ class ArchiveMaintenance:
             timeline.damaged -= gone
 
     async def _merge(self, timeline: Timeline) -> None:
-        context = self._context
+        context, usable = self._context, partial(self._scrubber.distrusting, timeline)
         runs = await context.for_maintenance(
-            lambda: [*islice(retention.merges(timeline.intact(), context.options), MERGES_PER_ROUND)]
+            lambda: [*islice(retention.merges(usable().intact(), context.options), MERGES_PER_ROUND)]
         )
         for run in runs:
             if await context.for_maintenance(partial(self._concatenate, timeline, run)):
@@ -276,20 +296,33 @@ class ArchiveMaintenance:
         return self._scrubber.read(timeline, whole.name) is not None
 
 
-def _problems(timeline: Timeline, now_us: int, url: str) -> dict[Problem, str | None]:
-    """Return the message for each problem that the names of a timeline can show, or None if it is absent."""
+def _problems(
+    timeline: Timeline, now: retention.Now, context: ArchiveContext, *, refuted: bool
+) -> dict[Problem, str | None]:
+    """Return the message for each problem that the names of a timeline can show, or None if it is absent.
+
+    Args:
+        timeline: the objects of the timeline.
+        now: the current time.
+        context: the archive and the options.
+        refuted: whether a verification has failed, although no verdict says so.
+    """
+    url = context.bucket.url
     found: dict[Problem, str | None] = dict.fromkeys((Problem.DAMAGED, Problem.MISMATCH, Problem.FUTURE))
     if timeline.damaged:
         found[Problem.DAMAGED] = (
             f"{min(timeline.damaged)} is damaged. The leader takes a new base backup if the newest changes need one. "
             f"Replace the object with an intact copy, or delete it; `raftctl backup list {url}` shows what is left"
         )
-    if timeline.verdicts and not timeline.verdicts[-1].verified:
+    if refuted or (timeline.verdicts and not timeline.verdicts[-1].verified):
         found[Problem.MISMATCH] = (
             "the last verification has failed, so the leader takes a new base backup. Check that one with "
             f"`raftctl backup verify {url} --newest`"
         )
-    if (ahead_us := time_ahead(timeline, now_us)) is not None:
+    # Nobody can correct those times, so the report ends once a later base backup has had its full interval.
+    settled = [base for base in timeline.base_backups if now.ages(base)[1] >= context.options.base_interval_seconds]
+    recent = [one for one in timeline.changes if not settled or one.last.index > settled[-1].point.index]
+    if (ahead_us := time_ahead(replace(timeline, changes=recent), now.time_us)) is not None:
         found[Problem.FUTURE] = (
             f"the archive has changes dated {format_time(ahead_us)}, which is in the future: check the members' "
             "clocks. Those changes can only be restored by revision"

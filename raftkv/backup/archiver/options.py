@@ -56,6 +56,11 @@ class ArchiveOptions:
         return min(self.maintenance_seconds, self.retention_seconds / 4, self.check_seconds)
 
     @property
+    def base_interval_seconds(self) -> float:
+        """Age of the newest base backup at which the next is due."""
+        return min(self.base_backup_seconds, self.retention_seconds / 2)
+
+    @property
     def silence_seconds(self) -> float:
         """Longest pause between two uploads of a healthy cluster, even if it is idle."""
         return self.idle_seconds + self.marker_seconds + self.upload_seconds

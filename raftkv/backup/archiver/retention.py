@@ -4,7 +4,7 @@ An object is deleted only because of others that a listing shows, never because 
 incomplete listing deletes less, not more.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from raftkv.backup.archive.catalog import Timeline
@@ -13,6 +13,8 @@ from raftkv.backup.archiver.options import ArchiveOptions
 
 CHANGES_PER_BASE_BACKUP = 4
 """Size of the changes, relative to the last base backup, after which the next is due. This bounds a restore's work."""
+MAX_DOUBLINGS = 6
+"""Number of times that the pause between failing base backups doubles. It begins with one round of maintenance."""
 MERGED = 4
 """Minimum number of log segments in one merge."""
 SMALL_BYTES = 64 << 10
@@ -33,18 +35,44 @@ class Now(NamedTuple):
 
 
 def base_backup_is_due(timeline: Timeline, now: Now, options: ArchiveOptions) -> bool:
-    """Return whether the newest base backup is too old by either clock, or too many changes follow it."""
+    """Return whether the newest base backup is old by either clock, far in the future, or far behind the changes."""
     newest = timeline.base_backups[-1]
     since_bytes = sum(one.size_bytes for one in timeline.changes if one.last.index > newest.point.index)
-    old = max(now.ages(newest)) >= min(options.base_backup_seconds, options.retention_seconds / 2)
+    old = max(map(abs, now.ages(newest))) >= options.base_interval_seconds
     return old or since_bytes >= max(options.base_backup_after_bytes, CHANGES_PER_BASE_BACKUP * newest.size_bytes)
 
 
 def has_failed(base: BaseBackup, timeline: Timeline) -> bool:
-    """Return whether a base backup is damaged, or a verification has failed that may have depended on it."""
-    index, failures = base.point.index, (one for one in timeline.verdicts if not one.verified)
-    suspect = any(one.base == index or one.base < index < one.point.index for one in failures)
-    return suspect or not timeline.damaged.isdisjoint(base.names)
+    """Return whether a base backup is damaged, or a replay from it has failed."""
+    refuted = any(one.base == base.point.index and not one.verified for one in timeline.verdicts)
+    return refuted or not timeline.damaged.isdisjoint(base.names)
+
+
+def needs_replacement(timeline: Timeline) -> bool:
+    """Return whether the newest base backup has failed, or any verification has failed since it was taken."""
+    newest = timeline.base_backups[-1]
+    since = any(one.point.index > newest.point.index and not one.verified for one in timeline.verdicts[-1:])
+    return since or has_failed(newest, timeline)
+
+
+def backs_off(timeline: Timeline, now: Now, options: ArchiveOptions) -> bool:
+    """Return whether the next base backup has to wait, because a failure has followed each of the last ones.
+
+    Storage that damages every object would otherwise be sent one base backup after another.
+    """
+    failures = [one.last.index for one in timeline.changes if one.name in timeline.damaged]
+    failures += [one.point.index for one in timeline.verdicts if not one.verified]
+    in_vain, end = 0, timeline.end.index
+    for base in reversed(timeline.base_backups[-MAX_DOUBLINGS - 2 :]):
+        if not (has_failed(base, timeline) or any(base.point.index < index <= end for index in failures)):
+            break
+        in_vain, end = in_vain + 1, base.point.index
+    return in_vain >= 2 and now.ages(timeline.base_backups[-1])[1] < options.round_seconds * (1 << (in_vain - 2))
+
+
+def horizon(bases: Iterable[BaseBackup], now: Now, options: ArchiveOptions) -> int:
+    """Return the index of the newest base backup that is older than the retention by both clocks; 0: there is none."""
+    return max((base.point.index for base in bases if min(now.ages(base)) >= options.retention_seconds), default=0)
 
 
 def expired(timeline: Timeline, checked: Collection[BaseBackup], now: Now, options: ArchiveOptions) -> list[str]:
@@ -52,6 +80,7 @@ def expired(timeline: Timeline, checked: Collection[BaseBackup], now: Now, optio
 
     An object expires only if a later base backup has been checked, and is older than the retention by both clocks. The
     objects that were last verified stay too, because a newer base backup may be encrypted for a key that nobody has.
+    Damaged ones among them expire as usual.
 
     Args:
         timeline: the objects of the timeline.
@@ -59,19 +88,20 @@ def expired(timeline: Timeline, checked: Collection[BaseBackup], now: Now, optio
         now: the current time.
         options: the retention.
     """
-    old = [base for base in checked if min(now.ages(base)) >= options.retention_seconds]
-    oldest = max((base.point.index for base in old if not has_failed(base, timeline)), default=0)
+    oldest = horizon((base for base in checked if not has_failed(base, timeline)), now, options)
     proofs = [one for one in timeline.verdicts if one.verified]
     proven = range(proofs[-1].base, proofs[-1].point.index + 1) if proofs else range(0)
     names = [one.name for one in proofs[:-1]]
     names += [one.name for one in timeline.verdicts[:-1] if not one.verified and one.point.index < oldest]
     names += [name for name in timeline.sizes if name.removesuffix(DAMAGED) not in timeline.sizes]
     for base, parts in ({base: base.names for base in timeline.base_backups} | timeline.partial).items():
-        if base.point.index < oldest and base.point.index not in proven[:1]:
+        kept = base.point.index in proven[:1] and timeline.damaged.isdisjoint(parts)
+        if base.point.index < oldest and not kept:
             names += parts
     # Delete the newest first, so that an interruption leaves no gap.
     for changes in reversed(timeline.changes):
-        if changes.last.index < oldest and not (changes.first < proven.stop and changes.last.index > proven.start):
+        verified = changes.first < proven.stop and changes.last.index > proven.start
+        if changes.last.index < oldest and (not verified or changes.name in timeline.damaged):
             names.append(changes.name)
     return names
 

@@ -6,6 +6,7 @@ in memory: a new leader claims nothing, and lets nothing expire, before it has r
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -24,6 +25,8 @@ REQUEST_BYTES = 64 << 10
 """Size that the rate limit assumes for a smaller object, so that it limits the requests too."""
 DAMAGED_ROUNDS = 10
 """Rounds of maintenance after which a damaged object is read again, because the operator may have replaced it."""
+READ_ATTEMPTS = 4
+"""Consecutive failed reads after which no restore should depend on an object. A round makes at most two."""
 
 
 class _Read(NamedTuple):
@@ -41,6 +44,7 @@ class ArchiveScrubber:
     def __init__(self, context: ArchiveContext) -> None:
         self._context = context
         self._reads: dict[str, _Read] = {}
+        self._failed_reads: Counter[str] = Counter()
 
     async def run(self, timeline: Timeline, should_stop: Callable[[], bool]) -> None:
         """Read the objects that are due, at a limited rate, and update `timeline.damaged`.
@@ -69,29 +73,42 @@ class ArchiveScrubber:
             ArchiveError: the archive fails.
         """
         bucket, blocks, started = self._context.bucket, None, self._context.environment.monotonic()
-        recorded = name + DAMAGED in timeline.sizes
+        self._reads.pop(name, None)
         try:
             blocks = checked_blocks(name, bucket.get(name))
+            timeline.damaged.discard(name)
         except ObjectMissing:
-            self._reads.pop(name, None)
             return None
         except Damaged as error:
-            timeline.damaged.add(name)
-            self._reads.pop(name, None)
-            if not recorded:
+            if name not in timeline.damaged:
                 logger.error("%s", error)
-                bucket.put(name + DAMAGED, b"")
-        else:
-            timeline.damaged.discard(name)
-            if recorded:
-                bucket.delete([name + DAMAGED])
+            timeline.damaged.add(name)
+        except ArchiveError:
+            self._failed_reads[name] += 1
+            raise
+        del self._failed_reads[name]
         self._reads[name] = _Read(timeline.sizes[name], blocks is not None, started)
+        recorded = name + DAMAGED in timeline.sizes
+        if blocks is None and not recorded:
+            bucket.put(name + DAMAGED, b"")
+        elif blocks is not None and recorded:
+            bucket.delete([name + DAMAGED])
         return blocks
+
+    def update(self, timeline: Timeline) -> None:
+        """Forget the objects that a new listing shows gone or changed, and add the damage that it has no record of."""
+        self._reads = {name: one for name, one in self._reads.items() if timeline.sizes.get(name) == one.size_bytes}
+        self._failed_reads = Counter({name: n for name, n in self._failed_reads.items() if name in timeline.sizes})
+        timeline.damaged.update(name for name, one in self._reads.items() if not one.intact)
+
+    def distrusting(self, timeline: Timeline) -> Timeline:
+        """Return a copy of the timeline in which objects that cannot be read count as damaged too."""
+        unreadable = {name for name, count in self._failed_reads.items() if count >= READ_ATTEMPTS}
+        return replace(timeline, damaged=timeline.damaged | unreadable)
 
     def _due(self, timeline: Timeline) -> list[str]:
         """Return the objects to read: first new and changed ones, of which a restore needs the newest most."""
         options, now = self._context.options, self._context.environment.monotonic()
-        self._reads = {name: one for name, one in self._reads.items() if timeline.sizes.get(name) == one.size_bytes}
         newest = max((base.point.index for base in timeline.base_backups), default=0)
         names = [name for base in reversed(timeline.base_backups) for name in base.names]
         names += [one.name for one in sorted(timeline.changes, key=lambda one: one.last.index <= newest)]
@@ -103,7 +120,8 @@ class ArchiveScrubber:
             and now - self._reads[name].at >= (soon if name in timeline.damaged else options.check_seconds)
         ]
         new = [name for name in names if name not in self._reads]
-        return new + sorted(again, key=lambda name: self._reads[name].at)
+        # A read that fails may take a whole round to do so, and must not keep the other objects waiting.
+        return sorted(new + sorted(again, key=lambda name: self._reads[name].at), key=self._failed_reads.__getitem__)
 
     def is_intact(self, timeline: Timeline, name: str) -> bool:
         """Return whether an object has passed its last check, and still has the same size."""

@@ -45,7 +45,7 @@ class Problem(enum.StrEnum):
 
     # Findings of the leader.
     DAMAGED = "damaged"
-    """Objects have wrong checksums."""
+    """Objects have wrong checksums, or have vanished before they expired."""
     MISMATCH = "mismatch"
     """The last verification has failed."""
     SECOND_WRITER = "second_writer"

@@ -27,7 +27,13 @@ class ArchiveVerifier:
         self._not_before = self._rested_at = 0.0
         self._fruitless = 0
         """Number of verifications since the newest base backup was last found verified."""
+        self._failed_after: list[Verdict] | None = None
+        """If the last verification has failed, the newest verdict before it, of which there may be none."""
         self.postpone()
+
+    def has_unrecorded_failure(self, timeline: Timeline) -> bool:
+        """Return whether a verification has failed without leaving a verdict, for example in a full archive."""
+        return self._failed_after == timeline.verdicts[-1:]
 
     def postpone(self) -> None:
         """Wait until a hash of the current state has been uploaded, because a replay needs one to compare with."""
@@ -40,7 +46,11 @@ class ArchiveVerifier:
         context, now, newest = self._context, self._loop.time(), timeline.base_backups[-1].point.index
         if context.environment.verify is None or (self._task is not None and not self._task.done()):
             return
-        if current := verified is not None and verified.base == newest:
+        if (
+            current := verified is not None
+            and verified.base == newest
+            and Problem.REPLAY not in context.status.problems
+        ):
             self._fruitless = 0
         resting = verified is not None and verified.point.revision == context.source.revision and now < self._rested_at
         recent = resting or now - self._last_at < context.options.check_seconds
@@ -51,20 +61,21 @@ class ArchiveVerifier:
         since = newest if verified is None or self._fruitless or timeline.damaged else verified.base
         if any(base.fingerprint for base in timeline.base_backups if base.point.index >= since):
             since = newest
-        self._task = self._loop.create_task(self._run(context.environment.verify, timeline.id, since))
+        self._task = self._loop.create_task(self._run(context.environment.verify, timeline, since))
 
     def close(self) -> None:
         """Cancel the verification in progress."""
         if self._task is not None:
             self._task.cancel()
 
-    async def _run(self, verify: Callable[[str, int], Awaitable[None]], timeline: str, since: int) -> None:
+    async def _run(self, verify: Callable[[str, int], Awaitable[None]], timeline: Timeline, since: int) -> None:
         options, status = self._context.options, self._context.status
 
         async def once() -> None:
             try:
-                await verify(timeline, since)
+                await verify(timeline.id, since)
             except Damaged as error:
+                self._failed_after = timeline.verdicts[-1:]
                 status.fail(Problem.MISMATCH, error)
 
         self._last_at = self._loop.time()

@@ -3,11 +3,13 @@
 import asyncio
 import logging
 import shutil
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive import ArchiveError, BlockDecoder, Catalog, verify
+from raftkv.backup.archive import ArchiveError, BlockDecoder, verify
+from raftkv.backup.archiver import Problem
 from raftkv.store.auth import stored_auth
 from raftkv.store.lease import stored_leases
 from tests.support.replica.alone import in_virtual_time
@@ -110,7 +112,7 @@ async def test_the_backup_is_old_until_a_base_backup_is_complete(tmp_path: Path)
 async def test_an_archive_that_was_emptied_gets_a_new_base_backup(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.write(3)
-        world.bucket.objects.clear()
+        world.bucket.delete([*world.timeline.sizes])
         await asyncio.sleep(world.options.maintenance_seconds)
         world.check_restores()
 
@@ -159,7 +161,7 @@ async def test_a_cluster_that_was_rolled_back_leaves_its_timeline_alone(tmp_path
         await world.stop()
         shutil.rmtree(world.data)
         (tmp_path / "earlier").rename(world.data)
-        before = dict(world.bucket.objects)
+        before = {name: data for name, data in world.bucket.objects.items() if name.startswith(first)}
         # It overtakes the archive before it can look at it.
         world.bucket.fail("list")
         await world.start()
@@ -168,58 +170,56 @@ async def test_a_cluster_that_was_rolled_back_leaves_its_timeline_alone(tmp_path
         await asyncio.sleep(10)
         assert world.timeline.id != first
         assert {name: data for name, data in world.bucket.objects.items() if name.startswith(first)} == before
-        world.check_restores()
+        assert world.problems == {Problem.UNRELATED}
+        with pytest.raises(ArchiveError, match="timelines that have diverged"):
+            world.check_restores()
+        with world.restored(timeline=world.timeline.id) as replay:
+            assert keys_of(replay.store) == keys_of(world.store)
         with world.restored(timeline=first) as replay:
             assert keys_of(replay.store) == keys
 
 
 @in_virtual_time
-async def test_times_do_not_follow_a_clock_that_is_set_back(tmp_path: Path) -> None:
+async def test_the_age_does_not_follow_a_clock_that_is_set_back(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
-        await world.write(3)
-        world.offset_us = -3_600_000_000
-        await world.write(3)
-        await world.stop()
-        await world.start()
-        await world.write(3)
-        times = [changes.last.time_us for changes in world.timeline.changes]
-        assert min(times) == times[0]
         world.bucket.fail("put")
         await world.write(10)
+        world.offset_us = -3_600_000_000
         assert world.archiver.age_seconds == pytest.approx(5)
 
 
 @in_virtual_time
-async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: Path) -> None:
-    async with World(tmp_path, retention_seconds=40) as world:
-        for _ in range(8):
-            await world.write(30)
-            world.check_restores(max(2, world.store.revision - 79))
-        (span,) = world.timeline.spans()
-        assert world.now_us() - span.first.time_us < 90_000_000
-        assert len(world.timeline.changes) < 30
-        assert verify(world.bucket, BlockDecoder(), directory=str(tmp_path)).hashes
-
-
-@pytest.mark.parametrize("operation", ["put", "after put", "delete"])
-@in_virtual_time
-async def test_an_interrupted_merge_loses_nothing(tmp_path: Path, operation: str) -> None:
-    async with World(tmp_path, idle_seconds=1000) as world:
-        await world.write(20)
-        await asyncio.sleep(10)
-        world.bucket.fail(operation)
-        await asyncio.sleep(60)
-        assert world.archiver.status.failures
+async def test_a_long_interval_delays_neither_the_first_base_backup_nor_a_stop(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with World(tmp_path, upload_seconds=3600, base_backup_seconds=50) as world:
         world.check_restores()
-        world.bucket.fail()
-        await asyncio.sleep(70)
-        assert len(world.timeline.changes) == 1
-        world.check_restores()
+        uploads = world.bucket.record("put", "-changes-")
+        await world.write(7, pause=10)
+        assert (uploads, world.status.base_backups, world.status.oldest_revision) == ([], 2, 1)
+        assert not [one for one in caplog.records if one.levelno >= logging.WARNING]
+        await world.restart()
+        assert len(world.timeline.spans()) == 1
+        world.check_restores(4)
 
 
 @in_virtual_time
-async def test_many_changes_make_a_base_backup_due(tmp_path: Path) -> None:
-    async with World(tmp_path, base_backup_after_bytes=10_000) as world:
-        await world.write(20, value_bytes=1000)
-        await asyncio.sleep(60)
-        assert [span.base_backups for span in Catalog(world.listing()).spans] == [2]
+async def test_a_burst_does_not_wait_for_a_long_interval(tmp_path: Path) -> None:
+    async with World(tmp_path, upload_seconds=3600, backlog_bytes=20_000) as world:
+        await world.write(30, pause=0.01, value_bytes=2000)
+        world.check_restores(28)
+        assert (world.status.gaps, world.status.base_backups) == (0, 1)
+
+
+@pytest.mark.parametrize("interval", [0.5, 29, 45])
+@in_virtual_time
+async def test_pauses_between_uploads_lie_between_the_interval_and_the_promised_silence(
+    tmp_path: Path, interval: float
+) -> None:
+    async with World(tmp_path, upload_seconds=interval, maintenance_seconds=1000) as world:
+        uploads = world.bucket.record("put", "-changes-")
+        await world.write(5, pause=0.2)
+        await asyncio.sleep(200)
+        pauses = [later - earlier for earlier, later in pairwise(uploads)]
+        assert interval - 0.001 <= min(pauses) <= max(pauses) <= world.options.silence_seconds
+        assert asyncio.get_running_loop().time() - uploads[-1] <= world.options.silence_seconds

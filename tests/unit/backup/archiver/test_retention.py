@@ -1,103 +1,98 @@
-"""The policies that work on names alone: spans, targets, retention and merging."""
+"""The policies that work on names alone: base backups, retention and merging."""
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.backup.archive import ArchiveError, Catalog, RestorePoint, Target
-from raftkv.backup.archive.names import CHANGES, MICROSECONDS, VERIFIED, ArchiveSegment, BaseBackup, parse
-from raftkv.backup.archive.targets import choose_span
-from raftkv.backup.archiver import ArchiveOptions
-from raftkv.backup.archiver.retention import expired, merges
+from raftkv.backup.archive import Catalog
+from raftkv.backup.archive.names import (
+    DAMAGED,
+    MICROSECONDS,
+    ArchiveSegment,
+)
+from raftkv.backup.archiver import ArchiveOptions, retention
+from tests.unit.backup.archive.listings import ONE, OTHER, archive, at, segment, spans, verdict
 
-ONE, OTHER = "1" * 16, "2" * 16
-OPTIONS = ArchiveOptions(retention_seconds=25)
-
-
-def at(index: int) -> RestorePoint:
-    """Each second has one entry, with one revision."""
-    return RestorePoint(index, index, index * MICROSECONDS)
+OPTIONS = ArchiveOptions(retention_seconds=25, maintenance_seconds=5)
+FULL = archive([12, 42, 62, 82])
 
 
-def archive(base_backups: list[int], ends: range, timeline: str = ONE) -> dict[str, int]:
-    names = [name for index in base_backups for name in BaseBackup(timeline, at(index), 2).names]
-    return dict.fromkeys(
-        names + [ArchiveSegment(timeline, CHANGES, end - ends.step + 1, at(end)).name for end in ends], 100
-    )
+def now(wall: int = 100, elapsed: int = 100) -> retention.Now:
+    return retention.Now(wall * MICROSECONDS, elapsed * 1000)
 
 
-def spans(listing: dict[str, int]) -> list[tuple[int, int]]:
-    return [(span.first.index, span.last.index) for span in Catalog(listing).spans]
+def expired(listing: dict[str, int], checked: int = 9, **clocks: int) -> list[str]:
+    timeline = Catalog(listing).timeline(ONE)
+    return retention.expired(timeline, timeline.base_backups[:checked], now(**clocks), OPTIONS)
 
 
-def pruned(listing: dict[str, int], seen: dict[str, int] | None = None) -> dict[str, int]:
-    gone = expired(Catalog(listing if seen is None else seen).timeline(ONE), 100 * MICROSECONDS, OPTIONS)
-    return {name: size for name, size in listing.items() if name not in gone}
+def pruned(listing: dict[str, int], **how: int) -> dict[str, int]:
+    return {name: listing[name] for name in listing.keys() - expired(listing, **how)}
 
 
-def test_a_span_needs_a_complete_copy_and_ends_at_a_gap() -> None:
-    listing = archive([12, 62, 82], range(5, 101, 5))
-    assert spans(listing) == [(12, 100)]
-    del listing[ArchiveSegment(ONE, CHANGES, 41, at(45)).name], listing[BaseBackup(ONE, at(62), 2).names[0]]
-    assert spans(listing) == [(12, 40), (82, 100)]
-    assert "1 of its 2 parts" in Catalog(listing).incomplete[0]
+def test_retention_keeps_the_base_backup_before_the_period_and_other_timelines() -> None:
+    others = archive([1], 10, OTHER) | {"notes.txt": 1}
+    assert pruned(FULL | others) == archive([62, 82]) | others
 
 
-@given(st.text(max_size=5), st.sampled_from([*archive([1], range(5, 6, 5))]), st.integers(0, 70))
-def test_an_altered_name_is_foreign_or_stands_for_itself(inserted: str, name: str, place: int) -> None:
-    name = name[:place] + inserted + name[place:]
-    found = parse(name, 0)
-    assert found is None or (found.name == name if isinstance(found, ArchiveSegment) else name.startswith(found.stem))
+@pytest.mark.parametrize(
+    ("how", "first"),
+    [({"wall": 10**8}, 62), ({"elapsed": 10**8}, 62), ({"wall": 0}, 12), ({"checked": 2}, 42), ({"checked": 0}, 12)],
+)
+def test_expiry_needs_both_clocks_and_a_checked_base_backup(how: dict[str, int], first: int) -> None:
+    assert spans(pruned(FULL, **how)) == [(first, 100)]
 
 
-def test_retention_keeps_the_copy_before_the_period_and_other_timelines() -> None:
-    others = archive([1], range(5, 11, 5), OTHER) | {"notes.txt": 1}
-    left = pruned(archive([12, 42, 62, 82], range(5, 101, 5)) | others)
-    assert spans(left) == [(1, 10), (62, 100)]
-    assert left == archive([62, 82], range(65, 101, 5)) | others
+@pytest.mark.parametrize(("failed", "first"), [(62, 42), (12, 62)])
+def test_a_failed_verification_discredits_only_its_own_base_backup(failed: int, first: int) -> None:
+    """Otherwise a daily verification that trips over an old object would keep that object from ever expiring."""
+    assert spans(pruned(FULL | verdict(failed, 100, verified=False))) == [(first, 100)]
 
 
 def test_retention_keeps_what_was_last_verified() -> None:
-    proofs = [ArchiveSegment(ONE, VERIFIED, first, at(last)).name for first, last in [(12, 20), (22, 35)]]
-    left = pruned(archive([12, 22, 62], range(5, 101, 5)) | dict.fromkeys(proofs, 0))
-    assert spans(left) == [(22, 35), (62, 100)]
-    assert [proof in left for proof in proofs] == [False, True]
+    last = verdict(22, 35, verified=True)
+    left = pruned(archive([12, 22, 62]) | verdict(12, 20, verified=True) | last)
+    assert left == archive([22], 35) | archive([62]) | last
 
 
-@given(st.data())
-def test_a_listing_that_lacks_objects_deletes_nothing_that_is_needed(data: st.DataObject) -> None:
-    listing = archive([12, 42, 62, 82], range(5, 101, 5))
-    hidden = data.draw(st.sets(st.sampled_from(sorted(listing))))
-    left = pruned(listing, {name: size for name, size in listing.items() if name not in hidden})
-    assert left.keys() >= pruned(listing).keys()
+@pytest.mark.parametrize("name", [min(FULL), segment(20)])
+def test_damage_expires_even_in_what_was_last_verified(name: str) -> None:
+    left = pruned(pruned(FULL | verdict(12, 35, verified=True) | {name + DAMAGED: 0}))
+    assert not {name, name + DAMAGED} & left.keys()
+
+
+@given(st.sets(st.sampled_from(sorted(FULL))))
+def test_a_listing_that_lacks_objects_deletes_nothing_that_is_needed(hidden: set[str]) -> None:
+    assert archive([62, 82]).keys().isdisjoint(expired({name: FULL[name] for name in FULL.keys() - hidden}))
+
+
+@pytest.mark.parametrize(
+    ("wall", "elapsed", "due"), [(90, 90, False), (80, 90, False), (95, 90, True), (90, 95, True), (0, 90, True)]
+)
+def test_a_base_backup_is_due_by_either_clock(wall: int, elapsed: int, due: bool) -> None:
+    assert retention.base_backup_is_due(Catalog(FULL).timeline(ONE), now(wall, elapsed), OPTIONS) == due
+
+
+def test_one_failed_verification_is_answered_at_once() -> None:
+    timeline = Catalog(FULL | verdict(12, 100, verified=False)).timeline(ONE)
+    assert retention.needs_replacement(timeline)
+    assert not retention.backs_off(timeline, now(83, 83), OPTIONS)
+
+
+def test_clock_epochs_are_not_merged() -> None:
+    listing = {ArchiveSegment(ONE, index, at(index), epoch_us=index // 5).name: 1 for index in range(1, 10)}
+    assert [len(run) for run in retention.merges(Catalog(listing).timeline(ONE), OPTIONS)] == [5, 4]
 
 
 def test_merging_bounds_the_objects_and_the_bytes_that_it_rewrites() -> None:
     listing: dict[str, int] = {}
     rewritten = 0
     for index in range(1, 4001):
-        listing[ArchiveSegment(ONE, CHANGES, index, at(index)).name] = 20_000
-        for run in merges(Catalog(listing).timeline(ONE), OPTIONS) if index % 20 == 0 else ():
+        listing[ArchiveSegment(ONE, index, at(index)).name] = 20_000
+        for run in retention.merges(Catalog(listing).timeline(ONE), OPTIONS) if index % 20 == 0 else ():
             size = sum(listing.pop(one.name) for one in run)
-            listing[ArchiveSegment(ONE, CHANGES, run[0].first, run[-1].last).name] = size
+            listing[ArchiveSegment(ONE, run[0].first, run[-1].last).name] = size
             rewritten += size
     assert len(listing) < 40
     assert max(listing.values()) <= OPTIONS.object_bytes
     assert rewritten < 6 * sum(listing.values())
-
-
-@pytest.mark.parametrize(
-    ("target", "message"),
-    [
-        (Target(revision=5), r"does not cover revision 5; the nearest .* \(--rev 12 --timeline 1+\)"),
-        (Target(time_us=at(90).time_us), r"does not cover 1970.*; the nearest .* \(--rev 60 --timeline 2+\)"),
-        (Target(revision=35), "several timelines .* choose with --timeline 1+ or 2+"),
-        (Target(timeline="3"), "has no timeline 3"),
-    ],
-)
-def test_a_target_must_be_in_exactly_one_timeline(target: Target, message: str) -> None:
-    catalog = Catalog(archive([12], range(5, 41, 5)) | archive([32], range(35, 61, 5), OTHER))
-    with pytest.raises(ArchiveError, match=message):
-        choose_span(catalog, target, "here")
-    assert choose_span(catalog, Target(revision=35, timeline=ONE), "here").timeline == ONE
-    assert choose_span(catalog, Target(), "here").timeline == OTHER
