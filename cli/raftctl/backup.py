@@ -183,13 +183,16 @@ def export_snapshot(
 ) -> None:
     """Write a snapshot of one restore point to FILE, and print the command that restores it.
 
-    Without --rev and --time, export the newest restore point. The snapshot has etcd's format, so raftkv and etcd both
-    restore it. FILE is created when it is complete. Until then, its directory also needs space for a member's data.
+    Without --rev and --time, export the newest restore point. A time is resolved exactly, or refused. --timeline is
+    required unless one timeline has superseded all the others.
+
+    The snapshot has etcd's format, so raftkv and etcd both restore it.
+    FILE is created when it is complete. Until then, its directory also needs space for a member's data.
 
     \b
     Examples:
       raftctl backup export file:///mnt/backup newest.db
-      raftctl backup export file:///mnt/backup before.db --rev 41200
+      raftctl backup export file:///mnt/backup before.db --rev 41200 --timeline 69a446e0e4d17386
       raftctl backup export file:///mnt/backup before.db --time "10m ago"
       raftctl backup export s3://backups/production before.db --time 2026-03-01T14:05:00Z --identity backup.key
     """
@@ -207,6 +210,10 @@ def export_snapshot(
     with opened_archive(url) as bucket, _working() as progress:
         done = export(bucket, make_decoder(identity), target, path, progress=progress)
     _print_notes(done.notes)
+    if not done.keys:
+        print(
+            "Warning: the snapshot has no keys. `raftctl backup list` shows the other restore points", file=sys.stderr
+        )
     advice = _RESTORE_ADVICE.format(command=_restore_command(path, done))
     if session().form == "json":
         record = {"file": path, "timeline": done.timeline, **point_record(done.point)}
@@ -273,14 +280,13 @@ def prune_archive(url: str, *, named: tuple[str, ...], dry_run: bool, force: boo
 
 def _print_pruned(plan: "PrunePlan", *, dry_run: bool) -> None:
     from raftkv.backup.archive.manifests import describe_writer
-    from raftkv.backup.archive.pruning import objects_of
 
     lines = []
     records: dict[str, list[object]] = {"deleted": [], "kept": []}
     verbs = ("Would delete", "Would keep") if dry_run else ("Deleted", "Kept")
     for verb, listed, timelines in zip(verbs, records.values(), (plan.deleted, plan.kept), strict=True):
         for one in timelines:
-            sizes = objects_of(one).values()
+            sizes = one.sizes.values()
             listed.append({"timeline": one.id, "objects": len(sizes), "size": sum(sizes)})
             lines.append(
                 f"{verb} timeline {one.id} ({describe_writer(plan.manifests.get(one.id))}; {plural(one.keys, 'key')}): "

@@ -12,8 +12,9 @@ from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Timeline
 from raftkv.backup.archive.errors import ArchiveError, Damaged, ObjectMissing
 from raftkv.backup.archive.manifests import Manifests, describe_writer, read_manifests
-from raftkv.backup.archive.names import DAMAGED, BaseBackup, ManifestName
+from raftkv.backup.archive.names import DAMAGED, LABEL, BaseBackup, ManifestName
 from raftkv.backup.archive.replay import Progress, no_progress
+from raftkv.backup.archive.revisions import preserve_highest_revision
 
 GRACE_SECONDS = 5.0
 """Time for an election or a slow upload, which is added to the longest pause of a healthy cluster."""
@@ -29,6 +30,7 @@ class PrunePlan(NamedTuple):
 
     deleted: list[Timeline]
     kept: list[Timeline]
+    catalog: Catalog
     manifests: Manifests
     watch_seconds: float
     """Time for which the timelines to delete must stay unchanged; 0: their clusters are known to have stopped."""
@@ -61,11 +63,14 @@ class Pruning:
         Raises:
             ArchiveError: no named timeline exists, nothing restorable would be left, or the archive fails.
         """
-        url = self._bucket.url
-        timelines = [one for one in Catalog.read(self._bucket).timelines.values() if objects_of(one)]
-        if not timelines:
-            raise ArchiveError(f"{url} has no timelines: check that this is the cluster's --backup-url")
-        manifests = read_manifests(self._bucket, [one.id for one in timelines])
+        url, listing = self._bucket.url, self._bucket.list()
+        if LABEL not in listing:
+            raise ArchiveError(
+                f"{url} is not an archive: check the URL, or repair its label with `raftctl backup init`"
+            )
+        catalog = Catalog(listing)
+        timelines = [*catalog.timelines.values()]
+        manifests = read_manifests(self._bucket, catalog.timelines)
         successors = {old.id: [new for new in timelines if _supersedes(new, old, manifests)] for old in timelines}
         chosen = self._named or [one for one, later in successors.items() if any(map(self._is_restorable, later))]
         deleted = [one for one in timelines if one.id in chosen]
@@ -81,7 +86,7 @@ class Pruning:
                 "wait until another timeline has an intact base backup, or delete the last backup with --force"
             )
         seconds = max((_watch_seconds(one, successors[one.id], manifests) for one in deleted), default=0.0)
-        return PrunePlan(deleted, kept, manifests, seconds)
+        return PrunePlan(deleted, kept, catalog, manifests, seconds)
 
     def confirm(self, plan: PrunePlan, sleep: Callable[[float], object] = time.sleep) -> PrunePlan:
         """Watch the timelines to delete for `plan.watch_seconds`, and return the plan according to a new listing.
@@ -101,12 +106,13 @@ class Pruning:
         return current
 
     def delete(self, plan: PrunePlan) -> None:
-        """Delete the timelines of a confirmed plan.
+        """Delete the timelines of a confirmed plan. The records of restores belong to no timeline, and stay.
 
         Raises:
             ArchiveError: the archive fails. Another pruning deletes the rest.
         """
-        done, total = 0, sum(sum(objects_of(one).values()) for one in plan.deleted)
+        preserve_highest_revision(self._bucket, plan.catalog, [one.id for one in plan.deleted])
+        done, total = 0, sum(sum(one.sizes.values()) for one in plan.deleted)
         for timeline in plan.deleted:
             for names in _deletion_order(timeline):
                 for start in range(0, len(names), BATCH_OBJECTS):
@@ -117,7 +123,7 @@ class Pruning:
 
     def _require_unchanged(self, before: Timeline, now: Timeline, plan: PrunePlan) -> None:
         # An operator's verification also adds a verdict, so only the other objects prove that a cluster runs.
-        if objects_of(now).keys() - before.sizes.keys() - {one.name for one in now.verdicts}:
+        if now.sizes.keys() - before.sizes.keys() - {one.name for one in now.verdicts}:
             raise ArchiveError(
                 f"timeline {now.id} still grows, so nothing was deleted: stop "
                 f"{describe_writer(plan.manifests.get(now.id))}, or give it another --backup-url"
@@ -139,14 +145,6 @@ class Pruning:
             except (Damaged, ObjectMissing):
                 self._intact[base] = False
         return self._intact[base]
-
-
-def objects_of(timeline: Timeline) -> dict[str, int]:
-    """Return the size (bytes) of each object that is deleted with a timeline, by name.
-
-    The records of restores are not among them. They must outlive their timeline, or a token would work twice.
-    """
-    return {name: timeline.sizes[name] for names in _deletion_order(timeline) for name in names}
 
 
 def _deletion_order(timeline: Timeline) -> list[list[str]]:

@@ -8,15 +8,21 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 from pyrage.x25519 import Identity
 
-from raftkv.backup.archive import Catalog, format_time, open_bucket
+from raftkv.backup.archive import BlockEncoder, Catalog, format_time, open_bucket
+from raftkv.backup.archive.manifests import read_label, write_message
+from raftkv.backup.archive.names import DAMAGED, LABEL, ArchiveSegment, BaseBackup, ManifestName, RestorePoint
+from raftkv.backup.archive.revisions import REVISION_MARGIN
 from raftkv.backup.snapshot import EtcdFile, range_of_file
 from raftkv.client import Put
+from raftkv.pb.archive_pb2 import TimelineManifest
+from raftkv.pb.log_pb2 import Ancestry
 from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.times import parse_time
 from raftkv.testing import until
@@ -35,6 +41,7 @@ CONTENTS = {
     5: {"b": "2", "c": "3"},
 }
 """The keys of each revision. Each revision is archived before the next one is written."""
+SUCCESSOR = "f" * 16
 NEAREST = re.compile(r"the nearest restore point is revision (\d+) at (\S+) \((.+)\)")
 
 
@@ -60,6 +67,25 @@ class Archive(NamedTuple):
         (path,) = self.path.glob("*-base-*")
         return path
 
+    @property
+    def timeline(self) -> str:
+        """The ID of the oldest timeline."""
+        return min(Catalog.read(open_bucket(self.url)).timelines)
+
+    def add_successor(self) -> None:
+        """Add the timeline SUCCESSOR, as a day after a restore to revision 3. Its base backups hold no store."""
+        bucket, parent = open_bucket(self.url), self.timeline
+        manifest = TimelineManifest(
+            cluster_id=0xCAFE,
+            members=["a", "b"],
+            ancestry=Ancestry(root=parent, parent=parent, revision=3, restored=True),
+            supersedes={parent: Catalog.read(bucket).timeline(parent).end.index},
+        )
+        write_message(bucket, ManifestName(SUCCESSOR).name, manifest)
+        for elapsed_ms in (0, 86_400_000):
+            (name,) = BaseBackup(SUCCESSOR, RestorePoint(1, 100, 1), 1, 7, elapsed_ms).names
+            bucket.put(name, BlockEncoder().encode_object(name, [b""]))
+
 
 def new_key(path: Path) -> str:
     """Write a private key, and return its public key."""
@@ -80,11 +106,13 @@ def record(directory: Path, *, encrypted: bool) -> Archive:
             lambda: client.put("c", "3"),
         )
         until(lambda: archive.reaches(1), "the first base backup is archived")
+        key = ("--identity", str(archive.key)) if encrypted else ()
+        until(lambda: raftctl("backup", "verify", archive.url, *key).status == 0, "a hash is archived", pause=0.5)
         for revision, write in enumerate(writes, 2):
             write()
             until(lambda revision=revision: archive.reaches(revision), f"revision {revision} is archived")
-        if not encrypted:
-            until(lambda: b'"hashes":0' not in raftctl("backup", "verify", archive.url, "-wjson").stdout, "a hash")
+    for verdict in archive.path.glob("*-verified-*"):
+        verdict.unlink()
     return archive
 
 
@@ -144,29 +172,97 @@ def refused(archive: Archive, file: Path, *flags: str, status: int = 1) -> str:
 
 
 def check_nearest(archive: Archive, file: Path, error: str, *flags: str) -> int:
-    """Check that the restore point in an error can be restored, by its flags and by its time. Return its revision."""
+    """Check that the restore point in an error can be restored with its flags. Return its revision."""
     named = NEAREST.search(error)
     assert named is not None, error
     assert exported(archive, file, *named[3].split(), *flags)[0] == int(named[1])
-    assert exported(archive, file, "--time", named[2], *flags)[0] == int(named[1])
     return int(named[1])
+
+
+def listed(archive: Archive, *facts: str, status: int = 0) -> Any:
+    """Check that the text and the table of `list` both have these facts, and return its JSON."""
+    for form in ("simple", "table"):
+        done = raftctl("backup", "list", archive.url, "-w", form)
+        assert done.status == status, done.stderr
+        assert [fact for fact in facts if fact not in done.stdout.decode()] == [], done.stdout.decode()
+    return json.loads(raftctl("backup", "list", archive.url, "-w", "json").stdout)
+
+
+# init
+
+
+def test_init_changes_recipients_only_with_force(tmp_path: Path) -> None:
+    url, keys = f"file://{tmp_path}/archive", sorted(new_key(tmp_path / name) for name in "ab")
+    assert "check that it is mounted" in raftctl("backup", "init", f"{url}/deeper").stderr
+    assert "is not an X25519 public key" in raftctl("backup", "init", url, "--recipient", "").stderr
+    assert not (tmp_path / "archive").exists()
+    assert "Initialized" in succeeded(raftctl("backup", "init", url, "--recipient", ",".join(reversed(keys))))
+    assert "already exists" in succeeded(raftctl("backup", "init", url, "--recipient", keys[0], "--recipient", keys[1]))
+    for flags in ((), ("--recipient", keys[0])):
+        done = raftctl("backup", "init", url, *flags)
+        assert (done.status, "--force" in done.stderr, read_label(open_bucket(url)).recipients) == (1, True, keys)
+    printed = json.loads(succeeded(raftctl("backup", "init", url, "--force", "-w", "json")))
+    assert (printed["changed"], read_label(open_bucket(url)).recipients) == (True, [])
+
+
+@pytest.mark.parametrize("loss", ["damaged label", "label", "label and base backup"])
+def test_init_keeps_an_archive_encrypted_without_its_label(encrypted: Archive, tmp_path: Path, loss: str) -> None:
+    archive = Archive(shutil.copytree(encrypted.path, tmp_path / "archive"))
+    label = read_label(open_bucket(archive.url))
+    (archive.path / LABEL).unlink()
+    if "damaged" in loss:
+        (archive.path / LABEL).touch()
+    if "base" in loss:
+        archive.base_backup.unlink()
+    else:
+        other = raftctl("backup", "init", archive.url, "--recipient", new_key(tmp_path / "other"))
+        assert (other.status, "is encrypted for other recipients" in other.stderr) == (1, True)
+    plain = raftctl("backup", "init", archive.url)
+    assert (plain.status, "is encrypted: " in plain.stderr) == (1, True)
+    assert "the label is missing or damaged" in raftctl("backup", "list", archive.url).stderr
+    succeeded(raftctl("backup", "init", archive.url, "--recipient", label.recipients[0]))
+    assert read_label(open_bucket(archive.url)) == label
 
 
 # list
 
 
-def test_list_prints_the_same_span_in_each_format(archive: Archive) -> None:
-    listed = json.loads(succeeded(raftctl("backup", "list", archive.url, "-w", "json")))
-    (span,) = listed["spans"]
-    timeline, first, last = span["timeline"], span["first"]["time"], span["last"]["time"]
+def test_list_prints_the_same_timeline_in_each_format(archive: Archive) -> None:
+    found = listed(archive)
+    (timeline,), (span,) = found["timelines"], found["spans"]
+    first, last = span["first"]["time"], span["last"]["time"]
     assert (span["first"]["revision"], span["last"]["revision"], span["baseBackups"]) == (1, 5, 1)
     assert time.time() - 3600 < parse_time(first) / 1e6 < parse_time(last) / 1e6 < time.time()
-    assert listed["totalSize"] == sum(path.stat().st_size for path in archive.path.iterdir())
-    head, *ends = succeeded(raftctl("backup", "list", archive.url)).splitlines()
-    assert head.startswith(f"Timeline {timeline}: 1 base backup, ")
-    assert ends == [f"  from revision 1 at {first}", f"  to   revision 5 at {last}"]
-    table = succeeded(raftctl("backup", "list", archive.url, "-w", "table"))
-    assert [cell.strip() for cell in table.splitlines()[3].split("│")[1:6]] == [timeline, "1 to 5", first, last, "1"]
+    assert found["totalSize"] == sum(path.stat().st_size for path in archive.path.iterdir())
+    assert found["default"] == timeline["timeline"] == span["timeline"] == archive.timeline
+    assert (timeline["members"], timeline["totalKey"], timeline["parent"]) == (["m0"], 2, None)
+    listed(archive, f"{archive.timeline} (default)", timeline["cluster"], "m0", first, last, "never verified")
+
+
+def test_list_shows_the_parent_and_the_default_as_far_as_they_are_known(archive: Archive) -> None:
+    archive.add_successor()
+    found = listed(archive, f"{SUCCESSOR} (default)", "cafe", f"{archive.timeline}, restored at revision 3")
+    assert found["timelines"][1]["parent"] == {"timeline": archive.timeline, "revision": 3, "restored": True}
+    (archive.path / ManifestName(SUCCESSOR).name).write_text("damaged")
+    assert (found["default"], listed(archive, "unknown")["default"]) == (SUCCESSOR, None)
+    assert "there is no default timeline" in raftctl("backup", "list", archive.url).stderr
+
+
+def test_list_leaves_known_damage_out_of_the_spans(archive: Archive) -> None:
+    succeeded(raftctl("backup", "verify", archive.url))
+    name = archive.changes(4).name
+    (archive.path / (name + DAMAGED)).touch()
+    found = listed(archive, "1 damaged object")
+    assert (found["timelines"][0]["damaged"], found["spans"][0]["last"]["revision"] < 4) == ([name], True)
+    archive.base_backup.write_bytes(b"")
+    found = listed(archive, "nothing can be restored; 2 damaged objects; has lost objects since", status=1)
+    assert (found["spans"], found["timelines"][0]["verification"]["result"]) == ([], "outdated")
+
+
+def test_list_reports_times_in_the_future(archive: Archive) -> None:
+    future = "2999-01-01T00:00:00.000000Z"
+    (archive.path / ArchiveSegment(archive.timeline, 1, RestorePoint(1, 1, parse_time(future))).name).write_text("x")
+    assert listed(archive, f"times in the future, up to {future}")["timelines"][0]["futureTime"] == future
 
 
 def test_a_file_of_someone_else_is_reported_and_ignored(archive: Archive, file: Path) -> None:
@@ -178,7 +274,7 @@ def test_a_file_of_someone_else_is_reported_and_ignored(archive: Archive, file: 
     assert exported(archive, file)[0] == 5
 
 
-@pytest.mark.parametrize("command", ["list", "verify"])
+@pytest.mark.parametrize("command", ["list", "verify", "prune"])
 @pytest.mark.parametrize(
     ("url", "message"),
     [
@@ -197,16 +293,77 @@ def test_a_wrong_url(command: str, url: str, message: str) -> None:
 
 
 def test_verify_compares_hashes_and_leaves_only_its_record(archive: Archive, file: Path) -> None:
-    for path in archive.path.glob("*-verified-*"):
-        path.unlink()
     before = set(archive.path.iterdir())
     done = raftctl("backup", "verify", archive.url, TMPDIR=str(file.parent))
-    assert re.search(r"to   revision 5 .*\nVerified \d+ objects and [1-9]\d* hash(es)?\n$", succeeded(done))
+    said = re.search(
+        r"to   revision 5 .*\nVerified revision (\d) .* matched\n(.* only replayed.*\n)?$", succeeded(done)
+    )
+    assert (said[1] == "5") == (said[2] is None)
+    found = listed(archive, f"revision {said[1]} was verified at")
+    assert found["timelines"][0]["verification"]["result"] == "verified"
     assert (done.stderr, list(file.parent.iterdir())) == ("", [])
     assert [path.name.split("-")[1] for path in set(archive.path.iterdir()) - before] == ["verified"]
 
 
+def test_nothing_is_verified_without_a_hash(archive: Archive) -> None:
+    for path in archive.path.glob("*-changes-*"):
+        path.unlink()
+    done = raftctl("backup", "verify", archive.url)
+    assert (done.status, b"Replayed 1 object" in done.stdout, b"erified" in done.stdout) == (1, True, False)
+    assert done.stderr.startswith("Error: nothing is verified")
+    done = raftctl("backup", "verify", archive.url, "-w", "json")
+    assert (done.status, json.loads(done.stdout)["verified"], [*archive.path.glob("*-verified-*")]) == (1, None, [])
+
+
+def test_verify_records_a_failure_or_says_that_it_cannot(archive: Archive) -> None:
+    archive.changes(4).write_text("damaged")
+    assert raftctl("backup", "verify", archive.url).status == 1
+    assert listed(archive, "a verification failed at")["timelines"][0]["verification"]["result"] == "failed"
+    (archive.path / LABEL).unlink()
+    assert raftctl("backup", "verify", archive.url).stderr.startswith("Note: the cluster will not learn")
+
+
+# prune
+
+
+def test_prune_deletes_what_its_dry_run_has_named(archive: Archive) -> None:
+    old = archive.timeline
+    assert "Nothing to prune" in succeeded(raftctl("backup", "prune", archive.url))
+    assert "with --force" in raftctl("backup", "prune", archive.url, "--timeline", old).stderr
+    assert raftctl("backup", "prune", archive.url, "--force").status == 128
+    archive.add_successor()
+    before, sizes = {*archive.path.iterdir()}, open_bucket(archive.url).list(old).values()
+    planned = succeeded(raftctl("backup", "prune", archive.url, "--dry-run"))
+    assert re.fullmatch(
+        f"Would delete timeline {old} .* of m0; 2 keys.*\nWould keep timeline {SUCCESSOR} .*\n", planned
+    )
+    assert {*archive.path.iterdir()} == before
+    status, shown, stdout = run_on_terminal("backup", "prune", archive.url, "-w", "json")
+    assert (status, json.loads(stdout)["deleted"]) == (
+        0,
+        [{"timeline": old, "objects": len(sizes), "size": sum(sizes)}],
+    )
+    assert re.search(f"deleting +{FULL_BAR}", shown), shown
+    assert archive.timeline == SUCCESSOR
+
+
+def test_prune_refuses_the_timeline_of_a_running_cluster(tmp_path: Path) -> None:
+    archive = Archive(tmp_path / "archive")
+    with cluster(tmp_path, 1, "--backup-url", archive.url) as running, running.client() as client:
+        until(lambda: archive.reaches(1), "the first base backup is archived")
+        with ThreadPoolExecutor(1) as thread:
+            pruning = thread.submit(raftctl, "backup", "prune", archive.url, "--timeline", archive.timeline, "--force")
+            until(lambda: client.put("a", "") and pruning.done(), "the command has ended", pause=0.5)
+    assert (pruning.result().status, archive.base_backup.exists()) == (1, True)
+    assert re.fullmatch(r"Watching for 38 s .*\nError: timeline \w+ still grows.*\n", pruning.result().stderr)
+
+
 # export
+
+
+def test_an_export_without_keys_has_a_warning(archive: Archive, file: Path) -> None:
+    done = raftctl("backup", "export", archive.url, str(file), "--rev", "1")
+    assert (done.status, done.stderr.startswith("Warning: the snapshot has no keys")) == (0, True)
 
 
 def test_each_revision_is_exported_by_its_number_and_by_its_time(archive: Archive, file: Path) -> None:
@@ -218,9 +375,7 @@ def test_each_revision_is_exported_by_its_number_and_by_its_time(archive: Archiv
 
 
 def test_the_printed_command_restores_and_begins_a_timeline(archive: Archive, file: Path, tmp_path: Path) -> None:
-    started_us = time.time_ns() // 1000
     printed = succeeded(raftctl("backup", "export", archive.url, str(file), "--rev", "3"))
-    ended_us = time.time_ns() // 1000
     first = re.match(r"Exported revision 3 at \S+Z of timeline (\w+)\n", printed)
     assert first is not None
     for words in ("etcdutl", "same command, and only for one restore", "users and passwords", "encryption keys"):
@@ -232,20 +387,21 @@ def test_the_printed_command_restores_and_begins_a_timeline(archive: Archive, fi
         with running.client() as client:
             found = client.range(prefix="")
         assert {one.key: one.value.decode() for one in found.items} == CONTENTS[3]
-        assert started_us <= found.revision <= ended_us
+        assert found.revision == 5 + REVISION_MARGIN
         until(lambda: archive.reaches(found.revision), "the restored cluster is archived")
     file.unlink()
 
     old, new = (span.timeline for span in Catalog.read(open_bucket(archive.url)).spans)
     assert old == first[1] != new
     assert exported(archive, file, "--timeline", old)[0] == 5
-    assert exported(archive, file, "--rev", "4")[0] == 4
-    assert check_nearest(archive, file, refused(archive, file, "--rev", "6")) == 5
-    for flags, timelines in (((), [old, new]), (("--timeline", new), [new])):
-        verified = json.loads(succeeded(raftctl("backup", "verify", archive.url, "-w", "json", *flags)))
-        assert [span["timeline"] for span in verified["spans"]] == timelines
+    # A snapshot file does not name its timeline, so the new one has no known parent.
+    for error in (refused(archive, file, "--rev", "4"), raftctl("backup", "verify", archive.url).stderr):
+        assert re.search(f"unrelated timelines: choose --timeline {old} .* or --timeline {new} ", error)
+    assert check_nearest(archive, file, refused(archive, file, "--rev", "6", "--timeline", old)) == 5
+    flags = ("--timeline", old, "-w", "json")
+    assert json.loads(succeeded(raftctl("backup", "verify", archive.url, *flags)))["timeline"] == old
     # A second restore must not take the revision back either.
-    again = json.loads(succeeded(raftctl("backup", "export", archive.url, str(file), "--rev", "2", "-w", "json")))
+    again = json.loads(succeeded(raftctl("backup", "export", archive.url, str(file), "--rev", "2", *flags)))
     assert again["revision"] + again["bumpRevision"] > found.revision
 
 
@@ -343,7 +499,7 @@ def test_an_encrypted_archive_needs_its_key(encrypted: Archive, file: Path, tmp_
     for flags, message in (((), "is encrypted: pass"), (("--identity", str(wrong)), f"another key than {public}")):
         assert message in refused(encrypted, file, *flags)
         verified = raftctl("backup", "verify", encrypted.url, *flags)
-        assert (verified.status, message in verified.stderr) == (1, True)
+        assert (verified.status, message in verified.stderr, [*encrypted.path.glob("*-failed-*")]) == (1, True, [])
     for key in (encrypted.key, both):
         assert exported(encrypted, file, "--identity", str(key), "--rev", "3")[0] == 3
         assert "Verified" in succeeded(raftctl("backup", "verify", encrypted.url, "--identity", str(key)))
@@ -361,11 +517,14 @@ def test_another_base_backup_is_suggested_only_if_it_can_be_opened(file: Path, t
         archive.changes(2).unlink()
         running.start()
         until(lambda: len(list(archive.path.glob("*-base-*"))) == 2, "a second base backup follows the gap")
+        newest = ("backup", "verify", archive.url, "--newest", *key)
+        until(lambda: raftctl(*newest).status == 0, "its hash is archived", pause=0.5)
     for revision in "12":
         assert NEAREST.search(refused(archive, file, "--rev", revision)) is None
     first.write_text("damaged")
     for error in (refused(archive, file, "--rev", "1", *key), raftctl("backup", "verify", archive.url, *key).stderr):
         assert check_nearest(archive, file, error, *key) == 2
+    assert "Verified revision 2" in succeeded(raftctl(*newest))
 
 
 # Progress and signals
@@ -416,6 +575,6 @@ def test_commands_and_flags_are_completed() -> None:
         variables = {"COMP_WORDS": words, "COMP_CWORD": str(words.count(" "))}
         return raftctl(_RAFTCTL_COMPLETE="bash_complete", **variables).stdout.decode().split()
 
-    assert completed("raftctl backup ") == ["plain,export", "plain,list", "plain,verify"]
+    assert completed("raftctl backup ") == [f"plain,{name}" for name in ("export", "init", "list", "prune", "verify")]
     assert completed("raftctl backup export --tim") == ["plain,--time", "plain,--timeline"]
     assert completed("raftctl backup verify --identity ") == ["file,"]

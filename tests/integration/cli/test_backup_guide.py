@@ -27,7 +27,8 @@ from tests.support.s3_server import CREDENTIALS, s3_server
 PAGES = "".join((ROOT / "docs" / "guides" / name).read_text() for name in ("backup.md", "restore.md"))
 BLOCK = re.compile(r"^```(sh|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COPIED = r"\d{4}-\d\d-\d\dT[\d:.]+Z|\b[0-9a-f]{16}\b|\b\d{10,}\b"
-COUNTED = r"[\d.]+ (?:k?B|objects?|hash(?:es)?|base backups?)\b"
+COUNTED = r"[\d.]+ (?:k?B|objects?|hash(?:es)?|base backups?)\b|never verified|revision \d+ was verified at \S+"
+"""What depends on the progress of the cluster's own work."""
 WALK = (
     "To a directory",
     "See what can be restored",
@@ -81,8 +82,8 @@ class Reader:
             else:
                 if command.startswith("raftctl backup") and self._archiving:
                     until(lambda url=words[2]: self._is_archived(url), "the archive has every change")
-                if command.startswith("raftctl backup verify") and printed is not None:
-                    until(lambda words=words: not zygote.raftctl(*words).stderr, "the cluster has recorded a hash")
+                if command.startswith("raftctl backup verify"):
+                    until(lambda words=words: self._is_verified(words), "the cluster has recorded a hash", pause=0.5)
                 output = self.run(command)
                 if printed is not None:
                     self._compare(printed, output.rstrip("\n").replace(self.replacements["/mnt/backup"], "/mnt/backup"))
@@ -119,6 +120,9 @@ class Reader:
     def _serve(self, command: str) -> None:
         self.close()
         self._archiving = "--backup-url" in command
+        if self._archiving:
+            # The next hash could otherwise be minutes away.
+            command += " --backup-check-interval 1s"
         command = re.sub("^raftkv", lambda _: f'"{sys.executable}" -m raftkv', command)
         with (self.directory / "server.log").open("ab") as log:
             self._server = subprocess.Popen(
@@ -129,6 +133,8 @@ class Reader:
                 stderr=log,
             )
         until(self._revision, f"`{command}` is ready")
+        if url := re.search(r"--backup-url (\S+)", command):
+            until(lambda: self._is_archived(url[1]), "the first base backup is archived")
 
     def _revision(self) -> int:
         assert self._server is not None
@@ -139,6 +145,11 @@ class Reader:
     def _is_archived(self, url: str) -> bool:
         listed = zygote.raftctl("backup", "list", url, "-w", "json", **self._exported)
         return listed.status == 0 and json.loads(listed.stdout)["spans"][-1]["last"]["revision"] == self._revision()
+
+    def _is_verified(self, words: list[str]) -> bool:
+        words = [str(self.directory / word) if word.endswith(".key") else word for word in words]
+        done = zygote.raftctl(*words, "-w", "json", **self._exported)
+        return done.status == 0 and json.loads(done.stdout)["verified"]["revision"] == self._revision()
 
     def close(self) -> None:
         if self._server is not None:
