@@ -65,7 +65,7 @@ def render(value: Any) -> Any:
         return base64.b64encode(value).decode()
     if isinstance(value, dict):
         return {name: render(item) for name, item in value.items() if (name, item) != ("error", "")}
-    return value if isinstance(value, (str, int)) else [render(item) for item in value]
+    return value if isinstance(value, str | int | None) else [render(item) for item in value]
 
 
 _STRUCTS: dict[type, Callable[[Any, dict[str, Any]], dict[str, Any]]] = {
