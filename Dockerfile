@@ -31,7 +31,7 @@ RUN ln -s /opt/raftkv/bin/raftkv /opt/raftkv/bin/raftctl /usr/local/bin/ \
  && ln -s /opt/raftkv/bin/raftkv /usr/local/bin/etcd \
  && ln -s /opt/raftkv/bin/raftctl /usr/local/bin/etcdctl \
  && ln -s /opt/raftkv/bin/raftctl /usr/local/bin/etcdutl \
- && install -d -o 2379 -g 2379 -m 0700 /data
+ && install -d -o 2379 -g 2379 -m 0700 /data /backup
 # Defaults for containers. Flags and variables take precedence over this file.
 RUN printf '%s\n' \
     'data-dir: /data' \

@@ -14,6 +14,8 @@
 #   RAFTKV_CERTS            directory of the certificates
 #   RAFTKV_IMAGE            name of the image
 #   BASE_IMAGE              base image, see Dockerfile
+#   RAFTKV_BACKUP_URL       file:///backup archives the cluster of three in the volume `backup`
+#   RAFTKV_RESTORE_FROM     file:///backup restores it if the members' volumes are empty (docs/guides/restore.md)
 
 x-member: &member
   image: ${RAFTKV_IMAGE:-raftkv}
@@ -46,6 +48,13 @@ x-three: &three
   <<: *compaction
   RAFTKV_INITIAL_CLUSTER: a=http://a:2380,b=http://b:2380,c=http://c:2380
   RAFTKV_INITIAL_CLUSTER_TOKEN: compose-three
+  RAFTKV_BACKUP_URL: ${RAFTKV_BACKUP_URL:-}
+  RAFTKV_RESTORE_FROM: ${RAFTKV_RESTORE_FROM:-}
+  RAFTKV_RESTORE_TIME: ${RAFTKV_RESTORE_TIME:-}
+  RAFTKV_RESTORE_REV: ${RAFTKV_RESTORE_REV:-}
+  RAFTKV_RESTORE_TIMELINE: ${RAFTKV_RESTORE_TIMELINE:-}
+  RAFTKV_RESTORE_START_REVISION: ${RAFTKV_RESTORE_START_REVISION:-}
+  RAFTKV_RESTORE_TOKEN: ${RAFTKV_RESTORE_TOKEN:-}
 
 x-tls: &tls
   <<: *compaction
@@ -81,7 +90,7 @@ services:
       RAFTKV_NAME: a
       RAFTKV_INITIAL_ADVERTISE_PEER_URLS: http://a:2380
       RAFTKV_ADVERTISE_CLIENT_URLS: http://a:2379
-    volumes: ["a:/data"]
+    volumes: ["a:/data", "backup:/backup"]
     ports: ["127.0.0.1:${RAFTKV_PORT_A:-2379}:2379"]
 
   b:
@@ -92,7 +101,7 @@ services:
       RAFTKV_NAME: b
       RAFTKV_INITIAL_ADVERTISE_PEER_URLS: http://b:2380
       RAFTKV_ADVERTISE_CLIENT_URLS: http://b:2379
-    volumes: ["b:/data"]
+    volumes: ["b:/data", "backup:/backup"]
     ports: ["127.0.0.1:${RAFTKV_PORT_B:-22379}:2379"]
 
   c:
@@ -103,7 +112,7 @@ services:
       RAFTKV_NAME: c
       RAFTKV_INITIAL_ADVERTISE_PEER_URLS: http://c:2380
       RAFTKV_ADVERTISE_CLIENT_URLS: http://c:2379
-    volumes: ["c:/data"]
+    volumes: ["c:/data", "backup:/backup"]
     ports: ["127.0.0.1:${RAFTKV_PORT_C:-32379}:2379"]
 
   five-a:
@@ -217,6 +226,7 @@ secrets:
     file: ${RAFTKV_CERTS:-./certs}/client.key
 
 volumes:
+  backup:
   a:
   b:
   c:

@@ -16,7 +16,6 @@ ranges          fetches large ranges
 startup         waits for a cluster that is starting
 discovery       finds endpoints in DNS
 golang          Go's text forms of numbers and strings
-times           parses --time
 progress        progress bars for slow calls
 signals         cleanup on termination
 """

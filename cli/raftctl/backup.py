@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import secrets
 import shlex
 import sys
 import time
@@ -26,14 +27,16 @@ if TYPE_CHECKING:
     from raftkv.backup.archive.pruning import PrunePlan
 
 _RESTORE_ADVICE = """\
-To restore it, stop the old cluster. Then run this for each member, adding its --name, --data-dir, --initial-cluster
-and --initial-advertise-peer-urls:
+A restore needs no file. Stop the old cluster, move its data away, and start every member with:
+
+  {flags}
+
+To restore the file instead, run this for each member, adding its --name, --data-dir, --initial-cluster and
+--initial-advertise-peer-urls. `etcdutl snapshot restore` takes the same arguments.
 
   {command}
 
-`etcdutl snapshot restore` takes the same arguments.
-All members must use the same command, and only for one restore. It raises the revision to the current time in
-microseconds, so that clients never see it go back. For another restore, export again.
+All members must use the same command, and only for one restore. For another restore, export again.
 The locks, users and passwords of that point return. Kubernetes also needs its encryption keys of that time."""
 
 backup = CommandGroup(
@@ -197,7 +200,7 @@ def export_snapshot(
       raftctl backup export s3://backups/production before.db --time 2026-03-01T14:05:00Z --identity backup.key
     """
     from raftctl.backup_listing import point_record
-    from raftkv.backup.archive import Target, export
+    from raftkv.backup.archive import Target, export, format_time
 
     printer = session().printer("json", "simple")
     if rev is not None and time is not None:
@@ -214,11 +217,15 @@ def export_snapshot(
         print(
             "Warning: the snapshot has no keys. `raftctl backup list` shows the other restore points", file=sys.stderr
         )
-    advice = _RESTORE_ADVICE.format(command=_restore_command(path, done))
+    flags = ["--restore-from", url, "--restore-timeline", done.timeline]
+    flags += ["--restore-rev", str(done.point.revision)] if time is None else ["--restore-time", format_time(time)]
+    flags += ["--restore-identity", identity] if identity else []
+    command = _restore_command(path, done)
+    advice = _RESTORE_ADVICE.format(flags=shlex.join(flags), command=command)
     if session().form == "json":
         record = {"file": path, "timeline": done.timeline, **point_record(done.point)}
         sizes = {"totalKey": done.keys, "totalSize": done.size_bytes}
-        restoring = {"bumpRevision": done.bump_revision, "restoreCommand": _restore_command(path, done)}
+        restoring = {"bumpRevision": done.bump_revision, "restoreCommand": command}
         printer.table((), (), record | sizes | restoring)
         print(advice, file=sys.stderr)
         return
@@ -230,8 +237,9 @@ def export_snapshot(
 def _restore_command(path: str, done: "Exported") -> str:
     file = os.path.join(os.curdir, path) if path.startswith("-") else path
     # A fresh token gives the restored cluster new IDs, so that members of the old cluster cannot join it.
-    token = f"restored-{done.point.revision + done.bump_revision}"
-    flags = f"--bump-revision {done.bump_revision} --mark-compacted --initial-cluster-token {token}"
+    flags = f"--initial-cluster-token restored-{secrets.token_hex(8)}"
+    if done.bump_revision:
+        flags = f"--bump-revision {done.bump_revision} --mark-compacted {flags}"
     return f"raftctl snapshot restore {shlex.quote(file)} {flags}"
 
 

@@ -8,6 +8,57 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class RestoreOfferRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class RestoreOffer(_message.Message):
+    __slots__ = ("name", "flags", "stage", "nonce", "state", "start_revision", "growing", "cluster_token")
+    class Stage(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        WAITING: _ClassVar[RestoreOffer.Stage]
+        PREPARING: _ClassVar[RestoreOffer.Stage]
+        DECIDING: _ClassVar[RestoreOffer.Stage]
+    WAITING: RestoreOffer.Stage
+    PREPARING: RestoreOffer.Stage
+    DECIDING: RestoreOffer.Stage
+    class FlagsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    FLAGS_FIELD_NUMBER: _ClassVar[int]
+    STAGE_FIELD_NUMBER: _ClassVar[int]
+    NONCE_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    START_REVISION_FIELD_NUMBER: _ClassVar[int]
+    GROWING_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    flags: _containers.ScalarMap[str, str]
+    stage: RestoreOffer.Stage
+    nonce: str
+    state: RestoredState
+    start_revision: int
+    growing: bool
+    cluster_token: str
+    def __init__(self, name: _Optional[str] = ..., flags: _Optional[_Mapping[str, str]] = ..., stage: _Optional[_Union[RestoreOffer.Stage, str]] = ..., nonce: _Optional[str] = ..., state: _Optional[_Union[RestoredState, _Mapping]] = ..., start_revision: _Optional[int] = ..., growing: bool = ..., cluster_token: _Optional[str] = ...) -> None: ...
+
+class RestoredState(_message.Message):
+    __slots__ = ("timeline", "index", "revision", "hash")
+    TIMELINE_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    timeline: str
+    index: int
+    revision: int
+    hash: bytes
+    def __init__(self, timeline: _Optional[str] = ..., index: _Optional[int] = ..., revision: _Optional[int] = ..., hash: _Optional[bytes] = ...) -> None: ...
+
 class ArchiverRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -185,18 +236,20 @@ class Introduction(_message.Message):
     def __init__(self, has_data: bool = ...) -> None: ...
 
 class Acquaintance(_message.Message):
-    __slots__ = ("empty", "took_part", "members", "changed_at", "unsure")
+    __slots__ = ("empty", "took_part", "members", "changed_at", "unsure", "restoring")
     EMPTY_FIELD_NUMBER: _ClassVar[int]
     TOOK_PART_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
     UNSURE_FIELD_NUMBER: _ClassVar[int]
+    RESTORING_FIELD_NUMBER: _ClassVar[int]
     empty: bool
     took_part: bool
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     changed_at: int
     unsure: bool
-    def __init__(self, empty: bool = ..., took_part: bool = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., unsure: bool = ...) -> None: ...
+    restoring: bool
+    def __init__(self, empty: bool = ..., took_part: bool = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., unsure: bool = ..., restoring: bool = ...) -> None: ...
 
 class MessageBatch(_message.Message):
     __slots__ = ("messages",)

@@ -6,5 +6,6 @@
 - `enum_names`: names of protobuf enum values.
 - `prefix`: the key range of a prefix.
 - `duration`: durations in Go's notation.
+- `times`: points in time, as flags accept them.
 - `drain`: how a member sends raftkv's client to another member.
 """

@@ -8,5 +8,6 @@ Each part imports only parts that are listed before it. To follow a start from t
 - `datadir`: locks, creates, checks and restores the data directory.
 - `assembly`: builds a replica from an open log and store.
 - `recovery`: gets a member without usable data into the cluster.
+- `restore`: founds a cluster from a backup, with --restore-from.
 - `member`: the ports, and the state machine that runs all of the above.
 """

@@ -12,7 +12,7 @@ image:
 # Number of members: 3 survive the loss of one, and 5 the loss of two. Fixed at the installation.
 members: 3
 
-# Part of the cluster's ID. Default: NAMESPACE.NAME. After a restore, set the token of the restore.
+# Part of the cluster's ID. Default: NAMESPACE.NAME. After `raftctl snapshot restore`, set its token.
 clusterToken: ""
 
 # DNS domain of the Kubernetes cluster. Fixed at the installation.
@@ -55,6 +55,13 @@ backup:
   secretName: ""
   # Existing ReadWriteMany claim, which all members mount at /backup.
   claimName: ""
+
+# Restore when all volumes are empty. Put --restore-time, --restore-token and the like into extraArgs.
+restore:
+  # URL of an archive, usually backup.url, or a snapshot file in /backup. Empty: no restore.
+  from: ""
+  # Secret whose key `identity` has the private keys of an encrypted archive.
+  identitySecretName: ""
 
 # required: each member has a node of its own. preferred: members share nodes if they must, and can then fail together.
 spreading: required

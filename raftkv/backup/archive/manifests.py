@@ -15,6 +15,10 @@ from raftkv.pb.archive_pb2 import ArchiveLabel, TimelineManifest
 M = TypeVar("M", bound=Message)
 Manifests = Mapping[str, TimelineManifest]
 """Manifests by the ID of their timeline."""
+GRACE_SECONDS = 5.0
+"""Time for an election or a slow upload, which is added to the longest pause of a healthy cluster."""
+UNKNOWN_SILENCE_SECONDS = 60.0
+"""Longest pause that is assumed without a manifest. A leader writes a lost manifest again within this time."""
 
 
 def write_message(bucket: Bucket, name: str, message: Message) -> None:
@@ -64,6 +68,11 @@ def read_manifests(bucket: Bucket, timelines: Iterable[str]) -> dict[str, Timeli
 def root_of(timeline: str, manifests: Manifests) -> str:
     """Return the oldest ancestor of a timeline, which may be that timeline. Related timelines have the same one."""
     return manifests.get(timeline, TimelineManifest()).ancestry.root or timeline
+
+
+def stopped_after_seconds(timeline: str, manifests: Manifests) -> float:
+    """Return for how long a timeline must be seen not to grow, before its cluster counts as stopped."""
+    return (manifests.get(timeline, TimelineManifest()).silence_ms / 1000 or UNKNOWN_SILENCE_SECONDS) + GRACE_SECONDS
 
 
 def describe_writer(manifest: TimelineManifest | None) -> str:

@@ -11,15 +11,11 @@ from raftkv.backup.archive.block_codec import checked_blocks
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Timeline
 from raftkv.backup.archive.errors import ArchiveError, Damaged, ObjectMissing
-from raftkv.backup.archive.manifests import Manifests, describe_writer, read_manifests
+from raftkv.backup.archive.manifests import Manifests, describe_writer, read_manifests, stopped_after_seconds
 from raftkv.backup.archive.names import DAMAGED, LABEL, BaseBackup, ManifestName
 from raftkv.backup.archive.replay import Progress, no_progress
 from raftkv.backup.archive.revisions import preserve_highest_revision
 
-GRACE_SECONDS = 5.0
-"""Time for an election or a slow upload, which is added to the longest pause of a healthy cluster."""
-UNKNOWN_SILENCE_SECONDS = 60.0
-"""Longest pause that is assumed without a manifest. A leader writes a lost manifest again within this time."""
 LISTINGS_PER_WATCH = 10
 BATCH_OBJECTS = 1000
 """Maximum objects deleted at once, which is the limit of one request to S3."""
@@ -167,8 +163,7 @@ def _supersedes(new: Timeline, old: Timeline, manifests: Manifests) -> bool:
 
 
 def _watch_seconds(timeline: Timeline, successors: list[Timeline], manifests: Manifests) -> float:
-    silence_ms = manifests[timeline.id].silence_ms if timeline.id in manifests else 0
-    seconds = (silence_ms / 1000 or UNKNOWN_SILENCE_SECONDS) + GRACE_SECONDS
+    seconds = stopped_after_seconds(timeline.id, manifests)
     # The timeline has not grown since a successor began, whose base backups show how much time has elapsed since.
     for bases in (one.base_backups for one in successors):
         if bases and bases[-1].elapsed_ms - bases[0].elapsed_ms > seconds * 1000:

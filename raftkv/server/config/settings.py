@@ -186,6 +186,22 @@ class Config:
         7 * 24 * 3600.0, "How far back the archive can be restored.", shown="168h"
     )
     backup_recipient: tuple[str, ...] = _setting((), "Public keys (age1…) for which the archive is encrypted.")
+    restore_from: str = _setting(
+        "",
+        "If all initial members are empty, found the cluster from this archive (URL) or snapshot file (path).",
+        group="Restore",
+    )
+    restore_time: str = _setting("", "Time to restore, such as 2026-03-01T14:05:00Z.", shown="newest")
+    restore_rev: int = _setting(0, "Revision to restore.", kinds.integer(1, 2**63 - 1), shown="newest")
+    restore_timeline: str = _setting("", "Timeline to restore, as `raftctl backup list` prints it.")
+    restore_identity: str = _setting("", "Private keys of an encrypted archive, as age-keygen writes them.", kinds.FILE)
+    restore_start_revision: int = _setting(
+        0,
+        "First revision of the new cluster, below 10^14. A snapshot file needs it.",
+        kinds.integer(1, 2**63 - 1),
+        shown="10^9 above the archive",
+    )
+    restore_token: tuple[str, ...] = _setting((), "Token that a refused restore has printed; it allows one restore.")
     auth_token: str = _setting(
         "simple",
         "Tokens for logged-in users: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.",
@@ -340,6 +356,9 @@ def check_first_start(config: Config) -> None:
     """
     if config.first_start_problems:
         raise ConfigError(config.first_start_problems[0])
+    selects = config.restore_time or config.restore_rev or config.restore_timeline or config.restore_start_revision
+    if selects and not config.restore_from and config.initial_cluster_state == "new":
+        raise ConfigError("the other --restore flags need --restore-from: add it, or remove them to start empty")
     members = dict(config.initial_cluster)
     if config.name not in members:
         raise ConfigError(

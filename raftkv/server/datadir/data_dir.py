@@ -26,6 +26,8 @@ A directory with only this file counts as empty.
 """
 VERIFICATION = "verification"
 """Name of the directory in which a leader restores its archive to verify it. It never counts as data."""
+PREPARED = "prepared"
+"""Name of the directory in which --restore-from rebuilds a store (`raftkv.server.restore.prepared`)."""
 _FIXTURES = "fixtures"
 _IGNORED = frozenset({"lost+found"})
 """Entries of a newly created file system."""
@@ -64,6 +66,8 @@ class DataDir:
         self._created: list[str] = []
         self.was_empty = False
         """Whether `path` was empty when it was locked."""
+        self.was_restoring = False
+        """Whether `path` held `PREPARED` when it was locked."""
         self._beside: set[str] = set()
         """Entries of `root` other than `member`, when it was locked."""
 
@@ -112,7 +116,8 @@ class DataDir:
         """Release the directory, and remove what this process created if there is no log. Safe to call twice."""
         is_new = self._writable and self.was_empty
         has_new_log = is_new and self.has_log()
-        if is_new and not has_new_log:
+        # A restore that has failed halfway continues at the next start.
+        if is_new and not has_new_log and not os.path.exists(os.path.join(self.path, PREPARED)):
             self._empty()
         self._writable = False
         # Close the lock file before removing directories: NFS keeps a deleted file under another name while it is open.
@@ -167,13 +172,13 @@ class DataDir:
     def _check_contents(self) -> None:
         names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART, VERIFICATION}
         self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
-        self.was_empty = not names
+        self.was_empty, self.was_restoring = not names, PREPARED in names
         if MEMBER in names:
             raise StartError(
                 f"{self.path} contains another directory `{MEMBER}`, whose data would be ignored: move the data that "
                 f"you want to use to {os.path.join(self.root, MEMBER)}, and the rest out of {self.root}"
             )
-        if not {"wal", "store"} & names and (others := names - {"known-peers", "quarantine"}):
+        if not {"wal", "store"} & names and (others := names - {"known-peers", "quarantine", PREPARED}):
             raise StartError(
                 f"{self.path} holds other files ({min(others)}), but neither a log nor a store: move it away, or "
                 "choose another --data-dir"

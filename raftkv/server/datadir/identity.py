@@ -10,8 +10,10 @@ URL of another member of the same cluster are refused, because two processes wou
 """
 
 import hashlib
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.runtime.failures import AUTO_REJOIN_HINT
@@ -38,6 +40,30 @@ class Identity:
             cluster_id=self.cluster_id, member_id=self.member_id, cluster_token=self.cluster_token
         )
         return message.SerializeToString()
+
+
+class RestoredToken(NamedTuple):
+    """The token of a cluster that --restore-from has founded. Its random part gives each restore new IDs.
+
+    >>> RestoredToken.decode(RestoredToken("production", 1000000007, ["5f0c", "c81d"]).encode())
+    RestoredToken(given='production', start_revision=1000000007, nonces=['5f0c', 'c81d'])
+    """
+
+    given: str
+    """The value of --initial-cluster-token."""
+    start_revision: int = 0
+    nonces: Sequence[str] = ()
+    """The offers of the initial members (`raftkv.server.restore.restorer`)."""
+
+    @classmethod
+    def decode(cls, token: str) -> "RestoredToken":
+        """Split a cluster's token. That of any other cluster has no nonces."""
+        found = re.fullmatch(r"(.*)\+restored-([0-9]+)((?:-[0-9a-f]+)+)", token, re.DOTALL)
+        return cls(token) if found is None else cls(found[1], int(found[2]), found[3].split("-")[1:])
+
+    def encode(self) -> str:
+        """Return the token from which the IDs are derived."""
+        return f"{self.given}+restored-{self.start_revision}-{'-'.join(self.nonces)}"
 
 
 class DataLost(StartError):
@@ -78,7 +104,7 @@ def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2
     """
     ignored = f"is ignored: it only applies to the first start. According to {config.data_dir},"
     found = [f"ignored, because this is not the first start: {problem}" for problem in config.first_start_problems]
-    if config.initial_cluster_token not in (DEFAULT_TOKEN, identity.cluster_token):
+    if config.initial_cluster_token not in (DEFAULT_TOKEN, RestoredToken.decode(identity.cluster_token).given):
         found.append(
             f"--initial-cluster-token {ignored} cluster {identity.cluster_id:x} has {identity.cluster_token!r}"
         )
@@ -102,6 +128,12 @@ def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2
     update = f"raftctl member update {own.ID:x} --peer-urls {','.join(config.initial_advertise_peer_urls)}"
     moved = f"this member is at {', '.join(own.peerURLs)}. If it has moved, run `{update}`"
     return [*found, f"--initial-advertise-peer-urls {ignored} {moved}"]
+
+
+def cluster_id_of_flags(identity: Identity, initial_members: Iterable[rpc_pb2.Member]) -> int | None:
+    """Return the ID that an empty member derives from the flags of a restored cluster; None for any other cluster."""
+    token = RestoredToken.decode(identity.cluster_token)
+    return cluster_id(member_id(one.peerURLs, token.given) for one in initial_members) if token.nonces else None
 
 
 def member_id(peer_urls: Iterable[str], cluster_token: str) -> int:

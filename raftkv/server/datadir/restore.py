@@ -16,11 +16,12 @@ import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from raftkv.backup.archive.revisions import REVISION_LIMIT
 from raftkv.backup.snapshot.conversion import ALL_KEYS, convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.backup.snapshot.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress
 from raftkv.pb import rpc_pb2
-from raftkv.raft import ConfState, NodeId
+from raftkv.raft import ConfState
 from raftkv.replica.state.alarms import Alarms
 from raftkv.replica.state.membership import Membership, encode_conf_state
 from raftkv.replica.state.state_machine import end_timeline, set_applied_position
@@ -37,6 +38,7 @@ from raftkv.store.mvcc import Store, write_bump
 from raftkv.store.wal import Wal, WalError
 from raftkv.system import resources
 from raftkv.system.disk import OsDisk
+from raftkv.system.failpoints import failpoint
 
 RESTORING = "restoring"
 INDEX, TERM = 1, 1
@@ -137,17 +139,33 @@ def _write(
 ) -> Restored:
     """Write store, known peers and log to `scratch`, and move them into place. Without `source`, copy a store."""
     restored = Restored(config.data_dir, identity.cluster_id, identity.member_id)
-    disk = OsDisk()
     directory = os.path.join(scratch, "store")
     backend = _copy(plan.path, directory, writing) if source is None else Backend(directory)
     try:
         if source is not None:
             convert(source, backend, progress=writing)
-        saved = () if source is None else source.members
-        conf_state = _take_over(Store(backend), saved, members, plan.bump_revision, restored)
+        store = Store(backend)
+        saved = [one.ID for one in Membership(store).members] if source is None else source.members
+        if {*saved} & {member.ID for member in members}:
+            restored.notes.append(
+                "some members of the new cluster have the same IDs as those of the old one: unless that is gone for "
+                "good, use another --initial-cluster-token"
+            )
+        take_over(store, members, plan.bump_revision, restored)
     finally:
         backend.close()
-    disk.sync_directory(directory)
+    install(scratch, identity, members)
+    return restored
+
+
+def install(scratch: str, identity: Identity, members: Sequence[rpc_pb2.Member]) -> None:
+    """Add a log and the known peers to the store in `scratch`, and move all three to its parent, the log last.
+
+    Raises:
+        OSError, WalError: the disk fails.
+    """
+    disk, conf_state = OsDisk(), ConfState(voters=tuple(sorted(member.ID for member in members)))
+    disk.sync_directory(os.path.join(scratch, "store"))
     wal = Wal.create(disk, os.path.join(scratch, "wal"), identity.encode())
     try:
         wal.write([wal.encode((TERM, 0, INDEX), (), snapshot=(INDEX, TERM, encode_conf_state(conf_state)))])
@@ -159,8 +177,8 @@ def _write(
         disk.sync_directory(scratch)
         disk.rename(os.path.join(scratch, part), os.path.join(data_dir, part))
         disk.sync_directory(data_dir)
+        failpoint("restore-moving")
     disk.sync_directory(os.path.dirname(data_dir))
-    return restored
 
 
 def _copy(path: str, directory: str, writing: Progress) -> Backend:
@@ -179,21 +197,20 @@ def _copy(path: str, directory: str, writing: Progress) -> Backend:
     return copy
 
 
-def _take_over(
-    store: Store, saved: Sequence[NodeId], members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored
-) -> ConfState:
-    """Write the members of the new cluster to the store, durably, and return its configuration.
+def take_over(store: Store, members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored) -> None:
+    """Make a store that of a new cluster, durably.
 
-    `saved` are members of the old cluster that the store does not name.
+    Args:
+        store: the restored store.
+        members: the initial members of the new cluster.
+        bump_revision: the amount by which the revision is increased. Unless it is 0, all history is compacted.
+        restored: receives the revision, the number of keys and notes.
+
+    Raises:
+        OfflineError: the revision would overflow.
     """
     leases = LeaseStore(store)
-    membership = Membership(store)
-    if {*saved, *(member.ID for member in membership.members)} & {member.ID for member in members}:
-        restored.notes.append(
-            "some members of the new cluster have the same IDs as those of the old one: unless that is gone for good, "
-            "use another --initial-cluster-token"
-        )
-    membership.bootstrap(members)
+    Membership(store).bootstrap(members)
     Alarms(store).forget()
     end_timeline(store)
     set_applied_position(store, INDEX, TERM)
@@ -203,8 +220,12 @@ def _take_over(
             raise OfflineError(f"--bump-revision {bump_revision} is too large")
         store.compact(store.revision)
         write_bump(store.backend, store.revision)
+        if store.revision >= REVISION_LIMIT:
+            restored.notes.append(
+                f"Lua clients round revision {store.revision}, and their watches then miss changes: choose a "
+                "--bump-revision that stays below 10^14"
+            )
     if lost := sum(map(len, leases.orphans.values())):
         restored.notes.append(f"{lost} keys refer to leases that are not in the snapshot: they will not expire")
     restored.revision, restored.keys = store.revision, store.count(ALL_KEYS)
     store.flush()
-    return membership.conf_state

@@ -112,7 +112,7 @@ class ClientPort:
             return
         if self._current.absence:
             # Do not log the drain in the states that every new member passes through.
-            quietly = state in (State.STARTING, State.JOINING)
+            quietly = state in (State.STARTING, State.RESTORING, State.JOINING)
             has_replica = state in (State.JOINING, State.SERVING, State.DRAINING)
             serves = served_when_joining if has_replica else served_without_replica
             self._drain.begin(self._current.absence, serves, quietly=quietly)

@@ -97,7 +97,7 @@ class Host(Protocol):
         """
 
     def repair_thread(self) -> Blocking:
-        """Start the thread in which a repair writes the new store."""
+        """Start the thread in which a repair or a restore writes the new store."""
 
     def caller(self) -> CallUrl:
         """Return a function that calls other members by their URL."""

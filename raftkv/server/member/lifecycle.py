@@ -7,6 +7,8 @@ or the replica stops because of it, the problem selects the next state:
     the log or the votes are lost        rejoining   get a new ID, with --auto-rejoin (`raftkv.server.recovery.rejoin`)
     anything else                        stopped
 
+With --restore-from, a member without data is first restoring (`raftkv.server.restore.restorer`).
+
 After a repair or a rejoin, the member opens its data again, exactly as at a start. Neither passes anything on in
 memory, so a crash at any point leaves a case that the next start handles in the same way.
 """
@@ -25,7 +27,7 @@ from raftkv.server.assembly import confirm_cluster_versions, publish, watch_for_
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.first_start import DamagedStore
-from raftkv.server.datadir.host_names import spelled_like
+from raftkv.server.datadir.host_names import spelled_like, with_listed_urls
 from raftkv.server.datadir.identity import DataLost, Identity, TookPart
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import Quarantine
@@ -37,6 +39,8 @@ from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.recovery import markers, rejoin
 from raftkv.server.recovery.repair import StoreRepair, other_urls, quarantine_differing_store
 from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.server.restore.prepared import PreparedRestore
+from raftkv.server.restore.restorer import Restorer
 from raftkv.store.engine import StoreDamaged
 
 logger = logging.getLogger(__name__)
@@ -179,6 +183,8 @@ class MemberLifecycle:
         if not force:
             await self._host.blocking(partial(markers.check_no_conflict, disk, data_dir))
         await self._host.blocking(partial(rejoin.check_not_interrupted, disk, data_dir))
+        if self._current.state is State.STARTING and (self._config.restore_from or data_dir.was_restoring):
+            await self._restore()
         if self._config.initial_cluster_state == "new":
             await self._host.blocking(partial(markers.check_may_bootstrap, disk, data_dir))
         also_check = None
@@ -188,6 +194,30 @@ class MemberLifecycle:
         data = await self._launcher.open(force=force, also_check=also_check)
         await self._host.stop_refusing()
         return await self._launcher.launch(data)
+
+    async def _restore(self) -> None:
+        """Carry out --restore-from, unless this member has data. The errors are those of `Restorer.run`."""
+        host, data_dir, prepared = self._host, self._data_dir, PreparedRestore(self._data_dir)
+        offer = await host.blocking(prepared.recover)
+        if not self._config.restore_from:
+            if offer is not None:
+                raise StartError(
+                    f"{data_dir.root} holds an unfinished restore: set --restore-from again, or delete {prepared.path}"
+                )
+            return
+        if await host.blocking(partial(data_dir.has_log, host.disk)):
+            logger.info("--restore-from is ignored, because this member has data")
+            return
+        await host.blocking(self._launcher.check_store_unused)
+        if await host.blocking(partial(host.disk.list, data_dir.wal)):
+            problem = f"{data_dir.wal} is not empty, but the log is missing"
+            raise DataLost(problem, f"{problem}: to restore, move {data_dir.path} away")
+        config = await with_listed_urls(self._config, host.look_up)
+        restorer = Restorer(config, prepared, offer, host, lambda: self._peer_port.announced)
+        self._current.enter(State.RESTORING)
+        await self._peer_port.serve_without_identity(restorer.methods)
+        await restorer.run()
+        await self._release_resources()
 
     async def _check_first_start(self) -> None:
         """Raise DataLost if the files or the other members show that this member once had a log."""

@@ -11,7 +11,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.requests.member_changes import PEER_MEMBERS
 from raftkv.server.api.peer_calls import backup_methods, peer_methods, repair_methods
 from raftkv.server.assembly import REJOIN, answer_rejoin, known_members
-from raftkv.server.datadir.identity import Identity
+from raftkv.server.datadir.identity import Identity, cluster_id_of_flags
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.gateway import Router, peer_pages
 from raftkv.server.member.host import Listening, Network, Remember
@@ -22,7 +22,7 @@ from raftkv.transport.grpc.framing import decode
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.peer import MESSAGES, SNAPSHOT, PeerAuthenticator
 from raftkv.transport.peer import snapshot as peer_snapshot
-from raftkv.transport.peer.authentication import announcement
+from raftkv.transport.peer.authentication import announcement, claimed_cluster
 
 PEER_MESSAGE_BYTES = 512 << 20
 """Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
@@ -72,7 +72,9 @@ class PeerPort:
         cluster_id, member_id = identity.cluster_id, identity.member_id
         authenticator = PeerAuthenticator(cluster_id, member_id)
         methods = {
-            rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, known_peers)),
+            rejoin_check.INTRODUCE: Method.unary(
+                partial(self._answer_introduction, identity, authenticator, known_peers)
+            ),
             PEER_MEMBERS: Method.unary(partial(self._answer_members, identity)),
             REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
             MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
@@ -90,14 +92,14 @@ class PeerPort:
         pages = peer_pages(cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
         await self._serve(methods, Router(pages))
 
-    async def serve_without_identity(self) -> None:
-        """Refuse other members, and note the URLs that they announce."""
+    async def serve_without_identity(self, methods: Mapping[str, Method] | None = None) -> None:
+        """Answer only `methods`. Refuse the messages of other members, and note the URLs that they announce."""
 
         async def refuse(batches: Requests, context: Context) -> bytes:
             self._note_urls(context)
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no data")
 
-        await self._serve({MESSAGES: Method.client_stream(refuse)}, Router({}))
+        await self._serve({MESSAGES: Method.client_stream(refuse), **(methods or {})}, Router({}))
 
     async def _serve(self, methods: Mapping[str, Method], pages: Router) -> None:
         load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
@@ -139,9 +141,20 @@ class PeerPort:
         return await answer_rejoin(identity, self._replica, request)
 
     async def _answer_introduction(
-        self, authenticator: PeerAuthenticator, known_peers: KnownPeers, request: bytes, context: Context
+        self,
+        identity: Identity,
+        authenticator: PeerAuthenticator,
+        known_peers: KnownPeers,
+        request: bytes,
+        context: Context,
     ) -> bytes:
         """Tell a member without data whether it has taken part before, or become the witness of a new member."""
+        initial_members = () if self._replica is None else self._replica.state.membership.initial_members
+        # An empty member cannot derive the IDs of a restored cluster from its flags. If it were refused as a stranger,
+        # it could found a second cluster with other empty members.
+        is_initial = claimed_cluster(context) == cluster_id_of_flags(identity, initial_members)
+        if is_initial and not decode(peer_pb2.Introduction, request).has_data:
+            return peer_pb2.Acquaintance(took_part=True).SerializeToString()
         sender = authenticator.sender(context)
         if decode(peer_pb2.Introduction, request).has_data:
             if self._replica is None or self._record is None:

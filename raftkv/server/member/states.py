@@ -22,6 +22,8 @@ class State(Enum):
 
     STARTING = "starting"
     """It opens its data. If it has none, it asks the other members whether it may take part."""
+    RESTORING = "restoring"
+    """It has no data but --restore-from, and waits for the other members or rebuilds the store."""
     JOINING = "joining"
     """Its replica runs, but has never caught up with the cluster, so its store may be empty."""
     SERVING = "serving"
@@ -39,7 +41,8 @@ class State(Enum):
 _AFTER_A_PROBLEM = frozenset({State.REPAIRING, State.REJOINING, State.STOPPED})
 _AFTER_OPENING = _AFTER_A_PROBLEM | {State.JOINING, State.SERVING}
 TRANSITIONS = {
-    State.STARTING: _AFTER_OPENING,
+    State.STARTING: _AFTER_OPENING | {State.RESTORING},
+    State.RESTORING: _AFTER_OPENING,
     State.JOINING: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING},
     State.SERVING: _AFTER_A_PROBLEM | {State.DRAINING},
     State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING},
@@ -50,6 +53,7 @@ TRANSITIONS = {
 """The states that may follow each state."""
 _ABSENCES = {
     State.STARTING: "this member has not started yet",
+    State.RESTORING: "this member is waiting for a restore",
     State.JOINING: "this member is joining, and has not caught up with its cluster yet",
     State.REPAIRING: "this member is being repaired",
     State.REJOINING: "this member is rejoining",

@@ -5,7 +5,8 @@ a leader without entries that this member helped to commit. So it first asks the
 
 - `empty`: I have neither a term nor a log, so I have never counted a vote or an acknowledgement;
 - `took_part`: I am your witness, or have accepted messages from you (this is recorded durably, and never removed);
-- `unsure`: I am being repaired and lack that record, so I can neither confirm nor deny it.
+- `unsure`: I am being repaired and lack that record, so I can neither confirm nor deny it;
+- `restoring`: I wait for --restore-from, so the cluster is not meant to begin empty. This implies `unsure`.
 
 One `took_part` of a member that is not empty refuses the start. Otherwise `may_start` decides whether enough members
 have answered, or `may_bootstrap` with --auto-rejoin, or `may_join` in an existing cluster; docs/decisions/0001
@@ -129,13 +130,17 @@ async def check_rejoin(
                 raise TookPart(problem, f"{problem}: {FORGOTTEN}")
         if also_check is not None:
             await also_check()
-        if enough(len(peers) + 1, answers.values()):
+        restoring = sorted(peer for peer, answer in answers.items() if answer.restoring)
+        awaits_restore = restoring and all(answer.empty or answer.restoring for answer in answers.values())
+        if not awaits_restore and enough(len(peers) + 1, answers.values()):
             return
         if clock() >= log_at:
             log_at = clock() + LOG_SECONDS[1]
             missing = "; ".join(problem for problem in outcomes.values() if isinstance(problem, str))
             reasons = [f"no answer yet from {missing}"] if missing else []
-            reasons += [f"member {peer:x} must be repaired first" for peer in sorted(answers) if answers[peer].unsure]
+            repairing = [peer for peer in sorted(answers) if answers[peer].unsure and peer not in restoring]
+            reasons += [f"member {peer:x} must be repaired first" for peer in repairing]
+            reasons += [f"member {peer:x} has --restore-from: give it to all members" for peer in restoring]
             reason = "; ".join(reasons) or "only some of them have data"
             advice = ". With --auto-rejoin, a new cluster needs all initial members" if cautious else ""
             logger.warning("waiting for other members before the first start: %s%s", reason, advice)

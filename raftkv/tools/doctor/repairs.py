@@ -23,6 +23,8 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
             code, summary = "rejoining", f"{name} has lost its data, and is rejoining with a new ID."
         elif seen.after.total("raftkv_member_state", state="repairing"):
             code, summary = "repairing", f"{name} is replacing its store with that of another member."
+        elif seen.after.total("raftkv_member_state", state="restoring"):
+            summary = f"{name} has no data, and is restoring a backup or waiting for the others to do so."
         advice = advise(Remedy.WAIT_FOR_START if code == "starting" else Remedy.WAIT_FOR_RETURN)
         evidence = [f"/readyz: {reason.rpartition('raftkv: ')[2].rstrip('.')}." for reason in seen.unready]
         check = f"raftctl endpoint health --endpoints {seen.endpoint}"

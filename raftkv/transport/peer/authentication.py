@@ -41,6 +41,11 @@ def announcement(context: Context) -> Announcement:
     return Announcement(valid, _hexadecimal(context.metadata.get(URLS_AS_OF)))
 
 
+def claimed_cluster(context: Context) -> int:
+    """Return the cluster ID in a caller's metadata; 0 if there is none."""
+    return _hexadecimal(context.metadata.get(CLUSTER_ID))
+
+
 class PeerAuthenticator:
     """Admits calls from members of the same cluster that are meant for this member."""
 

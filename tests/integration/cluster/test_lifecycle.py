@@ -135,6 +135,15 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
             member.kill()
             found[State.STOPPED] = answers(member)
 
+            data = member.data
+            member.set_flag("--data-dir", str(tmp_path / "empty"))
+            member.set_flag("--restore-from", f"file://{tmp_path}/archive")
+            member.start()
+            observe(State.RESTORING)
+            member.stop()
+            assert not member.data.exists()
+            member.set_flag("--data-dir", str(data))
+
             points.set("store-open=delay(600)")
             member.start()
             observe(State.STARTING)

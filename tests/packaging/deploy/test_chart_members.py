@@ -6,6 +6,7 @@ import signal
 from collections.abc import Sequence
 from pathlib import Path
 
+import pyrage
 import pytest
 
 from raftkv.client import Client
@@ -14,6 +15,7 @@ from raftkv.testing import until
 from tests.packaging.deploy.chart import GUIDE, TLS, needs_helm
 from tests.packaging.deploy.pods import Pod, Pods, installed
 from tests.support.certificates import Authority
+from tests.support.lost_cluster import archive_of_a_lost_cluster
 from tests.support.processes import CALL_SECONDS, START_SECONDS
 
 pytestmark = needs_helm
@@ -184,3 +186,16 @@ def test_after_the_loss_of_all_volumes_no_cluster_is_founded(tmp_path: Path) -> 
             pod.stop()
         pods.start()
         assert keys(pods.all[0]) == set()
+
+
+def test_empty_volumes_are_restored_from_an_encrypted_archive(tmp_path: Path) -> None:
+    identity = pyrage.x25519.Identity.generate()
+    recipient = str(identity.to_public())
+    archive_of_a_lost_cluster(tmp_path / "old", f"file://{tmp_path}/archive", "--backup-recipient", recipient)
+    (tmp_path / "key").mkdir()
+    (tmp_path / "key/identity").write_text(str(identity))
+    backup = {"url": "file:///backup", "claimName": "archive", "recipients": [recipient]}
+    with installed(tmp_path, backup=backup, restore={"from": "file:///backup", "identitySecretName": "key"}) as pods:
+        pods.config_maps["raftkv-founded"] = {"initial-cluster-state": "existing"}
+        pods.start()
+        assert keys(pods.all[0]) == {"key"}

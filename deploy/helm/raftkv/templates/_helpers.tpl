@@ -77,6 +77,9 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- if and (hasPrefix "file:" .Values.backup.url) (not .Values.backup.claimName) -}}
   {{- fail "backup.url is a directory, but backup.claimName is empty: name a ReadWriteMany claim for the archive" -}}
 {{- end -}}
+{{- if and (regexMatch "^(file:|/)" .Values.restore.from) (not .Values.backup.claimName) -}}
+  {{- fail "restore.from is in /backup, but backup.claimName is empty: name the claim that holds the backup" -}}
+{{- end -}}
 {{- if and (eq .Values.compaction.mode "revision") (regexMatch "[hms]" (toString .Values.compaction.retention)) -}}
   {{- fail "compaction.retention is a duration, but compaction.mode is revision: give a number of revisions" -}}
 {{- end -}}

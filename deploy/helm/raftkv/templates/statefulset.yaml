@@ -107,6 +107,12 @@ spec:
             - --backup-recipient={{ join "," . }}
             {{- end }}
             {{- end }}
+            {{- with .Values.restore.from }}
+            - {{ printf "--restore-from=%s" . | quote }}
+            {{- end }}
+            {{- if .Values.restore.identitySecretName }}
+            - --restore-identity=/restore/identity
+            {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}
@@ -174,6 +180,9 @@ spec:
             {{- if .Values.backup.claimName }}
             - {name: backup, mountPath: /backup}
             {{- end }}
+            {{- if .Values.restore.identitySecretName }}
+            - {name: restore, mountPath: /restore, readOnly: true}
+            {{- end }}
       volumes:
         - name: tmp
           emptyDir: {}
@@ -190,6 +199,14 @@ spec:
         - name: backup
           persistentVolumeClaim:
             claimName: {{ quote . }}
+        {{- end }}
+        {{- with .Values.restore.identitySecretName }}
+        - name: restore
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: 288
+            # Pods must still start once the private key is deleted again.
+            optional: true
         {{- end }}
   volumeClaimTemplates:
     - metadata:

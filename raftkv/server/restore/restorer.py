@@ -1,0 +1,370 @@
+"""The two-phase commit by which empty members found one cluster from a backup (docs/decisions/0036).
+
+1. A member waits until all initial members answer, are empty and have the same flags.
+2. It rebuilds the store, and offers its hash with a random nonce.
+3. The coordinator, whose name sorts first, decides once all offers agree. It records the restore, and starts a cluster
+   whose token lists the nonces.
+4. Each other member installs its store when it finds its nonce in the token of a running member.
+"""
+
+import asyncio
+import contextlib
+import logging
+import re
+import secrets
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Protocol, TypeVar
+
+from raftkv import errors
+from raftkv.backup.archive import ArchiveError, Target, format_time
+from raftkv.backup.snapshot import OfflineError
+from raftkv.pb.peer_pb2 import Acquaintance, Introduction, KnownMembers, RestoreOffer
+from raftkv.replica.requests.replacement import listed_at
+from raftkv.replica.runtime.background import Blocking, in_thread
+from raftkv.server.config import Config, StartError
+from raftkv.server.config.settings import check_first_start
+from raftkv.server.datadir.identity import DataLost, RestoredToken, first_members
+from raftkv.server.recovery.contacts import CallUrl
+from raftkv.server.recovery.rejoin import CALLERS_SECONDS, LOG_SECONDS
+from raftkv.server.recovery.rejoin_check import INTRODUCE
+from raftkv.server.restore.history import RestoreHistory, Survey
+from raftkv.server.restore.peers import OFFER_RESTORE, Answers, ask_peers
+from raftkv.server.restore.prepared import PreparedRestore
+from raftkv.server.restore.source import RestoreSource
+from raftkv.store.engine import StoreDamaged
+from raftkv.store.wal import WalError
+from raftkv.system.failpoints import failpoint
+from raftkv.transport.grpc import Context, Method
+from raftkv.transport.grpc.framing import decode
+from raftkv.transport.peer.authentication import LogThrottle
+
+logger = logging.getLogger(__name__)
+T = TypeVar("T")
+
+POLL_SECONDS = 0.25
+"""Pause between two rounds of calls to the other members."""
+SURVEY_SECONDS = 2.0
+"""Pause between two listings of the archive."""
+LINGER_SECONDS = 10.0
+"""Longest time for which a member that refuses the restore still answers, so that the others find the reason too."""
+_CLUSTER_EXISTS = (
+    "To restore, stop all members and move their data away. To return to that cluster, put this member's data back, or "
+    "use --auto-rejoin. After `raftctl member add`, use --initial-cluster-state existing"
+)
+
+
+class RestoreHost(Protocol):
+    """The part of `raftkv.server.member.host.Host` that a restore needs."""
+
+    async def blocking(self, work: Callable[[], T]) -> T:
+        """Run work that even a stopping member waits for."""
+
+    def repair_thread(self) -> Blocking:
+        """Start a thread for work that a stopping member abandons."""
+
+    def caller(self) -> CallUrl:
+        """Return a function that calls other members by their URL."""
+
+
+class Restorer:
+    """Takes one member without data through a restore.
+
+    Invariants:
+    1. An offer is durable before another member sees it, and its nonce stands for one store in one directory.
+    2. An offer is deleted only after it was withdrawn, and all members have then answered that they are not deciding.
+       The coordinator decides only on offers that it has read while deciding. So no decision names a deleted offer.
+    3. The restore is recorded before any member has a log.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        prepared: PreparedRestore,
+        offer: RestoreOffer | None,
+        host: RestoreHost,
+        announced: Callable[[], Iterable[str]],
+    ) -> None:
+        """Check the flags. The caller serves `methods` on the peer port, and calls `run`.
+
+        Args:
+            config: the member's settings.
+            prepared: the directory for the rebuilt store.
+            offer: what an earlier process has left there.
+            host: provides threads and the network.
+            announced: returns the URLs that calling members have announced.
+
+        Raises:
+            StartError: the flags are invalid.
+        """
+        check_first_start(config)
+        self._config = config
+        self._prepared = prepared
+        with self._explained():
+            self._source = RestoreSource(config)
+            self._history = RestoreHistory(config, self._source)
+        self._host = host
+        self._announced = announced
+        self._call, self._thread = host.caller(), host.repair_thread()
+        self._coordinator = min(name for name, _ in config.initial_cluster)
+        self._target = self._source.target
+        """What the next replay rebuilds."""
+        self._flags = _shared_flags(config, self._target)
+        self._recovered = offer
+        decided = offer is not None and offer.cluster_token and dict(offer.flags) == self._flags
+        self._shown = self._without_offer(RestoreOffer.DECIDING if decided else RestoreOffer.WAITING)
+        """What the other members see."""
+        self._log = LogThrottle(LOG_SECONDS)
+        self._progress_at = time.monotonic()
+        self._ended = threading.Event()
+        self.methods = {OFFER_RESTORE: Method.unary(self._answer), INTRODUCE: Method.unary(_answer_introduction)}
+
+    async def run(self) -> None:
+        """Return once this member has its data, or should join a running cluster.
+
+        Raises:
+            DataLost: a cluster runs, which this member may rejoin.
+            StartError, OSError: the restore is refused, or the disk fails.
+        """
+        logger.info("this member has no data, and will restore %s if no other one has any", self._source.location)
+        try:
+            with self._explained():
+                await self._run(self._recovered)
+        finally:
+            self._ended.set()
+
+    async def _run(self, offer: RestoreOffer | None) -> None:
+        if offer is not None and self._shown.stage == RestoreOffer.DECIDING:
+            await self._install(offer, offer.cluster_token)
+            return
+        if len(self._config.initial_cluster) == 1:
+            await asyncio.sleep(CALLERS_SECONDS)
+        while True:
+            self._shown = self._without_offer(RestoreOffer.WAITING)
+            answers = await self._ask()
+            token = self._decision(offer, answers.clusters)
+            deciding = any(one.stage == RestoreOffer.DECIDING for one in answers.offers.values())
+            if not answers.obstacles and not deciding:
+                offer, survey = await self._prepare_or_refuse()
+                token = await self._agree(offer, survey)
+            if offer is not None and token:
+                await self._install(offer, token)
+                return
+            if await self._joins(answers.clusters):
+                return
+            await self._wait(answers.obstacles, _CLUSTER_EXISTS if answers.clusters else "")
+
+    # Waiting
+
+    def _without_offer(self, stage: RestoreOffer.Stage) -> RestoreOffer:
+        return RestoreOffer(name=self._config.name, flags=self._flags, stage=stage)
+
+    async def _answer(self, request: bytes, context: Context) -> bytes:
+        return self._shown.SerializeToString()
+
+    async def _ask(self) -> Answers:
+        return await ask_peers(self._config, self._call, self._shown, self._announced())
+
+    async def _wait(self, reasons: list[str], advice: str = "") -> None:
+        if reasons and self._log.allows(text := "; ".join(reasons)):
+            logger.warning("waiting to restore: %s%s", text, advice and f". {advice}")
+        await asyncio.sleep(POLL_SECONDS)
+
+    async def _joins(self, clusters: list[KnownMembers]) -> bool:
+        """Return whether this member was added to a running cluster. Raise DataLost if it may rejoin one.
+
+        Both need a leader. Without one, the operator may be about to delete the remaining data, in order to restore.
+        """
+        config = self._config
+        if (known := next((one for one in clusters if one.leading), None)) is None:
+            return False
+        own = listed_at(known.members, config.initial_advertise_peer_urls)
+        joins = config.initial_cluster_state == "existing" and (own is None or not own.name)
+        if not joins and not config.auto_rejoin:
+            return False
+        await self._host.blocking(self._prepared.discard)
+        logger.warning("--restore-from is ignored, because cluster %x is running", known.cluster_id)
+        if not joins:
+            raise DataLost(f"there is no data in {config.data_dir}, but cluster {known.cluster_id:x} is running")
+        return True
+
+    # Preparing
+
+    async def _prepare_or_refuse(self) -> tuple[RestoreOffer, Survey]:
+        self._shown = self._without_offer(RestoreOffer.PREPARING)
+        try:
+            return await self._prepare()
+        except Exception:
+            await self._host.blocking(self._prepared.discard)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LINGER_SECONDS):
+                    while any(one.stage == RestoreOffer.WAITING for one in (await self._ask()).offers.values()):
+                        await asyncio.sleep(POLL_SECONDS)
+            raise
+
+    async def _prepare(self) -> tuple[RestoreOffer, Survey]:
+        """Rebuild the store, and save an offer. Return it with the survey from before the replay."""
+        history, prepared = self._history, self._prepared
+        await self._host.blocking(prepared.create)
+        survey = await in_thread(self._thread, history.survey)
+        silent_at = time.monotonic() + survey.silence_seconds
+        history.check_not_repeated(survey)
+        rebuild = partial(self._source.rebuild, self._target, prepared.store, self._progress)
+        self._target = self._source.target
+        state = await in_thread(self._thread, rebuild)
+        history.check_not_repeated(survey, state)
+        offer = self._without_offer(RestoreOffer.PREPARING)
+        offer.state.CopyFrom(state)
+        offer.nonce, offer.start_revision = secrets.token_hex(8), history.start_revision(survey, state)
+        if survey.ends and not history.allows_growth(survey):
+            await self._watch(survey, silent_at)
+        await self._host.blocking(partial(prepared.save, offer))
+        await in_thread(self._thread, partial(failpoint, "restore-prepared"))
+        return offer, survey
+
+    def _progress(self, stage: str, done: int, whole: int) -> None:
+        """Log the progress of the thread that rebuilds the store, and end its work if the member stops."""
+        failpoint("restore-rebuilding")
+        if self._ended.is_set():
+            raise errors.Stopped
+        if time.monotonic() - self._progress_at >= LOG_SECONDS:
+            self._progress_at = time.monotonic()
+            logger.info("restoring: %s, %d of %d bytes", stage, done, whole)
+
+    def _survey_again(self, first: Survey) -> Awaitable[Survey]:
+        return in_thread(self._thread, partial(self._history.survey, first.timeline))
+
+    async def _watch(self, first: Survey, silent_at: float) -> None:
+        """Raise StartError unless a listing that begins after `silent_at` (monotonic seconds) shows no growth."""
+        while True:
+            seconds = silent_at - time.monotonic()
+            self._history.check_not_growing(first, await self._survey_again(first))
+            if seconds <= 0:
+                return
+            if self._log.allows("watching"):
+                logger.info(
+                    "watching the archive for another %.0f s, to be sure that the old cluster has stopped; the restore "
+                    "token %s skips this",
+                    seconds,
+                    self._history.live_token(first),
+                )
+            await asyncio.sleep(min(seconds, SURVEY_SECONDS))
+
+    # Agreeing
+
+    async def _agree(self, offer: RestoreOffer, survey: Survey) -> str:
+        """Show an offer. Return the token of the new cluster, or an empty one to withdraw the offer."""
+        self._shown, surveyed_at = offer, time.monotonic()
+        while True:
+            answers = await self._ask()
+            if answers.clusters:
+                return self._decision(offer, answers.clusters)
+            reasons = answers.disagreements(offer.state)
+            decides = not reasons and self._config.name == self._coordinator
+            if decides or time.monotonic() - surveyed_at >= SURVEY_SECONDS:
+                if not await self._still_holds(offer, survey):
+                    return ""
+                surveyed_at = time.monotonic()
+            if decides and (token := await self._decide(offer)):
+                return token
+            leading = answers.offers.get(self._coordinator, offer)
+            if leading.growing and leading.state.index != offer.state.index and not answers.obstacles:
+                # Members that read a growing timeline at different moments would never agree on its end.
+                self._target = Target(timeline=leading.state.timeline, index=leading.state.index)
+                return ""
+            await self._wait(reasons)
+
+    async def _still_holds(self, offer: RestoreOffer, first: Survey) -> bool:
+        """Return whether the archive still allows an offer, and update the offer if a token lets timelines grow."""
+        last = await self._survey_again(first)
+        if last.restores != first.restores or (last.ends != first.ends and not self._history.allows_growth(last)):
+            return False
+        offer.growing, offer.start_revision = last.ends != first.ends, self._history.start_revision(last, offer.state)
+        return True
+
+    async def _decide(self, offer: RestoreOffer) -> str:
+        """As the coordinator, return the token of the new cluster; an empty one if an offer has been withdrawn."""
+        offer.stage = RestoreOffer.DECIDING
+        answers = await self._ask()
+        if answers.disagreements(offer.state):
+            offer.stage = RestoreOffer.PREPARING
+            return ""
+        offers = [offer, *answers.offers.values()]
+        revision, nonces = max(one.start_revision for one in offers), [one.nonce for one in offers]
+        return RestoredToken(self._config.initial_cluster_token, revision, nonces).encode()
+
+    def _decision(self, offer: RestoreOffer | None, clusters: list[KnownMembers]) -> str:
+        """Return the token of the cluster that was founded with an offer, and still awaits this member; or none."""
+        nonce = "" if offer is None else offer.nonce
+        founded = [one for one in clusters if nonce in RestoredToken.decode(one.cluster_token).nonces]
+        for known in founded:
+            identity, _ = first_members(replace(self._config, initial_cluster_token=known.cluster_token))
+            # A published name shows that this directory is an old copy, from before the member voted.
+            awaited = any(identity.member_id == one.ID and not one.name for one in known.members)
+            if identity.cluster_id != known.cluster_id or not awaited:
+                return ""
+        return founded[0].cluster_token if founded else ""
+
+    # Installing
+
+    async def _install(self, offer: RestoreOffer, token: str) -> None:
+        self._shown = self._without_offer(RestoreOffer.DECIDING)
+        identity, members = first_members(replace(self._config, initial_cluster_token=token))
+        revision, offer.cluster_token = RestoredToken.decode(token).start_revision, token
+        await self._host.blocking(partial(self._prepared.save, offer))
+        failpoint("restore-decided")
+        try:
+            # Every member records the restore, because each may have its own copy of the source.
+            await in_thread(self._thread, partial(self._history.record, offer.state, revision, identity.cluster_id))
+        except ArchiveError as error:
+            if self._config.name == self._coordinator:
+                # No other member has seen the decision, so it can still be taken back.
+                await self._host.blocking(self._prepared.discard)
+                raise
+            logger.warning("relying on the record of member %s, because here %s", self._coordinator, error)
+        failpoint("restore-recorded")
+        restored = await self._host.blocking(partial(self._prepared.install, identity, members, revision))
+        for note in restored.notes:
+            logger.warning("%s", note)
+        logger.info(
+            "restored %d keys of revision %d: cluster %x starts at revision %d",
+            restored.keys,
+            offer.state.revision,
+            identity.cluster_id,
+            revision,
+        )
+
+    @contextlib.contextmanager
+    def _explained(self) -> Iterator[None]:
+        """Turn errors into refusals, whose advice names the member's flags instead of those of `raftctl backup`."""
+        try:
+            yield
+        except (OfflineError, WalError) as error:
+            problem = re.sub(r"(?<=[ (])--(rev|time|timeline|identity)\b", r"--restore-\1", str(error))
+            raise StartError(f"--restore-from: {problem}") from error
+        except StoreDamaged as error:
+            raise StartError(f"{error.problem}: check the disk, and delete {self._prepared.path}") from error
+
+
+def _shared_flags(config: Config, target: Target) -> dict[str, str]:
+    """Return the flags that must be the same on all members. Paths may differ, so the hash compares the sources."""
+    members = sorted(f"{name}={url}" for name, urls in config.initial_cluster for url in urls)
+    return {
+        "--initial-cluster": ",".join(members),
+        "--initial-cluster-token": config.initial_cluster_token,
+        "--backup-recipient": ",".join(sorted(config.backup_recipient)),
+        "--restore-rev": str(target.revision or ""),
+        "--restore-time": "" if target.time_us is None else format_time(target.time_us),
+        "--restore-timeline": target.timeline or "",
+        "--restore-start-revision": str(config.restore_start_revision or ""),
+    }
+
+
+async def _answer_introduction(request: bytes, context: Context) -> bytes:
+    """Keep members that lack --restore-from from founding an empty cluster. Without data, this one is no witness."""
+    if decode(Introduction, request).has_data:
+        raise errors.Stopped
+    return Acquaintance(unsure=True, restoring=True).SerializeToString()

@@ -1,0 +1,123 @@
+"""What the --restore-… flags ask for, and rebuilding that store. Nothing here runs on a member that has data."""
+
+import contextlib
+import hashlib
+import json
+import logging
+import os
+from functools import partial
+
+from raftkv.backup.archive import BlockDecoder, Target, format_time, open_bucket, read_identities, replay
+from raftkv.backup.archive.revisions import REVISION_LIMIT, REVISION_MARGIN
+from raftkv.backup.snapshot.conversion import convert
+from raftkv.backup.snapshot.etcd_file import EtcdFile
+from raftkv.pb.peer_pb2 import RestoredState
+from raftkv.protocol.times import parse_time
+from raftkv.replica.state.changes import hash_state
+from raftkv.server.config import Config, StartError
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.system.disk import OsDisk
+
+logger = logging.getLogger(__name__)
+
+
+def digest(*parts: object) -> str:
+    """Return 16 hexadecimal digits that stand for some strings, numbers or lists of them. Archives keep the result.
+
+    >>> digest("file", "backup.db") == digest("file", "other.db")
+    False
+    """
+    return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:16]
+
+
+class RestoreSource:
+    """An archive with a target, or a snapshot file."""
+
+    def __init__(self, config: Config) -> None:
+        """Read the flags, without accessing the source.
+
+        Raises:
+            StartError, ArchiveError: they are invalid, or contradict each other.
+        """
+        self._identity = config.restore_identity
+        self.location = config.restore_from
+        self.archive = open_bucket(self.location) if "://" in self.location else None
+        """The archive; None if `location` is the path of a file."""
+        self.target = Target(config.restore_rev or None, _time_us(config), config.restore_timeline or None)
+        if config.restore_rev and config.restore_time:
+            raise StartError("--restore-rev and --restore-time cannot be used together: remove one")
+        if config.restore_start_revision >= REVISION_LIMIT:
+            raise StartError(
+                f"--restore-start-revision {config.restore_start_revision} is too large, because Lua clients round "
+                "such revisions: choose one below 10^14"
+            )
+        if self.archive is None:
+            self._check_file_flags(config)
+        elif os.path.isfile(path := self.location.removeprefix("file://")):
+            raise StartError(f"{self.location} is a file, but a URL names an archive: use --restore-from {path}")
+
+    def _check_file_flags(self, config: Config) -> None:
+        if os.path.isdir(self.location):
+            url = f"file://{os.path.abspath(self.location)}"
+            raise StartError(f"{self.location} is a directory: if it is an archive, use --restore-from {url}")
+        if self.target != Target():
+            raise StartError(
+                f"the file {self.location} has only one restore point: remove --restore-rev, --restore-time and "
+                "--restore-timeline"
+            )
+        if not config.restore_start_revision:
+            raise StartError(
+                f"the file {self.location} cannot tell which revisions clients have seen since it was saved: set "
+                f"--restore-start-revision above all of them, such as the last one that you know plus {REVISION_MARGIN}"
+            )
+
+    @property
+    def request(self) -> str:
+        """A digest of the flags that select the restore point. It stays the same when the source gets newer data."""
+        if self.archive is None:
+            return digest("file", os.path.basename(self.location))
+        return digest(self.target.revision, self.target.time_us, self.target.timeline)
+
+    def rebuild(self, target: Target, directory: str, progress: replay.Progress) -> RestoredState:
+        """Write the store of a target to an empty directory, durably. Blocks.
+
+        Raises:
+            OfflineError: the source cannot be read, or lacks the target.
+            OSError: the disk fails.
+        """
+        if self.archive is None:
+            return self._convert(directory, progress)
+        decoder = BlockDecoder(read_identities(self._identity) if self._identity else ())
+        with contextlib.closing(replay.restore(self.archive, decoder, target, OsDisk(), directory, progress)) as done:
+            for note in done.notes:
+                logger.warning("%s", note)
+            index, revision, _ = done.point
+            state = RestoredState(timeline=done.timeline, index=index, revision=revision, hash=done.hash().digest)
+            done.store.flush()
+        logger.info("rebuilt %s of timeline %s", done.point, done.timeline)
+        return state
+
+    def _convert(self, directory: str, progress: replay.Progress) -> RestoredState:
+        with (
+            EtcdFile(self.location, progress=partial(progress, "checking the file")) as file,
+            contextlib.closing(Backend(directory)) as backend,
+        ):
+            convert(file, backend, progress=partial(progress, "reading the file"))
+            store = Store(backend)
+            return RestoredState(revision=store.revision, hash=hash_state(store.view(), 0).digest)
+
+
+def _time_us(config: Config) -> int | None:
+    if not (text := config.restore_time.strip()):
+        return None
+    try:
+        time_us = parse_time(text)
+    except ValueError as error:
+        raise StartError(f"--restore-time: {error}") from error
+    if text.endswith(" ago"):
+        raise StartError(
+            f"{text!r} would be another moment on each member, and after each restart: use --restore-time "
+            f"{format_time(time_us)}"
+        )
+    return time_us
