@@ -48,7 +48,10 @@ class RestoreHistory:
         self._buckets: list[Bucket] = [
             source.archive or DirectoryBucket(os.path.abspath(source.location) + RECORDS_SUFFIX)
         ]
-        if config.backup_url and (backup := open_bucket(config.backup_url)).url != self._buckets[0].url:
+        if (
+            config.backup_url not in ("", "none")
+            and (backup := open_bucket(config.backup_url)).url != self._buckets[0].url
+        ):
             self._buckets.append(backup)
 
     def survey(self, timeline: str = "") -> Survey:

@@ -77,7 +77,7 @@ async def ask_peers(config: Config, call: CallUrl, own: RestoreOffer, announced:
                 elif await has_data(url):
                     return
                 else:
-                    problem = f"member {name} has data, or was started without --restore-from"
+                    problem = f"member {name} has data, is rejoining, or was started without --restore-from"
             else:
                 answers.offers[name] = offer
                 answers.obstacles += _other_flags(name, offer, own)

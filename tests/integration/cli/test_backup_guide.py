@@ -19,6 +19,7 @@ from raftkv.client import Client
 from raftkv.testing import until
 from tests.support import zygote
 from tests.support.etcd_programs import find, required
+from tests.support.lost_cluster import shorten_silences
 from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, free_ports
 from tests.support.raftctl import BOUND_SECONDS, environment
@@ -118,7 +119,11 @@ class Reader:
         self.replacements.update(pair for pair in zip(parts[1::2], found.groups(), strict=True) if " " not in pair[0])
 
     def _serve(self, command: str) -> None:
+        if restoring := re.search(r"--restore-from (\S+)", command):
+            until(lambda: self._is_archived(restoring[1]), "the archive has every change")
         self.close()
+        if restoring:
+            shorten_silences(restoring[1])
         self._archiving = "--backup-url" in command
         if self._archiving:
             # The next hash could otherwise be minutes away.

@@ -6,15 +6,16 @@ Tests of the protocol restore a file, because that has no timeline to watch.
 import re
 import shutil
 import signal
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive import Catalog, open_bucket
+from raftkv.backup.archive import Bucket, Catalog, open_bucket
 from raftkv.backup.archive.manifests import read_manifests
+from raftkv.backup.archive.names import LABEL
 from raftkv.backup.archive.revisions import REVISION_MARGIN
-from raftkv.client import errors, rpcs
+from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.pb.log_pb2 import Ancestry
 from raftkv.testing import until
@@ -23,7 +24,6 @@ from tests.integration.cluster.store_files import Failpoints
 from tests.support.lost_cluster import KEY, archive_of_a_lost_cluster, archived, shorten_silences
 from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.remedies import refusal
-from tests.support.s3_server import BUCKET, s3_server
 from tests.support.zygote import raftctl
 
 START = 5_000_000_000
@@ -42,16 +42,11 @@ def from_file(lost: Path, tmp_path: Path) -> tuple[str, ...]:
     return "--restore-from", shutil.copy(lost / "good.db", tmp_path), "--restore-start-revision", str(START)
 
 
-@pytest.fixture(params=["directory", "s3"])
-def url(request: pytest.FixtureRequest, lost: Path, tmp_path: Path) -> Iterator[str]:
-    if request.param == "directory":
-        yield f"file://{shutil.copytree(lost / 'archive', tmp_path / 'archive')}"
-        return
-    with s3_server(tmp_path / "s3"):
-        bucket = open_bucket(f"s3://{BUCKET}/restore")
-        for path in (lost / "archive").glob("[!.]*"):
-            bucket.put(path.name, path.read_bytes())
-        yield bucket.url
+@pytest.fixture
+def url(bucket: Bucket, lost: Path) -> str:
+    for path in (lost / "archive" / LABEL, *(lost / "archive").glob("[!.]*")):
+        bucket.put(path.name, path.read_bytes())
+    return bucket.url
 
 
 def state(members: Iterable[Process]) -> tuple[bytes, int, int]:
@@ -81,13 +76,15 @@ def start(*members: Process) -> None:
         member.start()
 
 
-def refused(group: Cluster) -> str:
+def refused(group: Cluster, problem: str) -> str:
     """Start all members, which must create no data, and return the last line of the first one that exits."""
     start(*group.members)
     until(lambda: any(has_log(one) or not one.running() for one in group.members), "a member refuses the restore")
     group.kill()
     assert not any(map(has_log, group.members))
-    return next(one for one in group.members if one.exit_status == 1).log().splitlines()[-1]
+    line = next(one for one in group.members if one.exit_status == 1).log().splitlines()[-1]
+    assert re.search(problem, line), line
+    return line
 
 
 def follow(advice: str, group: Cluster) -> str:
@@ -104,7 +101,7 @@ def test_an_archive_is_restored_once_for_each_token(url: str, tmp_path: Path) ->
         value, revision, first_id = state(three.members)
         assert (value, revision) == (b"bad", 3 + REVISION_MARGIN)
         with three.client() as client:
-            with pytest.raises(errors.Compacted):
+            with pytest.raises(ClientError, match="compacted"):
                 client.range(KEY, revision=revision - 1)
             revision = until(lambda: client.put(KEY, "later"), "a write succeeds")
         child = archived(url, revision).timeline
@@ -114,7 +111,7 @@ def test_an_archive_is_restored_once_for_each_token(url: str, tmp_path: Path) ->
         three.stop()
         wipe(*three.members)
         shorten_silences(url)
-        assert f"already founded cluster {first_id:x}" in (advice := refused(three))
+        advice = refused(three, f"already founded cluster {first_id:x}")
         token = follow(advice, three)
         three.start()
         value, second_revision, second_id = state(three.members)
@@ -123,19 +120,19 @@ def test_an_archive_is_restored_once_for_each_token(url: str, tmp_path: Path) ->
 
         archived(url, second_revision)
         wipe(*three.members)
-        assert "token is used up" in (advice := refused(three))
+        advice = refused(three, "token is used up")
         assert follow(advice, three) != token
         assert len(Catalog.read(open_bucket(url)).restores) == 2
 
 
-def test_a_growing_timeline_needs_a_token(url: str, tmp_path: Path) -> None:
-    url += "-live"
+def test_a_growing_timeline_needs_a_token(bucket: Bucket, tmp_path: Path) -> None:
+    url = bucket.url
     (tmp_path / "old").mkdir()
     with cluster(tmp_path / "old", 1, "--backup-url", url) as old, Cluster(tmp_path, 3, "--restore-from", url) as three:
         with old.client() as client:
             archived(url, client.put(KEY, "live"))
         with writing(old):
-            assert "still grows" in (advice := refused(three))
+            advice = refused(three, "still grows")
             follow(advice, three)
             # The last member reads a later end of the timeline than the others.
             first, _, last = three.members
@@ -149,7 +146,7 @@ def test_a_growing_timeline_needs_a_token(url: str, tmp_path: Path) -> None:
             three.start()
         assert state(three.members)[0] == b"live"
         wipe(*three.members)
-        assert "token is used up" in refused(three)
+        refused(three, "token is used up")
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(5, marks=pytest.mark.soak)])
@@ -269,7 +266,7 @@ def test_a_forgotten_flag_never_rewinds_or_splits(from_file: tuple[str, ...], tm
         old_data = survivor.data.replace(tmp_path / "old")
         survivor.arguments, second.arguments = arguments, [*second.arguments, *from_file]
         for problem in ("already founded", f"cannot start at revision {START}"):
-            assert problem in (advice := refused(three))
+            advice = refused(three, problem)
             follow(advice, three)
         three.start()
         assert state(three.members)[:2] == (b"good", START + REVISION_MARGIN)
@@ -286,11 +283,11 @@ def test_a_read_only_source_needs_another_place_for_the_record(from_file: tuple[
     (tmp_path / "good.db.restores").symlink_to(tmp_path / "missing/records")
     url = f"file://{tmp_path}/archive"
     with Cluster(tmp_path, 1, *from_file, "--backup-url", url) as one:
-        assert re.search("cannot be recorded.*raftctl backup init", refused(one))
+        refused(one, "cannot be recorded.*raftctl backup init")
         assert raftctl("backup", "init", url).status == 0
         one.start()
         wipe(*one.members)
-        assert "already founded" in refused(one)
+        refused(one, "already founded")
 
 
 def test_sigterm_ends_a_replay(from_file: tuple[str, ...], tmp_path: Path) -> None:
