@@ -9,7 +9,16 @@ HEADER_BYTES = 14
 
 def block(payload: bytes, *, encrypted: bool, version: int = 1) -> bytes:
     """Return a block with a valid CRC, following the documented layout."""
-    fields = b"RKVA" + struct.pack("<BBI", version, encrypted, len(payload))
+    return _block(version, encrypted, payload)
+
+
+def trailer(name: str, blocks: bytes) -> bytes:
+    """Return the block that ends the object `name`, after `blocks`."""
+    return _block(1, 2, struct.pack("<I", google_crc32c.value(name.encode() + blocks)))
+
+
+def _block(version: int, kind: int, payload: bytes) -> bytes:
+    fields = b"RKVA" + struct.pack("<BBI", version, kind, len(payload))
     return fields + struct.pack("<I", google_crc32c.value(fields + payload)) + payload
 
 

@@ -5,8 +5,8 @@ A block has this layout, with integers in little-endian order:
     magic "RKVA" | version u8 | kind u8 | length of the payload u32 | CRC-32C u32 | payload
 
 The CRC covers the fields before it and the payload, so blocks can be checked and merged without a key. The payload is
-one zstd frame with a checksum. For encryption, that frame is cut into chunks. Each chunk becomes a complete age file,
-preceded by its length (u32).
+one zstd frame with its size and a checksum. For encryption, that frame is cut into chunks. Each chunk becomes a
+complete age file, preceded by its length (u32).
 
 The last block of an object is its trailer, whose payload is the CRC-32C of the object's name and of all earlier blocks.
 It shows without a key that the object is whole, and that it has not taken the place of another.
@@ -25,6 +25,7 @@ from typing import Any
 import google_crc32c
 
 from raftkv.backup.archive.errors import ArchiveError, Damaged, missing_extra
+from raftkv.backup.archive.limits import is_manifest, max_decompressed_bytes, max_stored_bytes
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -60,8 +61,19 @@ class BlockEncoder:
         """A checksum of `recipients`; 0 without any."""
 
     def encode_object(self, name: str, contents: Iterable[bytes]) -> bytes:
-        """Return the object `name`, with one block for each item of `contents`."""
-        return with_trailer(name, b"".join(map(self.encode, contents)))
+        """Return the object `name`, with one block for each item of `contents`.
+
+        Raises:
+            ArchiveError: readers would refuse the object for its size.
+        """
+        blocks, largest = [], 0
+        for plain in contents:
+            largest = max(largest, len(plain))
+            blocks.append(self.encode(plain))
+        data = with_trailer(name, b"".join(blocks))
+        if largest > max_decompressed_bytes(name) or len(data) > max_stored_bytes(name):
+            raise ArchiveError(f"{name} is not written, because it would exceed the size limits of an archive")
+        return data
 
     def encode(self, plain: bytes) -> bytes:
         """Return one block that contains `plain`."""
@@ -89,13 +101,17 @@ class BlockDecoder:
         Raises:
             ArchiveError: the object is damaged or foreign, or no identity fits.
         """
+        limit, whole = max_decompressed_bytes(name), is_manifest(name)
         for kind, payload in _blocks(name, data):
             if kind == _TRAILER:
                 continue
             try:
-                plain = zstd.decompress(b"".join(self._decrypt(name, payload)) if kind == _ENCRYPTED else payload)
+                frame = b"".join(self._decrypt(name, payload)) if kind == _ENCRYPTED else payload
+                plain = _decompress(name, frame, limit)
             except (zstd.ZstdError, struct.error):
                 raise _damaged(name, "a block cannot be decompressed") from None
+            if whole:
+                limit -= len(plain)
             yield plain
 
     def _decrypt(self, name: str, payload: bytes) -> Iterator[bytes]:
@@ -187,6 +203,18 @@ def _blocks(name: str, data: bytes) -> Iterator[tuple[int, bytes]]:
             raise ArchiveError(f"{name} has format {version}, but this raftkv reads format {_VERSION}: upgrade raftkv")
         yield kind, payload
         offset = start + length
+
+
+def _decompress(name: str, frame: bytes, limit: int) -> bytes:
+    """Return the contents of exactly one zstd frame, which must declare a size of at most `limit` bytes."""
+    size = zstd.get_frame_info(frame).decompressed_size
+    if size is None or size > limit:
+        raise _damaged(name, f"it may decompress to more than the limit of {max_decompressed_bytes(name)} bytes")
+    decompressor = zstd.ZstdDecompressor()
+    plain = decompressor.decompress(frame, size + 1)
+    if not decompressor.eof or decompressor.unused_data:
+        raise _damaged(name, "a block does not have the size that it declares")
+    return plain
 
 
 def _block(kind: int, payload: bytes) -> bytes:

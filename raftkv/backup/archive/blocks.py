@@ -35,6 +35,8 @@ class Applied:
     size_bytes: int
     is_write: bool
     """Whether the entry has changed anything besides the timeline marker."""
+    too_large: bool = False
+    """Whether the changes exceed `MAX_ENTRY_BYTES`, so that no log segment may hold them."""
 
     @property
     def point(self) -> RestorePoint:

@@ -22,6 +22,7 @@ class Bucket(Protocol):
 
         Raises:
             ObjectMissing: there is no such object.
+            Damaged: it is larger than `limits` allows, so it was not loaded.
             ArchiveError: it cannot be read.
         """
 

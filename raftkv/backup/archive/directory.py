@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.backup.archive.limits import check_stored_size
 from raftkv.backup.archive.names import LABEL
 from raftkv.system import files
 
@@ -56,7 +57,10 @@ class DirectoryBucket:
     def get(self, name: str) -> bytes:
         with self._explained(f"read {name} from", "check that it is mounted and readable"):
             try:
-                return (self._path / name).read_bytes()
+                with open(self._path / name, "rb") as file:
+                    size_bytes = os.fstat(file.fileno()).st_size
+                    check_stored_size(name, size_bytes)
+                    return file.read(size_bytes)
             except FileNotFoundError:
                 raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
 

@@ -103,7 +103,7 @@ class Replay:
     def _blocks(self, name: str) -> Iterator[bytes]:
         try:
             data = self._bucket.get(name)
-        except ObjectMissing as error:
+        except (ObjectMissing, Damaged) as error:
             raise Unusable(str(error)) from error
         self.objects += 1
         return self._decoder.decode(name, data)

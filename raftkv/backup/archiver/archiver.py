@@ -176,7 +176,7 @@ class Archiver:
             await self._put(timeline, entries, ())
 
     async def _put(self, timeline: str, entries: Sequence[Applied], hashes: Sequence[StateHash]) -> None:
-        """Upload consecutive entries, as one log segment for each clock epoch."""
+        """Upload consecutive entries, as one log segment for each clock epoch. Skip those that are too large."""
         context = self._context
 
         def put(segment: ArchiveSegment, run: list[Applied]) -> None:
@@ -184,7 +184,8 @@ class Archiver:
             context.bucket.put(segment.name, context.encoder.encode_object(segment.name, blocks))
 
         await self._access.require()
-        for epoch_us, run in [(epoch_us, [*run]) for epoch_us, run in groupby(entries, self._confirmed_epoch)]:
+        runs = groupby(entries, lambda entry: None if entry.too_large else self._confirmed_epoch(entry))
+        for epoch_us, run in [(epoch_us, [*run]) for epoch_us, run in runs if epoch_us is not None]:
             segment = ArchiveSegment(timeline, run[0].changes.applied_index, run[-1].point, self._source.keys, epoch_us)
             await context.for_uploads(partial(put, segment, run))
 
@@ -293,7 +294,8 @@ class Archiver:
             self._reach(last)
             self._writes += any(entry.is_write for entry in entries)
             self._unmarked_bytes += sum(entry.size_bytes for entry in entries)
-            if self._maintenance is not None and entries[0].changes.applied_index > before + 1:
+            skipped = entries[0].changes.applied_index > before + 1 or any(entry.too_large for entry in entries)
+            if self._maintenance is not None and skipped:
                 self._maintenance.lost_changes(before_at)
 
     def _next_upload(self) -> list[Applied]:

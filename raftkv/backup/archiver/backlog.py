@@ -8,11 +8,14 @@ from collections import deque
 from itertools import islice
 
 from raftkv.backup.archive.blocks import Applied
+from raftkv.backup.archive.limits import MAX_ENTRY_BYTES
 from raftkv.replica.archive_source import is_timeline_marker
 from raftkv.replica.state.changes import EntryChanges
 
 ENTRY_BYTES, CHANGE_BYTES = 640, 100
 """Memory of an entry and of each of its changes, besides keys and values."""
+TOMBSTONE_BYTES = 24
+"""Maximum size of a deletion in a log segment, besides its key."""
 
 
 class Backlog:
@@ -36,10 +39,11 @@ class Backlog:
         for table, key, value, _place in tables:
             size += CHANGE_BYTES + len(key) + len(value or b"")
             is_write = is_write or not is_timeline_marker(table, key)
+        too_large = size - (CHANGE_BYTES - TOMBSTONE_BYTES) * len(keys) > MAX_ENTRY_BYTES
         # Cap the counted size, so that deleting a million keys does not overflow the backlog and cause a gap. The
         # journal of such an entry shares its keys with the store.
         size = min(size, self._max_bytes // 2)
-        entry = Applied(changes, *stamp, applied_at, size, is_write)
+        entry = Applied(changes, *stamp, applied_at, size, is_write, too_large)
         self._entries.append(entry)
         self.size_bytes += size
         while self.size_bytes > self._max_bytes:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from raftkv.backup.archive.block_codec import checked_blocks
 from raftkv.backup.archive.catalog import Timeline
 from raftkv.backup.archive.errors import ArchiveError, Damaged, ObjectMissing
+from raftkv.backup.archive.limits import MAX_OBJECT_BYTES
 from raftkv.backup.archive.names import DAMAGED, BaseBackup
 from raftkv.backup.archiver.context import ArchiveContext
 from raftkv.backup.archiver.status import Checked
@@ -60,7 +61,8 @@ class ArchiveScrubber:
                 await context.for_maintenance(partial(self.read, timeline, name))
             except ArchiveError as error:
                 failure = error
-            await asyncio.sleep(max(timeline.sizes[name], REQUEST_BYTES) / context.options.check_bytes_per_second)
+            loaded_bytes = timeline.sizes[name] if timeline.sizes[name] <= MAX_OBJECT_BYTES else 0
+            await asyncio.sleep(max(loaded_bytes, REQUEST_BYTES) / context.options.check_bytes_per_second)
             if len(timeline.damaged) > known or should_stop():
                 break
         if failure is not None:

@@ -7,9 +7,20 @@ from pathlib import Path
 import pytest
 from pyrage import x25519
 
-from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, check_blocks, read_identities
-from raftkv.backup.archive.errors import ArchiveError
-from tests.support.blocks import HEADER_BYTES, block, chunks, framed
+from raftkv.backup.archive import limits
+from raftkv.backup.archive.block_codec import (
+    BlockDecoder,
+    BlockEncoder,
+    checked_blocks,
+    read_identities,
+    with_trailer,
+    zstd,
+)
+from raftkv.backup.archive.errors import ArchiveError, Damaged
+from raftkv.backup.archive.limits import MAX_MANIFEST_BYTES
+from raftkv.backup.archive.names import LABEL, ManifestName
+from raftkv.backup.archiver import ArchiveOptions
+from tests.support.blocks import HEADER_BYTES, block, chunks, framed, trailer
 
 KEY, OTHER_KEY = x25519.Identity.generate(), x25519.Identity.generate()
 PRIVATE, PUBLIC = str(KEY), str(KEY.to_public())
@@ -29,8 +40,9 @@ def decoded(data: bytes, *identities: str) -> list[bytes]:
 def test_concatenated_blocks_are_checked_without_a_key_and_decoded_in_order(encoder: BlockEncoder) -> None:
     contents = [b"first", b"", LARGE, b"last"]
     merged = b"".join(map(encoder.encode, contents))
-    check_blocks("object", merged)
-    assert decoded(merged, PRIVATE) == contents
+    data = with_trailer("object", merged)
+    assert checked_blocks("object", data) == merged
+    assert decoded(data, PRIVATE) == contents
 
 
 def test_contents_are_compressed_before_they_are_encrypted(encoder: BlockEncoder) -> None:
@@ -44,22 +56,66 @@ def test_a_block_of_the_first_format_stays_readable() -> None:
 
 
 def test_every_flipped_bit_is_noticed(encoder: BlockEncoder) -> None:
-    data = encoder.encode(b"one") + encoder.encode(b"two")
+    data = encoder.encode_object("object", [b"one", b"two"])
+    decoder = BlockDecoder([PRIVATE])
     for bit in range(8 * len(data)):
         damaged = bytearray(data)
         damaged[bit // 8] ^= 1 << bit % 8
         with pytest.raises(ArchiveError, match=r"^object is damaged"):
-            check_blocks("object", bytes(damaged))
+            checked_blocks("object", bytes(damaged))
         with pytest.raises(ArchiveError, match=r"^object is damaged"):
-            decoded(bytes(damaged), PRIVATE)
+            list(decoder.decode("object", bytes(damaged)))
 
 
-def test_every_cut_inside_a_block_is_noticed(encoder: BlockEncoder) -> None:
-    first = encoder.encode(b"one")
-    data = first + encoder.encode(b"two")
-    for length in set(range(len(data))) - {len(first)}:
-        with pytest.raises(ArchiveError, match=r"^object is damaged \(it (ends inside|is empty)"):
-            check_blocks("object", data[:length])
+def test_every_cut_is_noticed(encoder: BlockEncoder) -> None:
+    data = encoder.encode_object("object", [b"one", b"two"])
+    for length in range(len(data)):
+        with pytest.raises(Damaged, match=r"^object is damaged \(it (ends inside|is empty|is truncated)"):
+            checked_blocks("object", data[:length])
+
+
+def test_the_trailer_covers_the_name_and_the_order_of_the_blocks(encoder: BlockEncoder) -> None:
+    one, two = encoder.encode(b"one"), encoder.encode(b"two")
+    end = trailer("object", one + two)
+    assert with_trailer("object", one + two) == one + two + end
+    for data in (two + one + end, one + end, end, one + two + end + one, with_trailer("other", one + two)):
+        with pytest.raises(Damaged, match="truncated, or a copy of another object"):
+            checked_blocks("object", data)
+
+
+def test_the_writer_and_the_reader_have_the_same_limits(encoder: BlockEncoder, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "MAX_BLOCK_BYTES", 1000)
+    monkeypatch.setattr(limits, "MAX_OBJECT_BYTES", 5000)
+    assert decoded(encoder.encode_object("object", [bytes(1000)] * 2), PRIVATE) == [bytes(1000)] * 2
+    for contents in ([bytes(1001)], [LARGE[:1000]] * 5):
+        with pytest.raises(ArchiveError, match="is not written"):
+            encoder.encode_object("object", contents)
+    with pytest.raises(Damaged, match="the limit of 1000 bytes"):
+        decoded(encoder.encode(bytes(1001)), PRIVATE)
+
+
+def test_the_limits_have_room_for_all_that_the_archiver_writes() -> None:
+    options = ArchiveOptions(retention_seconds=1)
+    assert limits.MAX_ENTRY_BYTES + 2 * options.block_bytes < limits.MAX_BLOCK_BYTES
+    assert 1.1 * (limits.MAX_BLOCK_BYTES + options.backlog_bytes) < limits.MAX_OBJECT_BYTES
+
+
+@pytest.mark.parametrize("name", [LABEL, ManifestName("0" * 16).name])
+def test_the_blocks_of_a_manifest_share_a_small_limit(name: str) -> None:
+    half = BlockEncoder().encode(bytes(MAX_MANIFEST_BYTES // 2))
+    assert len([*BlockDecoder().decode(name, half * 2)]) == 2
+    with pytest.raises(Damaged, match=f"the limit of {MAX_MANIFEST_BYTES} bytes"):
+        list(BlockDecoder().decode(name, half * 3))
+
+
+def test_a_block_cannot_hide_its_size() -> None:
+    frame = zstd.compress(bytes(200))
+    undeclared = zstd.compress(bytes(200), options={zstd.CompressionParameter.content_size_flag: 0})
+    understated = frame[:5] + bytes([100]) + frame[6:]
+    assert zstd.get_frame_info(understated).decompressed_size == 100
+    for payload in (undeclared, understated, frame + frame):
+        with pytest.raises(Damaged):
+            decoded(block(payload, encrypted=False))
 
 
 def test_damage_from_before_the_crc_was_computed_is_noticed(encoder: BlockEncoder) -> None:
@@ -80,9 +136,9 @@ def test_dropped_repeated_and_swapped_chunks_are_noticed(order: tuple[int, ...])
 
 def test_a_foreign_object_and_a_newer_format_are_named() -> None:
     with pytest.raises(ArchiveError, match="raftkv did not write it"):
-        check_blocks("object", b"<html>Bad Gateway</html>")
+        checked_blocks("object", b"<html>Bad Gateway</html>")
     with pytest.raises(ArchiveError, match=r"has format 2, .*: upgrade raftkv"):
-        check_blocks("object", block(b"x", encrypted=False, version=2))
+        checked_blocks("object", block(b"x", encrypted=False, version=2))
 
 
 def test_only_the_key_of_a_recipient_opens_a_block() -> None:

@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.backup.archive.errors import ArchiveError, Damaged, ObjectMissing
+from raftkv.backup.archive.limits import MAX_OBJECT_BYTES
+from raftkv.backup.archive.names import LABEL
 from raftkv.backup.archive.urls import open_bucket
 from raftkv.system import files
 from tests.support.buckets import check_bucket
@@ -17,13 +19,37 @@ def test_a_directory_is_a_bucket(tmp_path: Path) -> None:
     check_bucket(open_bucket(f"file://{tmp_path}/with space@and%20/"))
 
 
-def test_only_the_first_put_creates_the_directory_and_only_for_its_owner(tmp_path: Path) -> None:
-    bucket = open_bucket(f"file://{tmp_path}/a/b")
+def test_only_the_label_creates_the_directory_and_only_for_its_owner(tmp_path: Path) -> None:
+    bucket = open_bucket(f"file://{tmp_path}/a")
     assert bucket.list() == {}
     bucket.delete(["x"])
+    with pytest.raises(ArchiveError, match="mounted"):
+        bucket.put("x", b"1")
     assert list(tmp_path.iterdir()) == []
-    bucket.put("x", b"1")
-    assert [stat.S_IMODE((tmp_path / name).stat().st_mode) for name in ("a", "a/b", "a/b/x")] == [0o700, 0o700, 0o600]
+    bucket.put(LABEL, b"1")
+    assert [stat.S_IMODE((tmp_path / name).stat().st_mode) for name in ("a", f"a/{LABEL}")] == [0o700, 0o600]
+
+
+def test_a_missing_parent_is_not_created(tmp_path: Path) -> None:
+    with pytest.raises(ArchiveError, match="mounted"):
+        open_bucket(f"file://{tmp_path}/mount/a").put(LABEL, b"1")
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_nothing_is_written_to_an_empty_mount_point(tmp_path: Path) -> None:
+    bucket = open_bucket(f"file://{tmp_path}")
+    bucket.put(LABEL, b"1")
+    (tmp_path / LABEL).unlink()
+    with pytest.raises(ArchiveError, match="mounted"):
+        bucket.put("x", b"1")
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_file_that_is_too_large_is_not_loaded(tmp_path: Path) -> None:
+    with (tmp_path / "sparse").open("wb") as file:
+        file.truncate(MAX_OBJECT_BYTES + 1)
+    with pytest.raises(Damaged, match=f"the limit is {MAX_OBJECT_BYTES}"):
+        open_bucket(f"file://{tmp_path}").get("sparse")
 
 
 def test_contents_are_synced_before_the_name_appears_and_then_the_name(
@@ -31,11 +57,11 @@ def test_contents_are_synced_before_the_name_appears_and_then_the_name(
 ) -> None:
     bucket, synced = open_bucket(f"file://{tmp_path}/a"), []
     monkeypatch.setattr(files, "sync", lambda fd: synced.append((os.fstat(fd), bucket.list())))
-    bucket.put("x", b"123")
+    bucket.put(LABEL, b"123")
     assert [(status.st_ino, listed) for status, listed in synced] == [
         (tmp_path.stat().st_ino, {}),
-        ((tmp_path / "a/x").stat().st_ino, {}),
-        ((tmp_path / "a").stat().st_ino, {"x": 3}),
+        ((tmp_path / "a" / LABEL).stat().st_ino, {}),
+        ((tmp_path / "a").stat().st_ino, {LABEL: 3}),
     ]
     assert synced[1][0].st_size == 3
 
@@ -45,11 +71,11 @@ def test_a_failed_put_keeps_the_old_object_and_leaves_no_file(tmp_path: Path, mo
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     bucket = open_bucket(f"file://{tmp_path}")
-    bucket.put("x", b"old")
+    bucket.put(LABEL, b"old")
     monkeypatch.setattr(files, "sync", full)
-    with pytest.raises(ArchiveError, match=r"cannot write x to .* \(No space left on device\): check"):
-        bucket.put("x", b"new")
-    assert (os.listdir(tmp_path), bucket.get("x")) == (["x"], b"old")
+    with pytest.raises(ArchiveError, match=rf"cannot write {LABEL} to .* \(No space left on device\): check"):
+        bucket.put(LABEL, b"new")
+    assert (os.listdir(tmp_path), bucket.get(LABEL)) == ([LABEL], b"old")
 
 
 def test_a_listing_hides_other_entries_and_deletes_only_abandoned_files(tmp_path: Path) -> None:
@@ -105,6 +131,7 @@ def test_credentials_in_a_url_are_refused_without_showing_them(url: str) -> None
 
 def test_a_merge_during_a_listing_does_not_look_like_a_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     bucket, listdir = open_bucket(f"file://{tmp_path}"), os.listdir
+    bucket.put(LABEL, b"")
     bucket.put("part", b"1")
 
     def list_and_merge(path: Path) -> list[str]:
@@ -114,4 +141,4 @@ def test_a_merge_during_a_listing_does_not_look_like_a_gap(tmp_path: Path, monke
         return names
 
     monkeypatch.setattr(os, "listdir", list_and_merge)
-    assert bucket.list() == {"whole": 2}
+    assert bucket.list() == {LABEL: 0, "whole": 2}
