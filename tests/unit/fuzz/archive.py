@@ -1,4 +1,5 @@
-"""Fuzz targets for the archive of a continuous backup: the framing of its blocks, and their contents and names."""
+"""Fuzz targets for the archive of a continuous backup: the framing of its blocks, their contents, names and
+manifests."""
 
 import contextlib
 import struct
@@ -12,7 +13,12 @@ from google_crc32c import value as crc32c
 
 from raftkv.backup import archive
 from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Catalog, export, verify
-from raftkv.backup.archive.block_codec import check_blocks
+from raftkv.backup.archive.block_codec import checked_blocks
+from raftkv.backup.archive.errors import Damaged
+from raftkv.backup.archive.manifests import read_label
+from raftkv.backup.archive.names import DAMAGED, LABEL, BaseBackup, ManifestName, RestorePoint, Verdict, parse
+from raftkv.backup.archive.targets import locate
+from raftkv.backup.archiver import ArchiveOptions, retention
 from raftkv.pb import archive_pb2
 from tests.support.released.samples import DIRECTORY
 from tests.unit.backup.archive.world import MemoryBucket
@@ -21,7 +27,7 @@ from tests.unit.fuzz.files import MEMORY
 from tests.unit.fuzz.target import Target
 
 HEADER = struct.Struct("<4sBBII")
-"""Magic, version, whether the block is encrypted, length of the payload, and checksum."""
+"""Magic, version, kind, length of the payload, and checksum."""
 
 
 def recorded(directory: str) -> dict[str, bytes]:
@@ -55,7 +61,7 @@ def blocks(data: bytes) -> None:
     corrected = choices.byte() & 1
     content = sealed(choices.rest()) if corrected else choices.rest()
     with contextlib.suppress(ArchiveError):
-        check_blocks("object", content)
+        checked_blocks("object", content)
     with contextlib.suppress(ArchiveError):
         for block in DECODER.decode("object", content):
             assert corrected or block in WRITTEN
@@ -121,7 +127,9 @@ def contents(data: bytes) -> None:
     choices = Choices(data)
     objects, point = choices.choose(OBJECTS), choices.choose(TARGETS_TO_RESTORE)
     bucket = MemoryBucket()
-    bucket.objects = {name: BlockEncoder().encode(block) for name, block in objects(choices.rest()).items()}
+    bucket.objects = {
+        name: BlockEncoder().encode_object(name, [block]) for name, block in objects(choices.rest()).items()
+    }
     with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         try:
             str(export(bucket, DECODER, point, f"{directory}/snapshot").point)
@@ -134,8 +142,63 @@ def contents(data: bytes) -> None:
             assert data not in SEEDS
 
 
+PARENT, CHILD = "0" * 16, "1" * 16
+BASES = [BaseBackup(one, RestorePoint(1, revision, 1), 1) for one, revision in ((PARENT, 5), (CHILD, 9))]
+MANIFEST = archive_pb2.TimelineManifest(cluster_id=1, members=["a", "b"], supersedes={PARENT: 1}, silence_ms=1)
+MANIFEST.ancestry.parent = MANIFEST.ancestry.root = PARENT
+MANIFEST.ancestry.revision = 5
+MESSAGES = (MANIFEST.SerializeToString(), archive_pb2.ArchiveLabel(recipients=["age1"]).SerializeToString())
+TARGETS_TO_LOCATE = (
+    *TARGETS_TO_RESTORE,
+    archive.Target(time_us=1),
+    archive.Target(revision=5, timeline=CHILD, ancestors=True),
+)
+
+
+def locate_all(bucket: MemoryBucket) -> None:
+    """Locate targets of each kind, which may only fail with a clear error."""
+    catalog = Catalog.read(bucket)
+    for target in TARGETS_TO_LOCATE:
+        with contextlib.suppress(ArchiveError):
+            assert locate(bucket, DECODER, catalog, target, 1).span in catalog.spans
+
+
+def manifests(data: bytes) -> None:
+    """A label is read or is damaged. No manifest, even with a cycle of parents, hides a timeline that is named."""
+    bucket = MemoryBucket()
+    bucket.objects = {base.names[0]: b"x" for base in BASES}
+    for name in (LABEL, ManifestName(PARENT).name, ManifestName(CHILD).name):
+        bucket.put(name, BlockEncoder().encode_object(name, [data]))
+    with contextlib.suppress(Damaged):
+        assert read_label(bucket) is not None
+    locate_all(bucket)
+    assert locate(bucket, DECODER, Catalog.read(bucket), archive.Target(timeline=CHILD), 1).span.timeline == CHILD
+
+
+VERDICTS = [Verdict(BASE_NAME[:16], verified, 1, RestorePoint(9, 5, 1)).name for verified in (True, False)]
+LISTING = "\n".join([LABEL, ManifestName(PARENT).name, BASE_NAME, CHANGES_NAME, CHANGES_NAME + DAMAGED, *VERDICTS])
+
+
+def names(data: bytes) -> None:
+    """Each name has one spelling, and the retention deletes only listed objects, but never the newest base backup."""
+    bucket = MemoryBucket()
+    bucket.objects = dict.fromkeys(data.decode("latin-1").split("\n"), b"x")
+    for name in bucket.objects:
+        if (found := parse(name, 1)) is not None:
+            assert name.rpartition("-")[0] == found.stem if isinstance(found, BaseBackup) else name == found.name
+    locate_all(bucket)
+    now, options = retention.Now(1 << 70, 1 << 70), ArchiveOptions(retention_seconds=1)
+    for timeline in Catalog.read(bucket).timelines.values():
+        timeline.verified()
+        deleted = {*retention.expired(timeline, timeline.base_backups, now, options), *retention.merged(timeline)}
+        assert deleted <= timeline.sizes.keys()
+        assert all(deleted.isdisjoint(base.names) for base in timeline.base_backups[-1:])
+
+
 FRAMED = [b"".join(data for name, data in one.items() if "-changes-" in name) for one in (PLAIN, ENCRYPTED)]
 TARGETS = (
     Target("archive_blocks", blocks, tuple(bytes([corrected]) + one for corrected in (0, 1) for one in FRAMED), 8192),
     Target("archive", contents, (*SEEDS, b"\3\0abcd", b"\3\1efghijkl"), 8192),
+    Target("archive_manifests", manifests, MESSAGES, 1024),
+    Target("archive_names", names, (LISTING.encode(),), 2048),
 )
