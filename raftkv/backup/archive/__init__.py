@@ -21,7 +21,9 @@ The archive:
     manifests    the label of the archive, and the cluster and parent of each timeline
     blocks       what an object holds
     block_codec  checksums, compression and encryption
+    limits       the largest entry, block and object
     bucket       where objects are kept: `directory` or `s3`, as `urls` chooses
+    aws          the server, the CA and the credentials for `s3`
     errors       `ArchiveError`, `Damaged` and `ObjectMissing`
 """
 

@@ -1,32 +1,41 @@
 """A bucket on an S3 server."""
 
 import contextlib
-import os
 import re
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
+from typing import TYPE_CHECKING
 
+from raftkv.backup.archive.aws import hide_secrets, read_settings
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing, missing_extra
+from raftkv.backup.archive.limits import check_stored_size
+
+if TYPE_CHECKING:
+    from obstore.store import ClientConfig
 
 _SILENCE_SECONDS = 30.0
 """Maximum time for an upload, and between two parts of a response."""
 _DOWNLOAD_SECONDS = 600
 _RETRY_SECONDS = 5
 """Time after which a failed request is no longer repeated. The default of three minutes would hide an outage."""
-_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
-"""Variables that name the server, in order of precedence."""
-_ENDPOINT = re.compile(r"https?://([\w.-]+|\[[0-9a-f:.]+\])(:\d{1,5})?(/[\w./-]*)?", re.ASCII | re.IGNORECASE)
-_CREDENTIAL = re.compile(r"AWS_\w*(KEY|KEY_ID|KEY_BASE64|TOKEN)", re.IGNORECASE)
-"""Names of the variables that hold credentials."""
-_CHECK_ACCESS = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the permissions of that key"
+_CHECK_ACCESS = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY or AWS_PROFILE, and the permissions of that key"
 _CHECK_SERVER = "check that the server is running, and that AWS_ENDPOINT_URL, AWS_REGION and the credentials are set"
+_TRUST = "set AWS_CA_BUNDLE to a file with the certificate of the CA that has signed it"
+_RENEW = "renew the certificate, or correct this machine's clock"
+_CERTIFICATE = {
+    "NotValidForName": "use a host name in AWS_ENDPOINT_URL that the certificate has as a subject alternative name",
+    "Expired": _RENEW,
+    "NotValidYet": _RENEW,
+    "CaUsedAsEndEntity": "give the server a certificate that is not a CA's own (CA:FALSE)",
+}
+"""Remedies other than `_TRUST`, by the reason for which rustls refuses a certificate."""
 
 
 class S3Bucket:
-    """A `Bucket` of the objects directly in one folder. The server and the credentials come from the AWS_* variables.
+    """A `Bucket` of the objects directly in one folder. The server and the credentials come from `read_settings`.
 
     Raises:
-        ArchiveError: one of those variables is invalid, or the extra `s3` is not installed.
+        ArchiveError: a setting is invalid, or the extra `s3` is not installed.
     """
 
     def __init__(self, bucket: str, prefix: str, *, silence_seconds: float = _SILENCE_SECONDS) -> None:
@@ -35,18 +44,29 @@ class S3Bucket:
             from obstore.store import S3Store
         except ModuleNotFoundError:
             raise missing_extra(f"the archive {self.url}", "s3") from None
-        self._credentials = _credentials()
-        endpoint = _endpoint()
+        settings = read_settings(bucket)
+        self._credentials = settings.credentials
+        options: ClientConfig = {
+            "allow_http": settings.bucket_url.lower().startswith("http:"),
+            "read_timeout": timedelta(seconds=silence_seconds),
+            "timeout": timedelta(seconds=_DOWNLOAD_SECONDS),
+        }
+        if settings.authorities is not None:
+            options["root_certificate"] = settings.authorities
+            # As in Amazon's tools, the bundle replaces the system's CAs. obstore's type hints lack this option.
+            options["disable_system_certificates"] = True  # type: ignore[typeddict-unknown-key]
         with self._explained("open"):
             self._store = S3Store(
                 bucket,
                 prefix=prefix or None,
-                config={"endpoint": endpoint} if endpoint else None,
-                client_options={
-                    "allow_http": endpoint.lower().startswith("http:"),
-                    "read_timeout": timedelta(seconds=silence_seconds),
-                    "timeout": timedelta(seconds=_DOWNLOAD_SECONDS),
+                # With these keys, obstore takes the URL as it is, whatever the variables say.
+                config={
+                    "aws_endpoint_url_s3": settings.bucket_url,
+                    "virtual_hosted_style_request": True,
+                    "region": settings.region,
                 },
+                credential_provider=settings.credentials,
+                client_options=options,
                 retry_config={
                     "max_retries": 3,
                     "retry_timeout": timedelta(seconds=min(_RETRY_SECONDS, silence_seconds)),
@@ -54,35 +74,60 @@ class S3Bucket:
             )
 
     def put(self, name: str, data: bytes) -> None:
-        with self._explained(f"write {name} to"):
+        with self._request(f"write {name} to"):
             # Avoid multipart uploads: the parts of an interrupted one would take space forever, unseen in listings.
             self._store.put(name, data, use_multipart=False)
 
     def get(self, name: str) -> bytes:
-        with self._explained(f"read {name} from"):
+        with self._request(f"read {name} from"):
             try:
-                return bytes(self._store.get(name).bytes())
+                response = self._store.get(name)
             except FileNotFoundError as error:
                 if "NoSuchBucket" in str(error):
                     raise
                 raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
+            check_stored_size(name, response.meta["size"])
+            return bytes(response.bytes())
 
     def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
-        with self._explained("list"):
-            found = self._store.list(offset=after or None).collect()
-        # Skip subfolders, which may hold the archives of other clusters.
-        return dict(
-            sorted(
-                (one["path"], one["size"])
-                for one in found
-                if one["path"] > after and one["path"].startswith(prefix) and "/" not in one["path"]
-            )
-        )
+        with self._request("list"):
+            # obstore can either begin at a name or leave out subfolders, but not both. A range without an end would run
+            # into the subfolders, which may hold anything.
+            found = self._list_range(prefix, after) if prefix else None
+            if found is None:
+                found = {one["path"]: one["size"] for one in self._store.list_with_delimiter()["objects"]}
+        return {name: found[name] for name in sorted(found) if name > after and name.startswith(prefix)}
+
+    def _list_range(self, prefix: str, after: str) -> dict[str, int] | None:
+        """List from the first name that is wanted to the end of `prefix`. Return None if subfolders are in the way."""
+        from obstore.exceptions import InvalidPathError
+
+        found = {}
+        try:
+            # A larger chunk could request a page that is not needed.
+            for (one,) in self._store.list(offset=max(after, prefix[:-1]) or None, chunk_size=1):
+                if one["path"][: len(prefix)] > prefix:
+                    break
+                if "/" in one["path"]:
+                    return None
+                found[one["path"]] = one["size"]
+        except InvalidPathError:
+            # The last page may reach into a subfolder, and obstore rejects a page with a key such as "logs//1".
+            return None
+        return found
 
     def delete(self, names: Sequence[str]) -> None:
         if names:
-            with self._explained("delete objects from"):
+            with self._request("delete objects from"):
                 self._store.delete([*names])
+
+    @contextlib.contextmanager
+    def _request(self, action: str) -> Iterator[None]:
+        if self._credentials is not None:
+            # Fetch them first, because obstore would wrap the error in one of its own.
+            self._credentials()
+        with self._explained(action):
+            yield
 
     @contextlib.contextmanager
     def _explained(self, action: str) -> Iterator[None]:
@@ -107,11 +152,12 @@ class S3Bucket:
             remedy = {"401": _CHECK_ACCESS, "403": _CHECK_ACCESS, "404": "create the bucket, or correct its name"}.get(
                 status[1], "check that the server is healthy and not full, and that AWS_REGION is correct"
             )
+        elif certificate := re.search(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)", text):
+            reason = certificate[1].removesuffix("Context")
+            cause, remedy = f"the server's certificate is refused: {reason}", _CERTIFICATE.get(reason, _TRUST)
         else:
             cause, remedy = _connection_failure(summary, text), _CHECK_SERVER
-        for credential in self._credentials:
-            cause = cause.replace(credential, "[hidden]")
-        return f"({cause}): {remedy}"
+        return f"({hide_secrets(cause)}): {remedy}"
 
 
 def _connection_failure(summary: str, text: str) -> str:
@@ -119,26 +165,6 @@ def _connection_failure(summary: str, text: str) -> str:
     if server := re.search(r"Error performing [A-Z]+ (https?://[^/\s@]+)/", summary):
         if "kind: Timeout" in text or "TimedOut" in text:
             return f"{server[1]} did not respond in time"
-        reason = re.search(r'(?:message|error): "([\w :-]{1,100})"|InvalidCertificate\(\s*(\w+)', text)
-        return f"no response from {server[1]}" + (f": {reason[1] or reason[2]}" if reason else "")
+        reason = re.search(r'(?:message|error): "([\w :-]{1,100})"', text)
+        return f"no response from {server[1]}" + (f": {reason[1]}" if reason else "")
     return re.sub(r"(?<=://)[^/\s]*@|\?\S*", "", summary.partition("\n")[0])
-
-
-def _credentials() -> list[str]:
-    """Return the credentials in the environment, longest first, because one may contain another."""
-    found = {name: value for name, value in os.environ.items() if value and _CREDENTIAL.fullmatch(name)}
-    for name, value in found.items():
-        # obstore panics at a value that does not fit into a header.
-        if not (value.isascii() and value.isprintable()):
-            raise ArchiveError(f"{name} contains a line break or another unusual character: remove it")
-    return sorted(found.values(), key=len, reverse=True)
-
-
-def _endpoint() -> str:
-    """Return the URL of the server, or "" for Amazon's."""
-    for name in _ENDPOINTS:
-        if value := os.environ.get(name):
-            if not _ENDPOINT.fullmatch(value):
-                raise ArchiveError(f"{name} is invalid: use https://HOST:PORT or http://HOST:PORT, without credentials")
-            return value
-    return ""

@@ -20,7 +20,6 @@ from tests.integration.cluster.archives import (
     writing,
 )
 from tests.support import etcd_programs, secrets, users
-from tests.support.buckets import check_bucket
 from tests.support.processes import STABLE_LEADER, Cluster, cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.restoring import all_keys, restore_flags, restored
@@ -146,28 +145,6 @@ def test_compacted_keys_are_reverted_from_the_archive(server: S3Server, tmp_path
         done = raftctl(*command)
         assert done.status == 0, done.stderr
         assert {item.key: item.value for item in client.scan()} == {"/app/deleted": b"old", "/app/edited": b"old"}
-
-
-def test_a_folder_is_a_bucket_that_does_not_see_its_neighbours(server: S3Server) -> None:
-    neighbours = [open_bucket(f"s3://{BUCKET}{folder}") for folder in ("", "/a/one2", "/a/one/below")]
-    for neighbour in neighbours:
-        neighbour.put("t-a", b"other")
-    check_bucket(open_bucket(f"s3://{BUCKET}/a/one"))
-    assert [neighbour.list() for neighbour in neighbours] == [{"t-a": 5}] * 3
-
-
-def test_a_wrong_secret_is_explained_without_showing_it(server: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "s3cret-wrong")
-    bucket = open_bucket(f"s3://{BUCKET}/refused")
-    for call in (bucket.list, lambda: bucket.put("x", b"1"), lambda: bucket.get("x"), lambda: bucket.delete(["x"])):
-        with pytest.raises(ArchiveError, match=r"HTTP status 403.*: check AWS_ACCESS_KEY_ID") as raised:
-            call()
-        assert "s3cret" not in str(raised.value)
-
-
-def test_a_misspelled_bucket_is_not_taken_for_an_empty_one(server: S3Server) -> None:
-    with pytest.raises(ArchiveError, match=r"NoSuchBucket\): create the bucket"):
-        open_bucket("s3://absent/folder").list()
 
 
 def test_the_loss_of_all_members_costs_at_most_two_seconds(server: S3Server, tmp_path: Path) -> None:

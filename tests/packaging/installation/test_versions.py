@@ -21,6 +21,7 @@ for package in (raftctl, raftkv):
             importlib.import_module(module.name)
 """
 TESTS_OF_LIBRARIES = (
+    "integration/backup/test_aws_settings.py",
     "integration/cli/test_discovery.py",
     "integration/cli/test_encrypted_key.py",
     "integration/cli/test_parsing.py",
@@ -73,7 +74,7 @@ def test_the_lowest_versions_run_a_cluster(lowest: Installation, tmp_path: Path)
 def test_the_lowest_versions_pass_the_tests_of_their_callers(lowest: Installation, tmp_path: Path) -> None:
     tools = [pin for pin in pins("dev") if pin.startswith(("pytest==", "pytest-timeout==", "hypothesis=="))]
     # Later versions of h2 may require a later hpack.
-    lowest.add(*tools, "h2==4.2.0", "obstore", "pyrage", lock="lowest")
+    lowest.add(*tools, "h2==4.2.0", "botocore", "obstore", "pyrage", lock="lowest")
     tests = (ROOT / "tests" / name for name in TESTS_OF_LIBRARIES)
     lowest.run("pytest", "-q", "-p", "no:cacheprovider", "--basetemp", tmp_path / "tests", *tests)
 

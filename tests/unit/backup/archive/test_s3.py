@@ -1,25 +1,26 @@
-"""The errors of a bucket on S3. tests/integration/cluster/test_archive_s3.py uses a real server."""
+"""The errors of a bucket on S3. tests/integration/backup/test_s3_bucket.py uses a real server."""
 
 import http.server
-import os
 import socket
 import sys
-import threading
 import traceback
 from collections.abc import Iterator
 
 import pytest
 
 from raftkv.backup.archive.bucket import Bucket
-from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.backup.archive.errors import ArchiveError, Damaged, ObjectMissing
+from raftkv.backup.archive.limits import MAX_OBJECT_BYTES
 from raftkv.backup.archive.s3 import S3Bucket
 from raftkv.backup.archive.urls import open_bucket
+from tests.support.buckets import clear_aws_settings
+from tests.support.s3_proxy import serving
 
 
 @pytest.fixture(autouse=True)
 def credentials(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
-        monkeypatch.delenv(name)
+    clear_aws_settings(monkeypatch)
+    monkeypatch.setenv("HOME", "/absent")
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"):
         monkeypatch.setenv(name, f"s3cret-{name}")
 
@@ -68,14 +69,23 @@ def test_a_response_that_quotes_the_request_is_reduced_to_its_code(
 
         do_PUT = do_POST = do_GET
 
-    with http.server.HTTPServer(("127.0.0.1", 0), Refusing) as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        try:
-            monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
-            for failure in failures(open_bucket("s3://bucket/a/b/")):
-                assert f"the archive s3://bucket/a/b {expected}" in failure
-        finally:
-            server.shutdown()
+    with serving(Refusing) as endpoint:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", endpoint)
+        for failure in failures(open_bucket("s3://bucket/a/b/")):
+            assert f"the archive s3://bucket/a/b {expected}" in failure
+
+
+def test_an_object_that_is_too_large_is_refused_before_its_body(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Announcing(http.server.BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response_only(200)
+            self.send_header("Content-Length", str(MAX_OBJECT_BYTES + 1))
+            self.end_headers()
+
+    with serving(Announcing) as endpoint:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", endpoint)
+        with pytest.raises(Damaged, match="and the limit is"):
+            open_bucket("s3://bucket").get("x")
 
 
 def test_a_server_that_is_down(port: socket.socket) -> None:
@@ -92,7 +102,7 @@ def test_a_frozen_server_times_out(port: socket.socket) -> None:
     ("name", "value"),
     [
         ("AWS_ENDPOINT_URL", "http://key:s3cret@host"),
-        ("AWS_ENDPOINT", "s3cret:9000"),
+        ("AWS_ENDPOINT_URL_S3", "s3cret:9000"),
         ("AWS_SESSION_TOKEN", "s3cret\n"),
     ],
 )

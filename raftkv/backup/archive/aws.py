@@ -1,0 +1,235 @@
+"""The settings of AWS: which server to use, whom to trust, and as whom to sign (docs/guides/backup.md).
+
+obstore sends the requests, but ignores profiles and many variables. So botocore, Amazon's own library, resolves the
+settings. It is large, and is not loaded if the variables simply name a server and a key.
+"""
+
+import contextlib
+import logging
+import os
+import re
+import ssl
+import threading
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from raftkv.backup.archive.errors import ArchiveError, missing_extra
+
+if TYPE_CHECKING:
+    from obstore.store import S3Credential
+
+REFUSED = {
+    "AWS_ENDPOINT": "AWS_ENDPOINT_URL",
+    "AWS_S3_ENDPOINT": "AWS_ENDPOINT_URL",
+    "AWS_S3_ENDPOINT_URL": "AWS_ENDPOINT_URL",
+    "AWS_STS_ENDPOINT": "AWS_ENDPOINT_URL_STS",
+    "AWS_METADATA_ENDPOINT": "AWS_EC2_METADATA_SERVICE_ENDPOINT",
+    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST": "addressing_style in a profile",
+    "AWS_S3_EXPRESS": "a general purpose bucket",
+    "AWS_ACCESS_KEY": "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_KEY": "AWS_SECRET_ACCESS_KEY",
+    "AWS_TOKEN": "AWS_SESSION_TOKEN",
+    "AWS_SKIP_SIGNATURE": "credentials",
+    "AWS_ALLOW_INVALID_CERTIFICATES": "AWS_CA_BUNDLE",
+    "AWS_PROXY_CA_CERTIFICATE": "AWS_CA_BUNDLE",
+    "AWS_PROXY_URL": "HTTPS_PROXY",
+    "AWS_PROXY_EXCLUDES": "NO_PROXY",
+}
+"""Variables with which other programs change the server, the identity or the trust, each with its replacement."""
+_NEEDS = {
+    "AWS_ACCESS_KEY_ID": "AWS_SECRET_ACCESS_KEY",
+    "AWS_SECRET_ACCESS_KEY": "AWS_ACCESS_KEY_ID",
+    "AWS_SESSION_TOKEN": "AWS_ACCESS_KEY_ID",
+    "AWS_ROLE_ARN": "AWS_WEB_IDENTITY_TOKEN_FILE",
+}
+"""Variables that would be ignored without another one."""
+_FILES = {"AWS_CONFIG_FILE": "~/.aws/config", "AWS_SHARED_CREDENTIALS_FILE": "~/.aws/credentials"}
+_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
+_REGIONS = ("AWS_REGION", "AWS_DEFAULT_REGION")
+_SIMPLE = {*_ENDPOINTS, *_REGIONS, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_CA_BUNDLE"}
+"""Variables that do not need botocore."""
+_DEFAULT_REGION = "us-east-1"
+_ENDPOINT = re.compile(r"https?://(?:[\w.-]+|\[[0-9a-f:.]+\])(?::(\d{1,5}))?(/[\w./-]*)?", re.ASCII | re.IGNORECASE)
+_SECRET = re.compile(r"AWS_\w*(KEY|KEY_ID|KEY_BASE64|TOKEN)")
+"""Names of the variables that hold credentials."""
+_CHECK_PROFILE = "check AWS_PROFILE and its files, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+
+
+class CredentialChain:
+    """A credential provider for obstore. botocore finds the credentials at the first call, and renews them in time."""
+
+    def __init__(self, session: Any) -> None:
+        self._session = session
+        self._lock = threading.Lock()
+
+    def __call__(self) -> "S3Credential":
+        """Return the current credentials. Blocks.
+
+        Raises:
+            ArchiveError: there are none.
+        """
+        with self._lock, _explained("get credentials for S3"):
+            if (found := self._session.get_credentials()) is None:
+                raise ArchiveError(f"found no credentials for S3: {_CHECK_PROFILE}")
+            key = found.get_frozen_credentials()
+        _check_secret("the key of the AWS profile or role", key.access_key + key.secret_key + (key.token or ""))
+        return {
+            "access_key_id": key.access_key,
+            "secret_access_key": key.secret_key,
+            "token": key.token or None,
+            # Only botocore knows when they expire, so obstore must not keep them.
+            "expires_at": datetime.now(UTC),
+        }
+
+
+class AwsSettings(NamedTuple):
+    """How to reach one bucket."""
+
+    bucket_url: str
+    """The URL of the server, with the bucket in its path or in its host name."""
+    region: str
+    authorities: bytes | None
+    """The certificates of the CA bundle (PEM), if there is one."""
+    credentials: CredentialChain | None
+    """None: the key is in the variables, where obstore finds it."""
+
+
+def read_settings(bucket: str) -> AwsSettings:
+    """Return the settings for a bucket, from the variables and the shared files. This sends no request.
+
+    Raises:
+        ArchiveError: a setting is invalid or not supported, or the extra `s3` is not installed.
+    """
+    variables = _variables()
+    _check_variables(variables)
+    endpoint = next(filter(None, map(variables.get, _ENDPOINTS)), None)
+    region = next(filter(None, map(variables.get, _REGIONS)), None)
+    has_files = any(os.path.exists(os.path.expanduser(path)) for path in _FILES.values())
+    if endpoint and "AWS_ACCESS_KEY_ID" in variables and variables.keys() <= _SIMPLE and not has_files:
+        return AwsSettings(f"{endpoint.rstrip('/')}/{bucket}", region or _DEFAULT_REGION, _authorities(None), None)
+    with _explained("read the AWS settings"):
+        return _resolve(bucket, region)
+
+
+def hide_secrets(text: str) -> str:
+    """Return a text without the credentials that the variables hold."""
+    secrets = [value for name, value in _variables().items() if _SECRET.fullmatch(name)]
+    # Begin with the longest, because one may contain another.
+    for secret in sorted(secrets, key=len, reverse=True):
+        text = text.replace(secret, "[hidden]")
+    return text
+
+
+def _variables() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if name.startswith("AWS_") and value}
+
+
+def _check_variables(variables: dict[str, str]) -> None:
+    for name, value in variables.items():
+        if name in REFUSED and value.lower() != "false":
+            raise ArchiveError(f"{name} is not supported: unset it, and use {REFUSED[name]}")
+        if name in _NEEDS and _NEEDS[name] not in variables:
+            raise ArchiveError(f"{name} has no effect without {_NEEDS[name]}: set both, or neither")
+        if name in _FILES:
+            _read(name, value)
+        elif name in _ENDPOINTS:
+            _check_endpoint(name, value)
+        elif name in _REGIONS and not re.fullmatch(r"[\w.-]+", value, re.ASCII):
+            raise ArchiveError(f"{name} is {value!r}, which is not a region: use a name such as {_DEFAULT_REGION}")
+        elif _SECRET.fullmatch(name):
+            _check_secret(name, value)
+
+
+def _check_endpoint(setting: str, url: str) -> None:
+    if not (found := _ENDPOINT.fullmatch(url)) or int(found[1] or 0) > 0xFFFF:
+        raise ArchiveError(f"{setting} is invalid: use https://HOST:PORT or http://HOST:PORT, without credentials")
+
+
+def _check_secret(setting: str, value: str) -> None:
+    # obstore panics at a value that does not fit into a header.
+    if not (value.isascii() and value.isprintable()):
+        raise ArchiveError(f"{setting} contains a line break or another unusual character: remove it")
+
+
+def _read(setting: str, path: str) -> bytes:
+    try:
+        return Path(os.path.expanduser(path)).read_bytes()
+    except OSError as error:
+        raise ArchiveError(f"{setting} is {path!r}, which cannot be read ({error.strerror}): check the path") from None
+
+
+def _authorities(path_in_profile: str | None) -> bytes | None:
+    """Return the contents of the CA bundle, if a variable or the profile names one."""
+    if path := os.environ.get("AWS_CA_BUNDLE"):
+        setting = "AWS_CA_BUNDLE"
+    elif path := path_in_profile:
+        setting = "ca_bundle of the AWS profile"
+    else:
+        return None
+    bundle = _read(setting, path)
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=bundle.decode("ascii", "ignore"))
+    except (ssl.SSLError, ValueError):
+        raise ArchiveError(f"{setting} is {path!r}, which is not a CA bundle: use certificates in PEM format") from None
+    return bundle
+
+
+def _resolve(bucket: str, region: str | None) -> AwsSettings:
+    """Return the settings that Amazon's own tools would use."""
+    try:
+        import botocore.config
+        import botocore.session
+    except ModuleNotFoundError:
+        raise missing_extra("an archive on S3", "s3") from None
+    # Its log quotes the responses and the programs that provide credentials.
+    logging.getLogger("botocore").setLevel(logging.CRITICAL)
+    session = botocore.session.Session(_without_empty_variables(botocore.session.Session.SESSION_VARIABLES))
+    profile = session.get_scoped_config()
+    if "mfa_serial" in profile and "role_arn" in profile and "AWS_ACCESS_KEY_ID" not in _variables():
+        raise ArchiveError("mfa_serial of the AWS profile is not supported: use a profile that asks for no code")
+    region = region or profile.get("region") or _DEFAULT_REGION
+    session.set_config_variable("region", region)
+    authorities = _authorities(profile.get("ca_bundle"))
+    # A client that signs would fetch its credentials now, and so delay the start of a member.
+    client = session.create_client("s3", config=botocore.config.Config(signature_version=botocore.UNSIGNED))
+    endpoint = client.meta.endpoint_url.rstrip("/")
+    _check_endpoint("endpoint_url of the AWS profile", endpoint)
+    options = client.meta.config.s3 or {}
+    if options.get("use_accelerate_endpoint"):
+        raise ArchiveError("use_accelerate_endpoint of the AWS profile is not supported: use a profile without it")
+    # Amazon's FIPS endpoints accept the bucket only in the host name.
+    virtual = options.get("addressing_style") == "virtual" or "//s3-fips." in endpoint
+    url = endpoint.replace("://", f"://{bucket}.") if virtual else f"{endpoint}/{bucket}"
+    return AwsSettings(url, region, authorities, CredentialChain(session))
+
+
+def _without_empty_variables(sources: dict[str, Any]) -> dict[str, Any]:
+    """Return those of botocore's sources of settings that name an empty variable, each without that variable.
+
+    Compose and Helm often pass such variables. botocore would take one for the name of a profile, or of a CA bundle.
+    """
+    changed = {}
+    for setting, (key, variables, *rest) in sources.items():
+        names = [variables] if isinstance(variables, str) else variables or []
+        if any(os.environ.get(name) == "" for name in names):
+            changed[setting] = (key, [name for name in names if os.environ.get(name)], *rest)
+    return changed
+
+
+@contextlib.contextmanager
+def _explained(action: str) -> Iterator[None]:
+    try:
+        yield
+    except ArchiveError:
+        raise
+    except Exception as error:
+        # The text may quote a secret, so keep only the type, the names of what is at fault, and a server's error code.
+        details, response = getattr(error, "kwargs", {}), getattr(error, "response", None)
+        names = [details.get(key) for key in ("profile", "path", "provider", "cred_var", "region_name")]
+        if type(error).__name__ == "InvalidConfigError":
+            names.append(details.get("error_msg"))
+        code = response.get("Error", {}).get("Code") if isinstance(response, dict) else None
+        cause = ", ".join(filter(None, [type(error).__name__, *names, getattr(error, "filename", None), code]))
+        raise ArchiveError(f"cannot {action} ({cause}): {_CHECK_PROFILE}") from None

@@ -1,0 +1,238 @@
+"""The settings of AWS: each one takes effect, or is refused by its name."""
+
+import http.server
+import json
+import logging
+import re
+import shutil
+import subprocess
+import traceback
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.backup.archive import ArchiveError, open_bucket
+from raftkv.backup.archive.aws import REFUSED, read_settings
+from tests.support.buckets import clear_aws_settings
+from tests.support.certificates import Authority
+from tests.support.paths import ROOT
+from tests.support.s3_proxy import serving
+
+Configure = Callable[..., None]
+KEY = {"ACCESS_KEY_ID": "variable", "SECRET_ACCESS_KEY": "s3cret"}
+ROLE = "arn:aws:iam::123456789012:role/backup"
+TEMPORARY = {"SecretAccessKey": "s3cret", "SessionToken": "s3cret-token", "Expiration": "2999-01-01T00:00:00Z"}
+NOWHERE = "http://127.0.0.1:1"
+
+
+class Amazon(http.server.BaseHTTPRequestHandler):
+    """Hands out credentials as STS and ECS do, and answers a read with the key and the region that have signed it."""
+
+    def do_GET(self) -> None:
+        if self.path == "/container":
+            self.respond(json.dumps({"AccessKeyId": "container", "Token": "s3cret-token", **TEMPORARY}))
+        else:
+            assert self.path == "/bucket/signer"
+            self.respond(" ".join(*re.findall(r"Credential=(\w+)/\d+/([\w-]+)/", self.headers["Authorization"])))
+
+    def do_POST(self) -> None:
+        (action,) = re.findall(r"Action=(\w+)", self.rfile.read(int(self.headers["Content-Length"])).decode())
+        fields = "".join(f"<{name}>{value}</{name}>" for name, value in {"AccessKeyId": action, **TEMPORARY}.items())
+        self.respond(f"<Response><{action}Result><Credentials>{fields}</Credentials></{action}Result></Response>")
+
+    def respond(self, body: str) -> None:
+        self.send_response_only(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body.encode())
+
+
+@pytest.fixture(scope="module")
+def endpoint() -> Iterator[str]:
+    with serving(Amazon) as url:
+        yield url
+
+
+@pytest.fixture
+def configure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Configure:
+    """A function that writes ~/.aws/config, and sets variables, whose names lack "AWS_"."""
+    clear_aws_settings(monkeypatch)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / ".aws").mkdir()
+
+    def apply(config: str = "", **variables: object) -> None:
+        if config:
+            (tmp_path / ".aws/config").write_text(config)
+        # Never ask the metadata service of the machine that runs the tests.
+        if "ACCESS_KEY_ID" not in variables:
+            variables["EC2_METADATA_DISABLED"] = "true"
+        for name, value in variables.items():
+            monkeypatch.setenv(f"AWS_{name}", str(value))
+
+    return apply
+
+
+def signer() -> str:
+    return open_bucket("s3://bucket").get("signer").decode()
+
+
+def key(name: str) -> str:
+    return f"aws_access_key_id = {name}\naws_secret_access_key = s3cret\n"
+
+
+def test_the_more_specific_variable_wins_and_an_empty_one_is_unset(configure: Configure, endpoint: str) -> None:
+    configure(**KEY, ENDPOINT_URL=NOWHERE, ENDPOINT_URL_S3=f"{endpoint}/", REGION="one", DEFAULT_REGION="two")
+    assert signer() == "variable one"
+    configure(**KEY, ENDPOINT_URL=endpoint, ENDPOINT_URL_S3="", REGION="", PROFILE="")
+    assert signer() == "variable two"
+    configure(**KEY, BUCKET="other", ALLOW_HTTP="true", VIRTUAL_HOSTED_STYLE_REQUEST="false")
+    assert signer() == "variable two"
+
+
+def test_profiles_and_variables_have_the_usual_precedence(configure: Configure, endpoint: str, tmp_path: Path) -> None:
+    (tmp_path / ".aws/credentials").write_text(f"[default]\n{key('default')}[backup]\n{key('named')}")
+    configure(f"[default]\nendpoint_url = {endpoint}\n[profile backup]\nendpoint_url = {endpoint}\nregion = one\n")
+    assert signer() == "default us-east-1"
+    configure(PROFILE="backup")
+    assert signer() == "named one"
+    (tmp_path / "keys").write_text(f"[backup]\n{key('moved')}")
+    (tmp_path / "config").write_text(f"[profile backup]\nendpoint_url = {endpoint}\nregion = two\n")
+    configure(SHARED_CREDENTIALS_FILE=tmp_path / "keys", CONFIG_FILE=tmp_path / "config")
+    assert signer() == "moved two"
+    configure(**KEY, REGION="three")
+    assert signer() == "variable three"
+
+
+def test_roles_are_assumed(configure: Configure, endpoint: str, tmp_path: Path) -> None:
+    configure(ENDPOINT_URL_S3=endpoint, ENDPOINT_URL_STS=endpoint)
+    configure(CONTAINER_CREDENTIALS_FULL_URI=f"{endpoint}/container")
+    assert signer() == "container us-east-1"
+    (tmp_path / "token").write_text("s3cret-identity")
+    configure(ROLE_ARN=ROLE, WEB_IDENTITY_TOKEN_FILE=tmp_path / "token")
+    assert signer() == "AssumeRoleWithWebIdentity us-east-1"
+    configure(f"[default]\nrole_arn = {ROLE}\nsource_profile = user\n[profile user]\n{key('user')}")
+    assert signer() == "AssumeRole us-east-1"
+
+
+def test_credentials_are_awaited_and_renewed(configure: Configure, endpoint: str, tmp_path: Path) -> None:
+    configure(f"[default]\ncredential_process = cat {tmp_path}/key\n", ENDPOINT_URL=endpoint)
+    bucket, soon = open_bucket("s3://bucket"), (datetime.now(UTC) + timedelta(minutes=9)).isoformat()
+    with pytest.raises(ArchiveError, match=r"^cannot get credentials for S3 \(.*custom-process"):
+        bucket.get("signer")
+    for name in ("first", "second"):
+        (tmp_path / "key").write_text(json.dumps({**TEMPORARY, "Version": 1, "AccessKeyId": name, "Expiration": soon}))
+        assert bucket.get("signer").decode() == f"{name} us-east-1"
+
+
+@pytest.mark.parametrize(
+    ("config", "variables", "url"),
+    [
+        ("", {}, "https://s3.us-west-2.amazonaws.com/b"),
+        ("", {"REGION": "cn-north-1"}, "https://s3.cn-north-1.amazonaws.com.cn/b"),
+        ("", {"USE_FIPS_ENDPOINT": "true"}, "https://b.s3-fips.us-west-2.amazonaws.com"),
+        ("", {"USE_DUALSTACK_ENDPOINT": "true"}, "https://s3.dualstack.us-west-2.amazonaws.com/b"),
+        (
+            "",
+            {"ENDPOINT_URL": NOWHERE, "IGNORE_CONFIGURED_ENDPOINT_URLS": "true"},
+            "https://s3.us-west-2.amazonaws.com/b",
+        ),
+        ("[default]\ns3 =\n  addressing_style = virtual", {"ENDPOINT_URL": "https://host"}, "https://b.host"),
+    ],
+)
+def test_the_endpoint_follows_the_settings(
+    configure: Configure, config: str, variables: dict[str, str], url: str
+) -> None:
+    configure(config, **{"REGION": "us-west-2", **variables})
+    assert read_settings("b").bucket_url == url
+
+
+@pytest.mark.parametrize(
+    ("config", "variables", "error"),
+    [
+        *(("", {name.removeprefix("AWS_"): "s3cret"}, f"^{name} is not supported") for name in REFUSED),
+        ("", {}, "^found no credentials"),
+        ("", {"SECRET_ACCESS_KEY": "s3cret"}, "^AWS_SECRET_ACCESS_KEY has no effect without AWS_ACCESS_KEY_ID"),
+        ("", {**KEY, "ROLE_ARN": ROLE}, "^AWS_ROLE_ARN has no effect"),
+        ("", {**KEY, "PROFILE": "absent"}, r"ProfileNotFound, absent\): check AWS_PROFILE"),
+        ("", {"CONFIG_FILE": "/absent"}, "^AWS_CONFIG_FILE is '/absent', which cannot be read"),
+        ("", {**KEY, "CA_BUNDLE": "/absent"}, "^AWS_CA_BUNDLE is '/absent', which cannot be read"),
+        ("", {**KEY, "CA_BUNDLE": __file__}, "^AWS_CA_BUNDLE .* is not a CA bundle"),
+        ("", {"REGION": "one\n"}, "^AWS_REGION .* is not a region"),
+        ("", {"ENDPOINT_URL": "http://127.0.0.1:99999"}, "^AWS_ENDPOINT_URL is invalid"),
+        (f"[default]\nrole_arn = {ROLE}\nsource_profile = absent", {}, 'source_profile "absent"'),
+        ("s3cret", {}, r"ConfigParseError, .*/\.aws/config"),
+        ("[default]\nendpoint_url = http://a:s3cret@127.0.0.1", {"ENDPOINT_URL": ""}, "^endpoint_url of the AWS"),
+        (f"[default]\nrole_arn = {ROLE}\nmfa_serial = 1", {}, "^mfa_serial"),
+        ("[default]\ns3 =\n  use_accelerate_endpoint = true", {}, "^use_accelerate_endpoint"),
+        ("[default]\ncredential_process = sh -c 'echo s3cret >&2; false'", {}, "^cannot get credentials"),
+    ],
+)
+def test_a_mistake_is_named_without_showing_a_secret(
+    configure: Configure, config: str, variables: dict[str, str], error: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG)
+    configure(config, **{"ENDPOINT_URL": NOWHERE, **variables})
+    with pytest.raises(ArchiveError, match=error) as raised:
+        signer()
+    assert "s3cret" not in "".join(traceback.format_exception(raised.value)) + caplog.text
+
+
+def test_the_guide_names_every_refused_variable() -> None:
+    guide = (ROOT / "docs/guides/backup.md").read_text()
+    assert [name for name in REFUSED if f"`{name}`" not in guide] == []
+
+
+def test_a_ca_bundle_replaces_the_authorities_of_the_system(
+    configure: Configure, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority, other = Authority(tmp_path), Authority(tmp_path, "other")
+    (tmp_path / "both.pem").write_bytes(other.file.read_bytes() + authority.file.read_bytes())
+    with serving(Amazon, authority.issue("s3")) as url:
+        configure(**KEY, ENDPOINT_URL=url)
+        with pytest.raises(ArchiveError, match=r"UnknownIssuer\): set AWS_CA_BUNDLE"):
+            signer()
+        configure(**KEY, CA_BUNDLE=tmp_path / "both.pem")
+        assert signer()
+        configure(f"[default]\nca_bundle = {authority.file}", CA_BUNDLE="")
+        assert signer()
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
+        configure("[default]")
+        assert signer()
+        configure(CA_BUNDLE=other.file)
+        with pytest.raises(ArchiveError, match="UnknownIssuer"):
+            signer()
+
+
+@pytest.mark.parametrize(
+    ("flaw", "error"),
+    [({"expired": True}, r"Expired\): renew"), ({"hosts": ["localhost"]}, r"NotValidForName\): use a host name")],
+)
+def test_a_flawed_certificate_has_its_own_remedy(
+    configure: Configure, tmp_path: Path, flaw: dict[str, Any], error: str
+) -> None:
+    authority = Authority(tmp_path)
+    with serving(Amazon, authority.issue("s3", **flaw)) as url:
+        configure(**KEY, ENDPOINT_URL=url, CA_BUNDLE=authority.file)
+        with pytest.raises(ArchiveError, match=error):
+            signer()
+    with serving(Amazon, authority.issue("s3", ["localhost"])) as url:
+        configure(**KEY, ENDPOINT_URL=url.replace("127.0.0.1", "localhost"))
+        assert signer()
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
+def test_a_self_signed_certificate_must_not_be_that_of_a_ca(configure: Configure, tmp_path: Path) -> None:
+    def connect(constraint: str) -> str:
+        command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=s3 -out s3.pem -keyout s3.key"
+        command += f" -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints={constraint}"
+        subprocess.run(command.split(), cwd=tmp_path, capture_output=True, check=True)
+        with serving(Amazon, (tmp_path / "s3.pem", tmp_path / "s3.key")) as url:
+            configure(**KEY, ENDPOINT_URL=url, CA_BUNDLE=tmp_path / "s3.pem")
+            return signer()
+
+    with pytest.raises(ArchiveError, match=r"CaUsedAsEndEntity\): .*CA:FALSE"):
+        connect("CA:TRUE")
+    assert connect("CA:FALSE")
