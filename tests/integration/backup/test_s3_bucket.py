@@ -50,6 +50,11 @@ def test_folder_markers_and_odd_keys_of_neighbours_are_not_listed(server: S3Serv
     server.request("PUT", f"{BUCKET}/odd/u/")
     server.request("PUT", f"{BUCKET}/odd/u/a%09tab", "1")
     assert bucket.list() == bucket.list("t-") == {"t-a": 1}
+    server.request("PUT", f"{BUCKET}/odd/a%09tab", "1")
+    with pytest.raises(ArchiveError, match=r"odd/a\\ttab.*: remove that object"):
+        bucket.list()
+    server.request("DELETE", f"{BUCKET}/odd/a%09tab")
+    assert bucket.list() == {"t-a": 1}
 
 
 def test_a_member_uses_a_profile_and_a_private_ca(server: S3Server, tmp_path: Path) -> None:

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.benchmark_command import bench, needs_h2load
+from tests.support.benchmark_command import bench, needs_h2load, python
+from tests.support.s3_server import WEED
 from tests.support.load import go_client
 
 
@@ -22,3 +23,13 @@ def test_every_load_generator_measures_both_servers(tmp_path: Path) -> None:
     assert all(min(cell["ratios"].values()) > 0 for cell in cells)
     assert "Txn: compare and put" in plot.read_text()
     assert sorted(os.listdir(tmp_path)) == ["figures.json", "summary.svg"], "the members' data is removed"
+
+
+@pytest.mark.soak
+@pytest.mark.skipif(WEED is None, reason="needs SeaweedFS: put weed in PATH")
+def test_the_requests_of_a_backup_are_counted(capfd: pytest.CaptureFixture[str]) -> None:
+    tiny = "--members=1", "--rates=4", "--intervals=500ms", "--warm-up=0", "--seconds=20"
+    assert python("-m", "benchmarks", "backup-cost", *tiny) == 0
+    rate, interval, puts, *_ = capfd.readouterr().out.splitlines()[-1].strip("| ").split(" | ")
+    assert (rate, interval) == ("4", "`500ms`")
+    assert puts != "0"
