@@ -302,3 +302,14 @@ def test_sigterm_ends_a_replay(from_file: tuple[str, ...], tmp_path: Path) -> No
         points.set("")
         one.start()
         assert state(one.members)[0] == b"good"
+
+
+def test_the_flags_that_export_prints_restore_the_same_point(lost: Path, tmp_path: Path) -> None:
+    url = f"file://{shutil.copytree(lost / 'archive', tmp_path / 'archive')}"
+    printed = raftctl("backup", "export", url, str(tmp_path / "unused.db"), "--rev", "2").stdout.decode()
+    (flags,) = re.findall(r"^  (--restore-from .*)", printed, re.MULTILINE)
+    with Cluster(tmp_path, 1, *flags.split(), "--restore-rev=9") as one:
+        refused(one, r"does not cover revision 9.*\(--restore-rev 3\)")
+        one.members[0].arguments.remove("--restore-rev=9")
+        one.start()
+        assert state(one.members)[:2] == (b"good", 3 + REVISION_MARGIN)
