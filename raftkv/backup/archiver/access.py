@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from raftkv.backup.archive.catalog import Catalog
-from raftkv.backup.archive.errors import Damaged
+from raftkv.backup.archive.errors import ArchiveError, Damaged
 from raftkv.backup.archive.manifests import read_label, write_label
 from raftkv.backup.archive.names import PROBE, changes_from
 from raftkv.backup.archiver.context import ArchiveContext
@@ -142,6 +142,12 @@ class ArchiveAccess:
                     f"the archive is not created, because this member has {_named(own)} and member {voter:x} has "
                     f"{_named(answer.recipients)}: give all members the same --backup-recipient"
                 )
+        # Silence is no agreement: this member may be the only one that lacks --backup-recipient.
+        if 2 * (1 + sum(answer is not None for answer in answers)) <= 1 + len(voters):
+            raise ArchiveError(
+                "the archive is not created until a majority of the voters has confirmed its recipients: start all "
+                "members with --backup-url"
+            )
         await context.for_uploads(partial(write_label, context.bucket, context.encoder))
         logger.info("created the archive %s, with %s", context.bucket.url, _named(own))
         return None
