@@ -2,6 +2,7 @@
 
 import os
 import re
+from pathlib import PurePath
 
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.directory import DirectoryBucket
@@ -19,7 +20,8 @@ def open_bucket(url: str) -> Bucket:
         ArchiveError: the URL or an AWS_* variable is invalid, or the extra `s3` is not installed.
     """
     if url.startswith("file://") and url.isprintable() and os.path.isabs(path := url.removeprefix("file://")):
-        return DirectoryBucket(path)
+        # Members compare their URLs, so a trailing slash must make no difference.
+        return DirectoryBucket(str(PurePath(path)))
     if found := _S3.fullmatch(url):
         return S3Bucket(found[1], found[2].removeprefix("/"))
     # Do not quote a URL that may hold credentials. A secret may contain slashes, so it cannot be cut out reliably.
