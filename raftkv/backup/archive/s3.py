@@ -152,6 +152,8 @@ class S3Bucket:
             remedy = {"401": _CHECK_ACCESS, "403": _CHECK_ACCESS, "404": "create the bucket, or correct its name"}.get(
                 status[1], "check that the server is healthy and not full, and that AWS_REGION is correct"
             )
+            if code and code[1] == "RequestTimeTooSkewed":
+                remedy = "synchronise this machine's clock with the server's"
         elif "object with invalid path" in summary:
             cause, remedy = repr(summary[:200]), "remove that object, or give the archive a folder of its own"
         elif certificate := re.search(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)", text):
