@@ -30,6 +30,12 @@ class Write(NamedTuple):
     """Monotonic time of the response."""
 
 
+def put(running: Cluster, key: str, value: str | bytes = "1") -> int:
+    """Write a key, and return the revision."""
+    with running.client() as client:
+        return client.put(key, value)
+
+
 @contextlib.contextmanager
 def writing(running: Cluster) -> Iterator[list[Write]]:
     """Write up to 100 keys per second in a thread, and yield the growing list of those that were acknowledged."""
@@ -60,6 +66,12 @@ def wait_for_more(writes: list[Write], count: int = 20) -> None:
     until(lambda: len(writes) >= wanted, f"{count} more writes are acknowledged", pause=0.01)
 
 
+def point(link: Path, target: Path) -> None:
+    """Let a symbolic link point elsewhere, atomically. Permissions would not stop a member that runs as root."""
+    link.with_name("new link").symlink_to(target)
+    link.with_name("new link").replace(link)
+
+
 def metric(member: Process, name: str) -> float:
     """Return the value of `raftkv_backup_NAME`."""
     ((_, value),) = MetricsPage(get(member, "/metrics")[1]).samples(f"raftkv_backup_{name}")
@@ -83,7 +95,12 @@ def exported_keys(bucket: Bucket, target: Target, directory: Path) -> dict[bytes
     """Export a restore point of an unencrypted archive to `directory`/exported.db, and return its keys and values."""
     path = str(directory / "exported.db")
     export(bucket, BlockDecoder(), target, path)
-    with EtcdFile(path) as file:
+    return keys_of_file(path)
+
+
+def keys_of_file(path: Path | str) -> dict[bytes, bytes]:
+    """Return the keys and values of a snapshot."""
+    with EtcdFile(str(path)) as file:
         return {kv.key: kv.value for kv in range_of_file(file, rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")).kvs}
 
 

@@ -13,10 +13,10 @@ from raftkv.main import main
 def freezable(method: Callable[..., Any]) -> Callable[..., Any]:
     """Return a method that first waits for the lock."""
 
-    def call(*arguments: Any) -> Any:
+    def call(*arguments: Any, **options: Any) -> Any:
         with open(os.environ["TEST_ARCHIVE_LOCK"], "rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH)
-        return method(*arguments)
+        return method(*arguments, **options)
 
     return call
 

@@ -17,6 +17,8 @@ from tests.integration.cluster.archives import (
     exported_keys,
     lost_seconds,
     metric,
+    point,
+    put,
     seconds_not_exported,
     wait_archived,
     wait_for_more,
@@ -30,11 +32,6 @@ from tests.support.restoring import raftctl, restore_flags
 @pytest.fixture
 def bucket(tmp_path: Path) -> Bucket:
     return open_bucket(f"file://{tmp_path}/archive")
-
-
-def put(running: Cluster, key: str, value: str | bytes = "1") -> int:
-    with running.client() as client:
-        return client.put(key, value)
 
 
 def doctor(running: Cluster) -> dict:
@@ -98,12 +95,6 @@ def test_the_loss_of_all_members_costs_at_most_two_seconds(bucket: Bucket, tmp_p
     assert seconds_not_exported(bucket, writes, tmp_path) <= 2
 
 
-def point(link: Path, target: Path) -> None:
-    """Let a symbolic link point elsewhere, atomically. Permissions would not stop a member that runs as root."""
-    link.with_name("new link").symlink_to(target)
-    link.with_name("new link").replace(link)
-
-
 def test_an_unwritable_archive_is_reported_and_archiving_resumes(bucket: Bucket, tmp_path: Path) -> None:
     link, mounted, broken = tmp_path / "archive", tmp_path / "mounted", tmp_path / "file"
     mounted.mkdir()
@@ -113,6 +104,7 @@ def test_an_unwritable_archive_is_reported_and_archiving_resumes(bucket: Bucket,
         first, leader = wait_archived(bucket, 1), running.leader()
         # Members publish their names at the start. These writes take no revision, but count for the age.
         until(lambda: not metric(leader, "age_seconds"), "every write of the start is archived")
+        until(lambda: metric(leader, "intact_revision"), "the leader has checked its base backup")
         point(link, broken)
         began = time.monotonic()
         put(running, "during")
@@ -124,9 +116,9 @@ def test_an_unwritable_archive_is_reported_and_archiving_resumes(bucket: Bucket,
         revision = put(running, "later")
         point(link, mounted)
         check_no_gap(bucket, first, revision)
-        wait_log(leader, "the backup has resumed")
+        wait_log(leader, "the backup's problem (upload) has ended")
         until(lambda: not metric(leader, "age_seconds"), "the leader reports the age 0")
-        assert doctor(running)["summary"].endswith("The backup has every change.")
+        until(lambda: doctor(running)["backup_age_seconds"] == 0, "the doctor reports the age 0")
     assert exported_keys(bucket, Target(), tmp_path).keys() == {b"during", b"later"}
 
 
@@ -208,7 +200,12 @@ def test_another_history_begins_a_new_timeline(way: str, bucket: Bucket, tmp_pat
 
     # Both histories have a revision with this number.
     assert new.last.revision == old.last.revision
-    assert exported_keys(bucket, Target(), tmp_path) == {b"shared": b"1", b"new": b"1"}
+    if way == "rollback":
+        # Nobody has asked for a rollback, so either history may be the wanted one.
+        with pytest.raises(ArchiveError, match="timelines that have diverged"):
+            exported_keys(bucket, Target(), tmp_path)
+    newest = Target(timeline=new.timeline if way == "rollback" else None)
+    assert exported_keys(bucket, newest, tmp_path) == {b"shared": b"1", b"new": b"1"}
     assert exported_keys(bucket, Target(timeline=old.timeline), tmp_path) == {b"shared": b"1", b"old": b"1"}
     for timeline in (old.timeline, new.timeline):
         assert verify(bucket, BlockDecoder(), timeline=timeline).spans

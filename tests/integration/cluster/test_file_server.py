@@ -6,8 +6,6 @@ what it passes to the FUSE server reaches the other one. Like NFS 3, they have n
 
 import contextlib
 import os
-import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,29 +14,12 @@ import pytest
 from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.system.disk import OsDisk
-from raftkv.testing import until
 from tests.integration.cluster.store_files import contents
+from tests.support.file_server import mounted
 from tests.support.processes import Cluster
 from tests.support.restoring import raftctl
 
 ELSEWHERE = "is in use by another process, perhaps on another machine"
-
-
-@contextlib.contextmanager
-def mounted(share: Path, place: Path, *options: str) -> Iterator[Path]:
-    if not shutil.which("bindfs"):
-        pytest.skip("bindfs is not installed")
-    place.mkdir()
-    command = ["bindfs", "-f", "--no-allow-other", "--multithreaded", "--enable-lock-forwarding", *options]
-    with subprocess.Popen([*command, share, place], stderr=subprocess.PIPE, text=True) as server:
-        try:
-            until(lambda: place.is_mount() or server.poll() is not None, f"{place} is mounted", pause=0.01)
-            if not place.is_mount():
-                pytest.skip(f"not permitted here: FUSE: {server.communicate()[1]}")
-            yield place
-        finally:
-            # It unmounts before it exits.
-            server.terminate()
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.benchmark_command import bench, needs_h2load, python
-from tests.support.s3_server import WEED
 from tests.support.load import go_client
+from tests.support.s3_server import WEED
 
 
 @needs_h2load

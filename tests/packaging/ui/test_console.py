@@ -306,7 +306,7 @@ def test_space_is_measured_on_request_and_by_folder(page: Page, client: Client, 
 
 @one_server
 def test_revisions_after_a_restore_are_exact_and_fit(page: Page, client: Client, tmp_path: Path) -> None:
-    """The command that `raftctl backup export` prints raises the revision to the Unix time in microseconds."""
+    """`raftctl snapshot restore` accepts a bump as large as the Unix time in microseconds."""
     client.admin.save_snapshot(tmp_path / "saved.db")
     bump = ("--bump-revision", "1798291268123457", "--mark-compacted")
     fits = "box => box.scrollWidth <= box.clientWidth"
