@@ -23,7 +23,8 @@ _UNCHECKED = "raftkv_backup_unchecked_seconds"
 def age_seconds(facts: Facts) -> float | None:
     """Return the age of the oldest change that is not uploaded; 0: there is none. None: no backup is known to exist."""
     metrics = _of_leader(facts)
-    return metrics.total(_AGE) if metrics.total("raftkv_backup_oldest_revision") else None
+    exists = metrics.total("raftkv_backup_oldest_revision") and not metrics.total(_PROBLEM, kind="missing")
+    return metrics.total(_AGE) if exists else None
 
 
 def summary(facts: Facts) -> str:

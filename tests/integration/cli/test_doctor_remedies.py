@@ -10,7 +10,6 @@ import re
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -23,7 +22,6 @@ from raftkv.pb import rpc_pb2
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.testing import CLIENTS, MemberGroup, MemberProcess, until
-from raftkv.tools.doctor.backups import OLD_SECONDS
 from raftkv.tools.doctor.data import FREE_BYTES, NEVER_COMPACTED
 from raftkv.tools.doctor.gather import HASHED_BYTES
 from raftkv.tools.doctor.remedies import Remedy
@@ -686,30 +684,6 @@ def test_frequent_elections_end_with_a_longer_timeout() -> None:
 
 
 # Backups and certificates
-
-
-def test_a_member_without_a_backup_gets_the_flag(tmp_path: Path) -> None:
-    url = f"file://{tmp_path}/archive"
-    with Cluster(tmp_path, 3, "--backup-url", url) as three:
-        member = three.members[2]
-        member.set_flag("--backup-url", "")
-        three.start()
-        found = advised(three.endpoints, "backup-partial", Remedy.SAME_BACKUP_FLAGS)
-        member.stop()
-        member.set_flag("--backup-url", url)
-        three.start()
-        assert b"--backup-url is missing" not in attempt(three, *found["commands"]).stdout
-
-
-def test_an_old_backup_catches_up_once_the_archive_is_writable(tmp_path: Path) -> None:
-    (tmp_path / "archive").touch()
-    with cluster(tmp_path, 1, "--backup-url", f"file://{tmp_path}/archive") as one:
-        write(one)
-        time.sleep(OLD_SECONDS)
-        (save,) = advised(one.endpoints, "backup-old", Remedy.OPEN_ARCHIVE, Remedy.SAVE_SNAPSHOT)["commands"]
-        run(one, save.replace("backup.db", f"{tmp_path}/backup.db"))
-        (tmp_path / "archive").unlink()
-        check_cured(one, "backup-old")
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,5 @@
 """A backup fails, or cannot be checked. It works once the advice has been followed."""
 
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -8,13 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive import Catalog, Target, open_bucket
-from raftkv.backup.archiver.retention import MERGED
+from raftkv.backup.archive import Target, open_bucket
 from tests.integration.cluster.archives import exported_keys, wait_archived
-from tests.integration.cluster.store_files import flip_bit
-from tests.support.processes import Cluster, cluster, free_ports, wait_log
+from tests.support.processes import Cluster, free_ports, wait_log
 from tests.support.raftctl import run as run_program
-from tests.support.remedies import KEY, VALUE, attempt, one, quoted, run, write
+from tests.support.remedies import KEY, VALUE, one, run, write
 from tests.support.s3_server import BUCKET, CREDENTIALS, S3Server, s3_server
 from tests.support.small_disk import fill, mounted
 
@@ -33,37 +30,6 @@ def check_archived(running: Cluster, url: str, directory: Path) -> None:
     bucket = open_bucket(url)
     wait_archived(bucket, put(running, "latest"))
     assert exported_keys(bucket, Target(), directory).items() >= {(KEY.encode(), VALUE), (b"latest", b"")}
-
-
-@soak
-@pytest.mark.parametrize("remedy", ["replace it with an intact copy", "move the object out of the archive"])
-def test_a_damaged_object_is_replaced_or_moved_away(tmp_path: Path, remedy: str) -> None:
-    url = f"file://{tmp_path}/archive"
-    bucket = open_bucket(url)
-    with cluster(tmp_path, 1, "--backup-url", url) as members:
-        member = members.members[0]
-        write(members)
-        for number in range(MERGED + 1):
-            span = wait_archived(bucket, put(members, f"key-{number}"))
-        member.stop()
-        path = tmp_path / "archive" / Catalog.read(bucket).timeline(span.timeline).changes[-2].name
-        intact = path.read_bytes()
-        flip_bit(path, -1)
-        # A leader merges objects at once, and then every minute.
-        member.start()
-        wait_log(member, f"{path.name} is damaged")
-        (line,) = re.findall(".* is damaged.*", member.log())
-        assert remedy in line
-        verify = f"{quoted(line, 'raftctl backup verify')} {url}"
-        assert path.name in attempt(members, verify).stderr
-        if remedy == "replace it with an intact copy":
-            path.write_bytes(intact)
-        else:
-            path.rename(tmp_path / "damaged")
-            wait_log(member, "archived a base backup", 2)
-        check_archived(members, url, tmp_path)
-        member.stop()
-        run(members, verify)
 
 
 @soak

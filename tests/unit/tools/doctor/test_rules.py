@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.backup.archiver import Problem
 from raftkv.client import Member, Status
 from raftkv.client._core.cluster import KeyHash
 from raftkv.pb import rpc_pb2
@@ -14,6 +15,7 @@ from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observati
 from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.report import Finding
 from raftkv.tools.doctor.rules import judge
+from tests.support.paths import ROOT
 from tests.support.remedies import remedies_in
 from tests.unit.tools.doctor.followed import CODES, followed
 
@@ -489,31 +491,122 @@ def test_damage_and_what_repairs_have_quarantined(world: World) -> None:
     assert world.found() == ["critical damaged m1", "warning quarantined-store m2", "note quarantined-files m3"]
 
 
-def backup_ages(world: World, *ages: float | None) -> None:
+def backup_ages(world: World, *ages: float | None, url: str = "s3://b", recipients: str = "") -> None:
+    """Give a backup to the members that have an age. The leader has found a base backup, but has checked nothing."""
     for n, age in zip(world.numbers, ages, strict=True):
         if age is not None:
-            world.metric(n, "raftkv_backup_age_seconds", age)
+            world.metric(n, f'raftkv_backup_info{{recipients="{recipients}",timeline="t",url="{url}"}}', 1)
+            backup(world, n, age_seconds=age, oldest_revision=n == 1, verifies=not recipients)
+            backup(world, n, interval_seconds=0.5, check_interval_seconds=DAY)
+
+
+def backup(world: World, n: int = 1, **values: float) -> None:
+    for name, value in values.items():
+        world.metric(n, f"raftkv_backup_{name}", float(value))
 
 
 @pytest.mark.parametrize(
-    ("ages", "age", "ending", "found"),
+    ("ages", "age", "words", "found"),
     [
-        ((None, None, None), None, "tolerates 1 failure.", []),
-        ((0, 2, 2), 0, " The backup has every change.", []),
-        ((0.4, 3, 900), 0.4, " The backup is 400 ms old.", []),
-        ((59, 62, 62), 59, " The backup is 59.0 s old.", []),
-        ((600, 600, 600), 600, " The backup is 10 minutes old.", ["warning backup-old"]),
-        ((0, 0, None), 0, " The backup has every change.", ["warning backup-partial m3"]),
-        ((None, 0, 90), 90, " The backup is 90.0 s old.", ["warning backup-partial m1", "warning backup-old"]),
+        ((None, None, None), None, "", []),
+        ((0, 2, 2), 0, "uploaded up to now", []),
+        ((0.4, 3, 900), 0.4, "uploaded up to 400 ms ago", []),
+        ((60, 62, 62), 60, "uploaded up to 60.0 s ago", []),
+        ((600, 600, 600), 600, "uploaded up to 10 minutes ago", ["warning backup-old"]),
+        ((0, 0, None), 0, "uploaded up to now", ["warning backup-partial m3"]),
+        (
+            (None, 0, 90),
+            None,
+            "nothing is known to be restorable.",
+            ["warning backup-partial m1", "warning backup-old"],
+        ),
     ],
 )
 def test_the_age_of_the_backup(
-    world: World, ages: tuple[float | None, ...], age: float | None, ending: str, found: list[str]
+    world: World, ages: tuple[float | None, ...], age: float | None, words: str, found: list[str]
 ) -> None:
     backup_ages(world, *ages)
     report = judge(world.facts())
     assert (report.backup_age_seconds, world.found()) == (age, found)
-    assert report.summary.endswith(ending)
+    assert report.summary.partition(" Backup: ")[2].partition(";")[0] == words
+
+
+def test_changes_may_wait_for_the_backup_interval(world: World) -> None:
+    backup_ages(world, 650, 650, 650)
+    backup(world, interval_seconds=600)
+    assert world.found() == []
+
+
+def test_the_summary_says_only_what_was_checked(world: World) -> None:
+    def summary(**values: float) -> str:
+        backup(world, 1, **values)
+        return judge(world.facts()).summary.partition(" Backup: ")[2]
+
+    backup_ages(world, 33, 33, 33)
+    assert summary(oldest_revision=0) == "nothing is known to be restorable."
+    assert summary(oldest_revision=1) == "uploaded up to 33.0 s ago; checksums not checked yet; never verified."
+    assert summary(intact_revision=10**13 + 1, intact_timestamp_seconds=NOW - 130).endswith(
+        "checksums intact up to revision 10000000000001, 2 minutes ago; never verified."
+    )
+    assert summary(verified_revision=7, verified_timestamp_seconds=NOW - 400 * DAY).endswith(
+        "; verified (replayed and matched) up to revision 7, 400 days ago."
+    )
+    assert world.found() == [], "a wall clock decides nothing"
+    assert summary(verified_timestamp_seconds=NOW + DAY).endswith("7, at an unknown time (the clocks differ).")
+    for kind in (Problem.DAMAGED, Problem.MISMATCH):
+        world.metric(1, f'raftkv_backup_problem{{kind="{kind}"}}', 1)
+    assert summary().endswith("; some objects are damaged; the last verification has failed.")
+
+
+@pytest.mark.parametrize("kind", Problem)
+def test_each_problem_of_the_backup_is_a_warning_and_is_in_the_runbook(world: World, kind: Problem) -> None:
+    backup_ages(world, 0, 0, 0)
+    world.metric(2, f'raftkv_backup_problem{{kind="{kind}"}}', 0, 1)
+    (finding,) = world.findings()
+    assert finding.severity == "warning"
+    assert "log of m2" in finding.evidence[-1]
+    assert f"`{kind}`" in (ROOT / "docs/guides/runbook.md").read_text()
+    world.isolate(2)
+    assert world.found() == ["warning isolated m2"]
+
+
+def test_one_outage_of_the_archive_is_one_finding(world: World) -> None:
+    backup_ages(world, 5, 5, 5)
+    for n, kind in ((1, Problem.UPLOAD), (1, Problem.UNREACHABLE), (3, Problem.UNREACHABLE)):
+        world.metric(n, f'raftkv_backup_problem{{kind="{kind}"}}', 1)
+    assert world.found() == ["warning backup-failing m1 m3"]
+
+
+@pytest.mark.parametrize("setting", ["url", "recipients"])
+def test_different_backup_flags_are_found_before_an_archive_exists(world: World, setting: str) -> None:
+    backup_ages(world, 0, 0, None)
+    backup_ages(world, None, None, 0, **{setting: "other"})
+    backup(world, oldest_revision=0)
+    (finding,) = world.findings()
+    assert (finding.code, finding.evidence[-1]) == ("backup-flags", "m3: other")
+
+
+@pytest.mark.parametrize(("check", "code"), [("intact", "backup-unchecked"), ("verified", "backup-unverified")])
+def test_a_check_is_overdue_after_two_intervals(world: World, check: str, code: str) -> None:
+    backup_ages(world, 0, 0, 0)
+    world.metric(1, f'raftkv_backup_unchecked_seconds{{check="{check}"}}', 3 * DAY)
+    assert world.found() == [f"warning {code}"]
+    backup(world, check_interval_seconds=1.5 * DAY)
+    assert world.found() == []
+
+
+def test_an_encrypted_archive_needs_the_operators_verification(world: World) -> None:
+    backup_ages(world, 0, 0, 0, url="file:///my backup", recipients="age1a")
+    assert world.found() == ["note backup-unverified"]
+    assert world.findings()[0].commands == ["raftctl backup verify 'file:///my backup' --identity KEY_FILE"]
+    backup(world, verified_revision=5)
+    assert world.found() == []
+
+
+@pytest.mark.parametrize(("timeline", "severity"), [("t", "warning"), ("", "note")])
+def test_a_backup_that_has_stopped(world: World, timeline: str, severity: str) -> None:
+    world.metric(2, f'raftkv_backup_stopped{{timeline="{timeline}",url="s3://b"}}', 1)
+    assert world.found() == [f"{severity} backup-stopped"]
 
 
 def test_an_old_backup_shows_failures_and_gaps(world: World) -> None:
