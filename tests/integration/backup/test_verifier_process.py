@@ -1,19 +1,30 @@
 """The child process that verifies the archive never outlives or endangers its member. Nor does a hung archive."""
 
+import asyncio
 import contextlib
 import os
 import signal
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from raftkv.backup.archive import ArchiveError, Catalog, open_bucket
+from raftkv.backup.archive.errors import Damaged
 from raftkv.backup.archive.names import LABEL
+from raftkv.backup.archiver.scrubber import REQUEST_BYTES
+from raftkv.backup.archiver.verifier_main import PacedBucket
+from raftkv.backup.archiver.verifier_process import VerifierProcess
+from raftkv.replica.runtime.background import WorkerThread
+from raftkv.system import memory
 from raftkv.testing import until
 from tests.integration.cluster.archives import metric
-from tests.integration.cluster.store_files import Failpoints
-from tests.support.processes import Cluster, Process, wait_log
+from tests.integration.cluster.store_files import Failpoints, flip_bit
+from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.remedies import check_healthy, doctor, follower, write
 from tests.support.s3_server import CREDENTIALS
 from tests.support.small_disk import mounted
@@ -77,6 +88,51 @@ def test_the_child_yields_to_its_member_and_ends_with_it(sole: Cluster) -> None:
     failpoints.set("")
     until(lambda: metric(member, "verified_revision") == 2, "the write is verified")
     assert "verified (replayed and matched) up to revision 2" in doctor(sole.endpoints, "--observe=1s")["summary"]
+
+
+async def verify(directory: Path, timeline: str) -> None:
+    """Verify the archive in a directory, with this process in the role of the member."""
+    thread, source = WorkerThread("verify"), Mock(size_bytes=0, keys=0)
+    try:
+        verifier = VerifierProcess(source, f"file://{directory}/archive", f"{directory}/scratch", thread.run, 1e9)
+        await verifier.verify(timeline, 0)
+    finally:
+        thread.stop()
+        assert not (directory / "scratch").exists()
+
+
+def test_damage_is_a_verdict_and_a_lack_of_memory_is_not(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    bucket = open_bucket(f"file://{tmp_path}/archive")
+    with cluster(tmp_path, 1, "--backup-url", bucket.url, "--backup-verify=false") as one:
+        wait_log(one.members[0], "archived a base backup")
+    (timeline,) = Catalog.read(bucket).timelines
+    with monkeypatch.context() as patch:
+        patch.setenv("RAFTKV_FAILPOINTS", PAUSED)
+        patch.setattr(memory, "available_bytes", Mock(side_effect=[200 << 20, 1 << 30, 200 << 20, 100 << 20]))
+        for outcome in ("skipped", "stopped"):
+            with pytest.raises(ArchiveError, match=f"was {outcome}, .* of free memory.*--backup-verify=false"):
+                asyncio.run(verify(tmp_path, timeline))
+    assert not Catalog.read(bucket).timeline(timeline).verdicts
+    flip_bit(next(tmp_path.glob("archive/*-base-*")), -1)
+    with pytest.raises(Damaged, match=r"-base-.* is damaged"):
+        asyncio.run(verify(tmp_path, timeline))
+    assert [one.verified for one in Catalog.read(bucket).timeline(timeline).verdicts] == [False]
+
+
+def test_reads_are_paced_by_their_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.backup.archiver.verifier_main.time", clock := Mock())
+    for size, seconds in ((1, 1), (3 * REQUEST_BYTES, 3)):
+        PacedBucket(Mock(get=Mock(return_value=bytes(size))), REQUEST_BYTES).get("name")
+        clock.sleep.assert_called_with(seconds)
+
+
+def test_the_priority_is_lowered_after_some_work() -> None:
+    program = "from raftkv.system.processes import *; lower_priority_after(0.01)\nwhile True: pass"
+    with subprocess.Popen([sys.executable, "-c", program], process_group=0) as child:
+        try:
+            until(lambda: os.getpriority(os.PRIO_PROCESS, child.pid) == 19, "the priority is the lowest")
+        finally:
+            child.kill()
 
 
 @pytest.mark.soak
