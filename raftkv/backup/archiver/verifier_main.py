@@ -17,7 +17,7 @@ from raftkv.system.disk import OsDisk
 
 NO_VERDICT, FAILED_VERDICT = 3, 4
 """Exit statuses. Python itself uses 1 and 2."""
-PROMPT_CPU_SECONDS = 0.5
+PROMPT_CPU_SECONDS = 0.25
 """Processor time before the priority is lowered. On a busy machine, even a tiny store would otherwise take minutes."""
 
 

@@ -34,12 +34,14 @@ def summary(facts: Facts) -> str:
         return "Backup: nothing is known to be restorable." if wanted else ""
     metrics = _of_leader(facts)
     intact = _checked(facts, "intact", "checksums intact") or "checksums not checked yet"
-    verified = _checked(facts, "verified", "verified (replayed and matched)") or "never verified"
+    verified = _checked(facts, "verified", "verified (replayed and matched)")
     if metrics.total(_PROBLEM, kind="damaged"):
-        intact = "some objects are damaged"
+        intact, verified = "some objects are damaged", verified or "not verified"
     if metrics.total(_PROBLEM, kind="mismatch"):
         verified = "the last verification has failed"
-    return f"Backup: uploaded up to {f'{duration(age)} ago' if age else 'now'}; {intact}; {verified}."
+    return (
+        f"Backup: uploaded up to {f'{duration(age)} ago' if age else 'now'}; {intact}; {verified or 'never verified'}."
+    )
 
 
 def problems(facts: Facts) -> Iterator[Finding]:
