@@ -87,7 +87,8 @@ def test_the_child_yields_to_its_member_and_ends_with_it(sole: Cluster) -> None:
 
     failpoints.set("")
     until(lambda: metric(member, "verified_revision") == 2, "the write is verified")
-    assert "verified (replayed and matched) up to revision 2" in doctor(sole.endpoints, "--observe=1s")["summary"]
+    words = "verified (replayed and matched) up to revision 2"
+    until(lambda: words in doctor(sole.endpoints, "--observe=1s")["summary"], "the doctor reports the verification")
 
 
 async def verify(directory: Path, timeline: str) -> None:
