@@ -96,7 +96,7 @@ def test_a_lost_cluster_is_restored_into_raftkv_and_etcd(server: S3Server, tmp_p
             expected = contents(client)
             assert {item.key.encode() for item in all_keys(client)} >= {*acknowledged}
         wait_archived(bucket, last)
-        assert any("the backup has failed" in member.log() for member in running.members)
+        assert any("the backup has a problem" in member.log() for member in running.members)
     shutil.rmtree(tmp_path / "lost")
 
     assert len(Catalog.read(bucket).timelines) == 1
