@@ -71,7 +71,8 @@ def fault_rows() -> Iterator[str]:
                 described[kind] = text[0].upper() + text[1:]
     for kind in sorted({*FAULTS, *STATIC}):
         chance = options.PROBABILITIES.get(kind, options.DEFAULT_PROBABILITY)
-        yield f"| `{kind}` | {chance:.0%} | {one_line(described[kind])} |"
+        among = " of seeds with a backup" if kind in options.BACKUP_FAULTS else ""
+        yield f"| `{kind}` | {chance:.0%}{among} | {one_line(described[kind])} |"
 
 
 def mutant_rows() -> Iterator[str]:

@@ -23,7 +23,7 @@ The simulated cluster:
     host            the event loop, threads and ports of one process
     machine         one member: assembled from the production code, killed and restarted
     cluster         all members, and the checks after every event
-    archivers       the continuous backup, with its `bucket`
+    archivers       the continuous backup, with its `bucket` and the `wall_clocks`
 
 Faults:
 
@@ -33,6 +33,7 @@ Faults:
     log_faults      torn writes and lost log tails; `copies` finds out which members still hold an entry
     rejoin_faults   lost and rolled-back volumes
     repair_faults   lasting damage, which the members must repair
+    archive_faults  a failing archive, wrong clocks, damaged objects, and `foreign_writers`
 
 Checks:
 
@@ -41,7 +42,7 @@ Checks:
     liveness        the rule that says when a cluster must recover by itself
     rejoin_checks   when a leader may replace a member
     repair_checks   what a repair must preserve
-    archive_checks  restores from the continuous backup
+    archive_checks  the continuous backup: its recovery, its `archive_restores` and its `archive_reports`
     stalls          availability while disks stall
     failover        availability when the leader dies
     space           availability while one disk is too small

@@ -1,110 +1,154 @@
-"""Checks that the archive catches up (I40), has no needless gap (I41), and restores what the log says (I38)."""
+"""The checks of a run's continuous backup, and what it must achieve by itself after the faults (I40, I41, I47, I49)."""
 
 import contextlib
-from collections.abc import Iterator
-from itertools import pairwise
-from typing import NamedTuple
+import math
+from collections import Counter
+from collections.abc import Callable
 
-from raftkv.backup.archive import ArchiveError, BlockDecoder, Catalog, Span, Target
-from raftkv.backup.archive.replay import Replay, restore
-from raftkv.backup.archive.verifying import Verification
-from raftkv.pb import rpc_pb2
-from raftkv.store.auth import stored_auth
-from raftkv.store.lease import LeaseStore
-from raftkv.testing.checkers.model import Model
+from raftkv.backup.archive import ArchiveError, BlockDecoder, Catalog, Target
+from raftkv.backup.archive.manifests import read_manifests
+from raftkv.backup.archive.targets import locate
+from raftkv.backup.archiver import ArchiveStatus, Problem
 from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.archive_reports import ArchiveReports
+from raftkv.tools.simulation.archive_restores import ArchiveRestores
 from raftkv.tools.simulation.archivers import AMPLE_BYTES, Archivers, restorable
 from raftkv.tools.simulation.bucket import MemoryBucket
 from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.tools.simulation.options import generator
-from raftkv.tools.simulation.replay import replay_steps
 
-CATCH_UP_SECONDS = 60.0
-REVISIONS, CUTS, TIMES = 3, 4, 0
-"""Restores per archive: to any revision, to revisions whose entry has further effects, and to any time."""
-DIRECTORY = "/simulation/restored"
-
-
-class ModelState(NamedTuple):
-    """What the model holds besides keys, at some point during or after an entry."""
-
-    entry: int
-    revision: int
-    compacted: int
-    leases: dict[int, list[bytes]]
-    roles: list[str]
+CATCH_UP_SECONDS = 120.0
+"""Time for each step of the backup's recovery. It allows for the backoff after several damaged base backups."""
+COUNTS = ("restores", "verified_restores", "exact_times", "refused_times", "archived_hashes")
+"""Statistics of the restores. `archived_hashes` counts the state hashes that the final verification has matched."""
+Goal = Callable[[ArchiveStatus, str], bool]
+"""A condition on the status and the timeline of the leader."""
 
 
 class ArchiveChecks:
-    """The checks of a run's continuous backup, which compare restores from its archive with the committed log."""
+    """The checks of a run's continuous backup. They watch the members' reports from their creation on."""
 
     def __init__(self, cluster: SimulatedCluster, archivers: Archivers) -> None:
-        self._restores = self._hashes = 0
         self._cluster = cluster
         self._archivers = archivers
-        self._rng = generator(cluster.options.seed, "restores")
+        self._reports = ArchiveReports(cluster, archivers)
+        self._counts = Counter(dict.fromkeys(COUNTS, 0))
         self._kept: list[MemoryBucket] = []
-        self._model = Model()
-        self._states: list[ModelState] = []
+        self._index = 0
+        """Index of the last entry that was committed when the cluster had recovered."""
 
     def statistics(self) -> dict[str, int]:
-        """Return the backup's statistics. `archived_hashes` counts the state hashes that a replay has verified."""
-        statuses = [archiver.status for archiver in self._archivers.archivers.values()]
+        """Return the backup's statistics. Those that end in `_found` count the runs in which a member reported that."""
+        statuses = [member.archiver.status for member in self._archivers.members.values()]
+        findings = Problem.DAMAGED, Problem.MISMATCH, Problem.SECOND_WRITER, Problem.CLOCK
         return {
-            "restores": self._restores,
-            "archived_hashes": self._hashes,
+            **self._counts,
+            "intact_claims": len(self._reports.intact),
             "base_backups": sum(status.base_backups for status in statuses),
+            "archive_expirations": self._archivers.expirations,
             "archive_gaps": sum(status.gaps for status in statuses),
             "archive_failures": sum(status.failures for status in statuses),
+            **{f"archive_{kind}_found": int(kind in self._reports.problems) for kind in findings},
         }
 
     def keep(self) -> None:
-        """Save a copy of the archive for `check_restores`. It is what would remain if all members were lost now."""
-        self._kept.append(MemoryBucket(dict(self._archivers.bucket.contents.objects)))
+        """Save a copy of the archive for `check_restores`."""
+        self._kept.append(self._archivers.bucket.copy())
 
     def run(self) -> None:
-        """Check that the backup of a cluster that has recovered catches up (I40, I41), and then `check_restores`.
+        """Check that the backup of a cluster that has recovered does so too, and then `check_restores`.
 
         Raises:
             Violation: a check fails.
         """
         cluster = self._cluster
-        index = len(cluster.invariants.committed)
-        if not cluster.run_until(lambda: self._has_caught_up(index), CATCH_UP_SECONDS, step=0.3):
-            raise Violation(f"I40: the backup has not caught up with entry {index} after {CATCH_UP_SECONDS} s")
+        index = self._index = len(cluster.invariants.committed)
+        self._await(self._has_caught_up, f"I40: the backup has not caught up with entry {index}")
         if not cluster.run_until(lambda: not self._needless_gap(index), CATCH_UP_SECONDS, step=0.3):
             raise Violation(f"I41: entries {self._needless_gap(index)} were never archived, although a member had them")
+        self._await(self._reports_damage, "I49: a damaged object is neither replaced nor reported")
+        self._await(self._reports_other_writer, "I49: another cluster's timeline is not reported")
+        self._await(self._is_intact, "I40: the backup is not reported as intact")
+        self._await(self._is_verified, "I40: the backup is not verified")
+        self._await(self._resolves_times, "I47: all clocks are right, but recent times are still refused")
         self.check_restores()
 
     def check_restores(self) -> None:
-        """End the backup, and check the restores from its archive and from the copies that `keep` saved (I38).
+        """End the backup, and restore from its archive, from the copies of `keep`, and what was reported as verified.
 
         Raises:
             Violation: a check fails.
         """
         self.keep()
+        self._reports.read()
         self._archivers.stop()
-        self._states = list(_states(self._cluster, self._model))
+        self._cluster.run_for(0.0)
+        restores = ArchiveRestores(self._cluster, self._archivers, self._counts)
         for bucket in self._kept:
-            try:
-                self._check_archive(bucket)
-            except ArchiveError as error:
-                raise Violation(f"I38: {error}") from error
+            restores.check_archive(bucket)
+        restores.verify(self._kept[-1])
+        for claim in self._reports.verified.values():
+            restores.check_claim(claim)
 
-    def _has_caught_up(self, index: int) -> bool:
-        """Whether entry `index` or a later one can be restored, and all members report an up-to-date backup."""
+    def _await(self, goal: Goal, violation: str) -> None:
+        cluster, members = self._cluster, self._archivers.members
+
+        def reached() -> bool:
+            if (leader := cluster.leader()) is None:
+                return False
+            timeline = leader.replica.components.archive_source.marker.timeline
+            return goal(members[leader.replica].archiver.status, timeline)
+
+        if not cluster.run_until(reached, CATCH_UP_SECONDS, step=0.3):
+            statuses = [f"  member {one.number}: {members[one.replica].archiver.status}" for one in cluster.serving()]
+            raise Violation("\n".join([f"{violation} after {CATCH_UP_SECONDS} s", *statuses]))
+
+    def _has_caught_up(self, status: ArchiveStatus, timeline: str) -> bool:
+        """Whether undamaged objects lead to a recent entry, and all members report an up-to-date backup."""
         archivers = self._archivers
-        if any(archivers.archivers[process.replica].age_seconds for process in self._cluster.serving()):
+        if any(archivers.members[process.replica].archiver.age_seconds for process in self._cluster.serving()):
             return False
-        return max(restorable(archivers.bucket.contents.list()), default=0) >= index
+        names = [name for name in archivers.bucket.sound() if name.startswith(timeline)]
+        return max(restorable(names), default=0) >= self._index
+
+    def _reports_damage(self, status: ArchiveStatus, timeline: str) -> bool:
+        """Whether the manifest is whole, and every damaged base backup and log segment is recorded and reported."""
+        bucket = self._archivers.bucket
+        objects = Catalog.read(bucket.contents, timeline).timeline(timeline)
+        names = {name for base in objects.base_backups for name in base.names} | {one.name for one in objects.changes}
+        damaged = names - bucket.sound()
+        reported = not damaged or (damaged <= objects.damaged and Problem.DAMAGED in status.problems)
+        return reported and bool(read_manifests(bucket.contents, [timeline]))
+
+    def _reports_other_writer(self, status: ArchiveStatus, timeline: str) -> bool:
+        other = self._archivers.unrelated
+        if Problem.SECOND_WRITER in status.problems:
+            return True
+        exists = Catalog.read(self._archivers.bucket.contents, other.timeline).timeline(other.timeline).end.index
+        return other.until < math.inf and (not exists or Problem.UNRELATED in status.problems)
+
+    def _is_intact(self, status: ArchiveStatus, timeline: str) -> bool:
+        return status.intact is not None and status.intact.entry > self._archivers.calm_index
+
+    def _is_verified(self, status: ArchiveStatus, timeline: str) -> bool:
+        archivers = self._archivers
+        return not archivers.verifies or (status.verified is not None and status.verified.entry > archivers.calm_index)
+
+    def _resolves_times(self, status: ArchiveStatus, timeline: str) -> bool:
+        """Whether the moment before the last archived entry can be restored, unless a clock is still wrong."""
+        bucket, clocks = self._archivers.bucket.contents, self._archivers.clocks
+        catalog = Catalog.read(bucket, timeline)
+        for newest in catalog.timeline(timeline).changes[-1:]:
+            with contextlib.suppress(ArchiveError):
+                locate(bucket, BlockDecoder(), catalog, Target(time_us=newest.last.time_us - 1), clocks.true_us())
+                return True
+        return not clocks.are_right()
 
     def _needless_gap(self, end: int) -> list[int]:
         """Return the entries up to `end` that were never uploaded, although a running member had them."""
         archivers = self._archivers
-        if archivers.bucket.has_failed or archivers.options.backlog_bytes < AMPLE_BYTES:
+        if archivers.bucket.has_failed or archivers.bucket.is_damaged or archivers.options.backlog_bytes < AMPLE_BYTES:
             return []
-        applied = [archivers.applied.get(process.replica, range(0)) for process in self._cluster.serving()]
+        applied = [archivers.members[process.replica].applied for process in self._cluster.serving()]
         kept_from = min((indexes.start for indexes in applied if end in indexes), default=end + 1)
         missing: set[int] = set()
         for timeline in Catalog(dict.fromkeys(archivers.bucket.stored, 0)).timelines.values():
@@ -112,62 +156,3 @@ class ArchiveChecks:
             for changes in timeline.changes:
                 missing.difference_update(range(changes.first, changes.last.index + 1))
         return sorted(missing)
-
-    def _check_archive(self, bucket: MemoryBucket) -> None:
-        catalog = Catalog.read(bucket)
-        if len(catalog.timelines) > 1 or catalog.foreign:
-            raise Violation(f"I38: one history has the timelines {list(catalog.timelines)} and {catalog.foreign}")
-        spans = catalog.spans
-        for target in self._targets(spans):
-            with contextlib.closing(restore(bucket, BlockDecoder(), target, FaultyDisk(), DIRECTORY)) as replay:
-                self._compare(replay, target, spans)
-            self._restores += 1
-        # Skip the verification if a fault may have changed a leader's state. Such a leader archives the wrong state,
-        # which it would rightly report.
-        if "differing-state" not in self._cluster.options.faults:
-            for timeline in catalog.timelines.values():
-                self._hashes += Verification(bucket, BlockDecoder(), timeline, FaultyDisk(), DIRECTORY).run(0, 0).hashes
-
-    def _targets(self, spans: list[Span]) -> list[Target]:
-        rng = self._rng
-        covered = {revision for span in spans for revision in range(span.first.revision, span.last.revision + 1)}
-        cuts = {a.revision for a, b in pairwise(self._states) if a.entry == b.entry and a != b}
-        revisions: set[int] = set()
-        for choices, count in (covered, REVISIONS), (covered & cuts, CUTS):
-            revisions.update(rng.sample(sorted(choices), min(count, len(choices))))
-        timed = rng.sample(spans, min(TIMES, len(spans)))
-        times = [Target(time_us=rng.randint(span.first.time_us, span.last.time_us)) for span in timed]
-        return [*(Target(revision=revision) for revision in sorted(revisions)), *times]
-
-    def _compare(self, replay: Replay, target: Target, spans: list[Span]) -> None:
-        store, point = replay.store, replay.point
-        if target.revision is None:
-            matching = [state for state in self._states if state.entry == point.index]
-        else:
-            end = min(span.last.index for span in spans if span.last.index >= point.index)
-            matching = [state for state in self._states if state.revision == target.revision and state.entry <= end]
-        if not matching:
-            raise Violation(f"I38: the restore of {target} has reached {point}, which the log does not lead to")
-        expected = matching[-1]
-        if target.offset(point) > 0:
-            raise Violation(f"I38: the restore of {target} has reached {point}")
-        everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
-        kvs = rpc_pb2.RangeResponse.FromString(b"".join(store.range(everything))).kvs
-        if list(kvs) != list(self._model.range_at(everything, expected.revision).kvs):
-            raise Violation(f"I38: the restore of {target} has other keys than revision {expected.revision}")
-        leases = {lease.id: sorted(lease.keys or ()) for lease in LeaseStore(store).leases.values()}
-        roles = sorted(stored_auth(store.backend).roles)
-        found = ModelState(expected.entry, store.revision, store.compacted_revision, leases, roles)
-        if found != expected:
-            raise Violation(f"I38: the restore of {target} has {found}; the log says {expected}")
-
-
-def _states(cluster: SimulatedCluster, model: Model) -> Iterator[ModelState]:
-    """Apply the committed entries to a new model, and yield its state after each step."""
-    roles: set[str] = set()
-    for step in replay_steps(cluster, model):
-        if step.HasField("role_add"):
-            roles.add(step.role_add.name)
-        roles.discard(step.role_delete.role)
-        leases = {lease_id: sorted(lease.keys) for lease_id, lease in model.leases.items()}
-        yield ModelState(model.index, model.revision, model.compacted, leases, sorted(roles))

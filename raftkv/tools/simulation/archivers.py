@@ -1,34 +1,41 @@
 """The continuous backup of a simulated cluster: the production archiver on every member, with small limits."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple
 
-from raftkv.backup.archive import ArchiveError, BlockEncoder, Catalog
-from raftkv.backup.archive.names import MICROSECONDS
+from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Catalog
+from raftkv.backup.archive.catalog import Timeline
+from raftkv.backup.archive.names import PROBE
+from raftkv.backup.archive.verifying import Verification
 from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOptions, Archiver, Problem
-from raftkv.backup.archiver.status import ArchiveStatus
+from raftkv.backup.archiver.status import ArchiveStatus, Checked
 from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.background import in_thread
 from raftkv.replica.state.changes import EntryChanges
 from raftkv.store.engine import StoreDamaged
-from raftkv.tools.simulation.bucket import BucketThread, FaultyBucket
+from raftkv.tools.simulation.bucket import BucketThread, FaultyBucket, MemberBucket
+from raftkv.tools.simulation.disk import FaultyDisk
+from raftkv.tools.simulation.foreign_writers import UnrelatedCluster
 from raftkv.tools.simulation.machine import Process
 from raftkv.tools.simulation.options import generator
 from raftkv.tools.simulation.scheduler import SECOND, Scheduler
 from raftkv.tools.simulation.threads import SimulatedThread
+from raftkv.tools.simulation.wall_clocks import WallClocks
 
-T = TypeVar("T")
-
-EPOCH_US = 1_800_000_000 * MICROSECONDS
-"""Unix time at which a run begins."""
+DIRECTORY = "/simulation/restored"
 AMPLE_BYTES = 64 << 20
 """A limit for the backlog that is so high that no run reaches it."""
 CHOICES: dict[str, tuple[Any, ...]] = {
-    "retention_seconds": (3.0, 8.0, 3600.0, 3600.0),
+    "retention_seconds": (6.0, 6.0, 10.0, 3600.0),
     "upload_seconds": (0.2, 0.5),
-    "marker_seconds": (0.5, 2.0),
+    "check_seconds": (3.0, 8.0),
+    "access_seconds": (2.0, 15.0),
+    "marker_seconds": (0.5, 1.0),
     "idle_seconds": (1.5, 4.0),
     "hash_seconds": (0.5, 3.0),
+    "hash_pause": (10.0, 1000.0),
     "maintenance_seconds": (1.0, 4.0),
     "base_backup_seconds": (3.0, 3600.0),
     "base_backup_after_bytes": (1000, 1 << 20),
@@ -37,8 +44,39 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "block_bytes": (300, 1 << 20),
 }
 """The options of the archivers, and their equally probable values."""
-SKEW_SECONDS = (0.0, 0.2, 2.0)
-"""Choices for the largest error of a member's wall clock in a run."""
+VERIFYING = 0.8
+"""Share of the runs whose leaders verify the archive. The others only have checksums, as with an encrypted archive."""
+
+
+class Proof(NamedTuple):
+    """A verification that has matched a hash."""
+
+    timeline: str
+    listed_at: int
+    """Time (ns) of the listing from which it has worked."""
+
+
+class Stamp(NamedTuple):
+    """When a leader applied an entry (Unix microseconds)."""
+
+    true_us: int
+    shown_us: int
+    """The time on the leader's wall clock."""
+
+
+@dataclass(slots=True)
+class ArchivingMember:
+    """The archiver of one replica, and what the simulation has observed of it."""
+
+    number: int
+    archiver: Archiver
+    bucket: MemberBucket
+    applied: range = range(0)
+    """Indexes of the entries that it has applied since it started, or last installed a snapshot."""
+    stamps: dict[int, Stamp] = field(default_factory=dict)
+    """The entries that it has applied as the leader, by index."""
+    voters: set[int] = field(default_factory=set)
+    """The numbers of voters that it has led."""
 
 
 class _ObservedStatus(ArchiveStatus):
@@ -73,62 +111,107 @@ class Archivers:
             **{name: generator(seed, f"archive/{name}").choice(values) for name, values in CHOICES.items()}
         )
         self._rng = generator(seed, "archive")
-        self._skew_seconds = self._rng.choice(SKEW_SECONDS)
+        self.verifies = self._rng.random() < VERIFYING
+        self.clocks = WallClocks(seed, scheduler)
         self.bucket = FaultyBucket(scheduler, self._rng, self._check_deletion)
-        self.archivers: dict[Replica, Archiver] = {}
+        self.unrelated = UnrelatedCluster(self.bucket, scheduler, self.clocks, generator(seed, "unrelated-cluster"))
+        self.has_copy = False
+        """Whether a copy of the cluster has written to its timeline."""
+        self.members: dict[Replica, ArchivingMember] = {}
         """The archiver of each replica, including replicas that have stopped."""
-        self.applied: dict[Replica, range] = {}
-        """Indexes of the entries that each replica has applied since it started, or last installed a snapshot."""
+        self.proofs: dict[Checked, Proof] = {}
+        """The successful verifications, by the restore point that a member may then report."""
+        self.expired_at = -1
+        """Time (ns) at which a base backup or a restore point last expired; -1: never."""
+        self.expirations = 0
+        self.calm_index = 0
+        """Index of the last entry that was committed when the faults ended."""
         self._scheduler = scheduler
         self._committed_at = committed_at
         self._fail = fail
         self._closers: list[Callable[[], None]] = []
-        self._stopped = False
+        self.stopped = False
 
     def attach(self, process: Process) -> None:
         """Start the archiver of a process whose replica has not applied anything yet. Runs in its event loop."""
-        if self._stopped:
+        if self.stopped:
             return
-        start_us = EPOCH_US + int(self._rng.uniform(-1, 1) * self._skew_seconds * MICROSECONDS)
+        # The monotonic clock does not take the rate of the event loop's. A real one is slewed with the wall clock.
+        booted = self._rng.uniform(-1e5, 0)
+        verify = partial(self._verify, process.number, BucketThread(self.bucket, process.loop, self._rng))
         environment = ArchiveEnvironment(
             upload_thread=BucketThread(self.bucket, process.loop, self._rng).run,
             maintenance_thread=BucketThread(self.bucket, process.loop, self._rng).run,
             store_thread=SimulatedThread(process.machine, process.loop, "archive", lambda _: None).run,
-            now_us=lambda: start_us + self._scheduler.now // 1000,
-            monotonic=lambda: self._scheduler.now / SECOND,
+            now_us=partial(self.clocks.now_us, process.number),
+            monotonic=lambda: self._scheduler.now / SECOND - booted,
+            verify=verify if self.verifies else None,
             rng=self._rng,
         )
         replica, source = process.replica, process.replica.components.archive_source
-        status = _ObservedStatus(self._fail)
-        context = ArchiveContext(source, self.bucket, BlockEncoder(), self.options, environment, status)
-        archiver = self.archivers[replica] = Archiver(context)
+        bucket, status = MemberBucket(self.bucket, self._scheduler, self._fail), _ObservedStatus(self._fail)
+        archiver = Archiver(ArchiveContext(source, bucket, BlockEncoder(), self.options, environment, status))
+        self.members[replica] = ArchivingMember(process.number, archiver, bucket)
         archiver.start()
         source.subscribe(partial(self._note_entry, replica))
         self._closers.append(partial(process.loop.run_in, _close, process, archiver))
         replica.fail_stop.subscribe(partial(_close, process, archiver))
 
+    def calm(self) -> None:
+        """End the faults of the archive. Damaged objects, wrong clocks and other writers stay."""
+        self.bucket.calm()
+        self.calm_index = len(self._committed_at)
+
     def stop(self) -> None:
         """End the backup for good, so that it adds no more entries."""
-        self._stopped = True
+        self.stopped, self.unrelated.until = True, 0.0
         for close in self._closers:
             close()
 
+    async def _verify(self, number: int, thread: BucketThread, timeline: str, since: int) -> None:
+        """Verify a timeline in two jobs, so that the leader may merge and delete objects after they were listed."""
+
+        def read() -> tuple[Timeline, int]:
+            return Catalog.read(self.bucket, timeline).timeline(timeline), self.bucket.listed_at
+
+        def replay(objects: Timeline, listed_at: int) -> None:
+            now_us = self.clocks.now_us(number)
+            point = Verification(self.bucket, BlockDecoder(), objects, FaultyDisk(), DIRECTORY).run(since, now_us).point
+            if point is not None:
+                self.proofs[Checked(point.index, point.revision, now_us)] = Proof(timeline, listed_at)
+
+        await in_thread(thread.run, partial(replay, *await in_thread(thread.run, read)))
+
     def _note_entry(self, replica: Replica, changes: EntryChanges) -> None:
-        index, before = changes.applied_index, self.applied.get(replica, range(0))
-        self.applied[replica] = range(before.start if before.stop == index else index, index + 1)
+        member, index = self.members[replica], changes.applied_index
+        member.applied = range(member.applied.start if member.applied.stop == index else index, index + 1)
+        if replica.components.archive_source.leads(changes.term):
+            member.stamps[index] = Stamp(self.clocks.true_us(), self.clocks.now_us(member.number))
+            member.voters.update(len(one.conf_state.voters) for one in (replica.node, replica.state.membership))
 
-    def _check_deletion(self, before: dict[str, int]) -> None:
-        """Check that every state which can no longer be restored had ended before the retention period (I39)."""
-        lost = restorable(before) - restorable(self.bucket.contents.list())
-        # Allow for the skew twice: one member's clock dated the base backup, and another's judged its age.
-        horizon = self._scheduler.now - (self.options.retention_seconds - 2 * self._skew_seconds) * SECOND
-        if lost and (max(lost) >= len(self._committed_at) or self._committed_at[max(lost)] > horizon):
-            self._fail(f"I39: after a deletion, entry {max(lost)} cannot be restored, although it has not expired")
+    def _check_deletion(self, names: list[str]) -> None:
+        """Check that a deletion leaves a checked base backup, and every state of the retention period (I39)."""
+        if names == [PROBE]:
+            return
+        bucket, sound = self.bucket, self.bucket.sound()
+        # A member may discard an upload that seemed to fail. It may also rely on an object that it has checked, even if
+        # that was damaged afterwards.
+        before, after = sound - (bucket.unacknowledged - bucket.checked), (sound | bucket.checked).difference(names)
+        lost = max(restorable(before) - restorable(after), default=0)
+        horizon = self._scheduler.now - (self.options.retention_seconds - 0.002) * SECOND
+        if lost and (lost >= len(self._committed_at) or self._committed_at[lost] > horizon):
+            self._fail(f"I39: after a deletion, entry {lost} cannot be restored, although it has not expired")
+        if lost or any("-base-" in name for name in names):
+            self.expired_at = self._scheduler.now
+            self.expirations += bool(lost)
+            if restorable(bucket.checked) and not restorable(bucket.checked.difference(names)):
+                self._fail("I39: the last base backup that was checked is deleted")
 
 
-def restorable(listing: dict[str, int]) -> set[int]:
-    """Return the indexes of the entries after which the state can be restored."""
-    return {index for span in Catalog(listing).spans for index in range(span.first.index, span.last.index + 1)}
+def restorable(names: Iterable[str]) -> set[int]:
+    """Return the indexes of the entries after which the state can be restored from the objects with these names."""
+    spans = Catalog(dict.fromkeys(names, 1)).spans
+    return {index for span in spans for index in range(span.first.index, span.last.index + 1)}
 
 
 def _close(process: Process, archiver: Archiver) -> None:

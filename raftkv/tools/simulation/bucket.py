@@ -3,9 +3,10 @@
 import contextlib
 import random
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.backup.archive.names import DAMAGED
 from raftkv.replica.runtime.background import Done, Work
 from raftkv.tools.simulation.scheduler import ProcessLoop, Scheduler
 
@@ -42,12 +43,24 @@ class MemoryBucket:
 class FaultyBucket:
     """The archive as the members see it. A call that fails may take effect in part, or later."""
 
-    def __init__(self, scheduler: Scheduler, rng: random.Random, on_delete: Callable[[dict[str, int]], None]) -> None:
-        """`on_delete` is called after each deletion, with the listing from before it."""
+    def __init__(self, scheduler: Scheduler, rng: random.Random, on_delete: Callable[[list[str]], None]) -> None:
+        """`on_delete` is called before each deletion by a member, with the names."""
         self.contents = MemoryBucket({})
         self.url = self.contents.url
         self.stored: set[str] = set()
-        """Names of all objects that the bucket has ever held."""
+        """Names of all objects that members have ever stored."""
+        self.unacknowledged: set[str] = set()
+        """Names of the objects whose last upload has failed, although it may have taken effect."""
+        self.checked: set[str] = set()
+        """Names of the objects that a member has read undamaged, and that no member has deleted."""
+        self.foreign: set[str] = set()
+        """Names of the objects of an unrelated cluster."""
+        self.forged: set[int] = set()
+        """Indexes of the entries of which a fault has stored a wrong version, with valid checksums."""
+        self.damaged_at = -1
+        """Time (ns) at which a fault last changed an object; -1: never."""
+        self._sound: dict[str, bytes] = {}
+        """The contents with valid checksums that each object was given last."""
         self.has_failed = False
         self._scheduler = scheduler
         self._rng = rng
@@ -56,6 +69,7 @@ class FaultyBucket:
         """Probability that a call fails, by operation."""
         self._call_seconds = CALL_SECONDS
         self._stale: dict[str, int] | None = None
+        self._stale_at = 0
 
     def disturb(self, rng: random.Random) -> None:
         """Begin a random fault, in addition to the current ones."""
@@ -69,11 +83,47 @@ class FaultyBucket:
         elif kind == 3:
             self._call_seconds = rng.choice((0.5, 3.0))
         else:
-            self._stale = self.contents.list()
+            self._stale, self._stale_at = self.contents.list(), self._scheduler.now
 
     def calm(self) -> None:
         """End all faults."""
         self._failing, self._call_seconds, self._stale = {}, CALL_SECONDS, None
+
+    def damage(self, name: str, data: bytes | None) -> None:
+        """Replace the contents of an object, or delete it if `data` is None."""
+        self.damaged_at = self._scheduler.now
+        if data is None:
+            self.contents.delete([name])
+        else:
+            self.contents.put(name, data)
+
+    def forge(self, name: str, data: bytes, indexes: Iterable[int]) -> None:
+        """Store wrong contents with valid checksums. `indexes` are those of the wrong entries."""
+        self.damage(name, data)
+        self._sound[name] = data
+        self.forged.update(indexes)
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether a fault has ever changed an object."""
+        return self.damaged_at >= 0
+
+    @property
+    def listed_at(self) -> int:
+        """The time (ns) whose objects a listing shows now."""
+        return self._scheduler.now if self._stale is None else self._stale_at
+
+    def is_sound(self, name: str) -> bool:
+        """Return whether an object of the simulated cluster exists, and has valid checksums."""
+        return name in self._sound and self._sound[name] == self.contents.objects.get(name)
+
+    def sound(self) -> set[str]:
+        """Return the names of all objects for which `is_sound` holds."""
+        return {*filter(self.is_sound, self.contents.objects)}
+
+    def copy(self) -> MemoryBucket:
+        """Return the current objects. They are what would remain if all members were lost now."""
+        return MemoryBucket(dict(self.contents.objects))
 
     def job_seconds(self) -> float:
         """Draw the duration of a thread's next job."""
@@ -87,15 +137,18 @@ class FaultyBucket:
     def _store(self, name: str, data: bytes) -> None:
         self._scheduler.note(len(name), len(data))
         self.stored.add(name)
+        self._sound[name] = data
         self.contents.put(name, data)
 
     # The Bucket port
 
     def put(self, name: str, data: bytes) -> None:
         if self._fails("put"):
+            self.unacknowledged.add(name)
             if self._rng.random() < 0.4:
                 self._scheduler.after(self._rng.choice((0.0, 0.3, 3.0)), self._store, name, data)
             raise ArchiveError(f"upload of {name} timed out")
+        self.unacknowledged.discard(name)
         self._store(name, data)
 
     def get(self, name: str) -> bytes:
@@ -112,11 +165,46 @@ class FaultyBucket:
     def delete(self, names: Sequence[str]) -> None:
         fails = self._fails("delete")
         if deleted := [name for name in names if not fails or self._rng.random() < 0.5]:
-            before = self.contents.list()
+            self._on_delete(deleted)
             self.contents.delete(deleted)
-            self._on_delete(before)
+            self.checked.difference_update(deleted)
         if fails:
             raise ArchiveError("deletion timed out")
+
+
+class MemberBucket:
+    """One member's access to the archive. It records what the member reads, and protects foreign objects (I48)."""
+
+    def __init__(self, bucket: FaultyBucket, scheduler: Scheduler, fail: Callable[[str], None]) -> None:
+        self.url = bucket.url
+        self.read_at: dict[str, int] = {}
+        """Time (ns) at which the member last read each object while that was undamaged."""
+        self._bucket = bucket
+        self._scheduler = scheduler
+        self._fail = fail
+
+    def _check_own(self, name: str) -> None:
+        if name.removesuffix(DAMAGED) in self._bucket.foreign:
+            self._fail(f"I48: a member writes or deletes {name}, which belongs to another cluster")
+
+    def put(self, name: str, data: bytes) -> None:
+        self._check_own(name)
+        self._bucket.put(name, data)
+
+    def get(self, name: str) -> bytes:
+        data = self._bucket.get(name)
+        if self._bucket.is_sound(name):
+            self.read_at[name] = self._scheduler.now
+            self._bucket.checked.add(name)
+        return data
+
+    def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
+        return self._bucket.list(prefix, after)
+
+    def delete(self, names: Sequence[str]) -> None:
+        for name in names:
+            self._check_own(name)
+        self._bucket.delete(names)
 
 
 class BucketThread:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftkv.store.wal import votes
+from raftkv.tools.simulation.archive_faults import ArchiveFaults
 from raftkv.tools.simulation.clients import Clients
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.hardware import SYNC_SECONDS
@@ -24,7 +25,6 @@ from raftkv.tools.simulation.options import (
     Options,
     generator,
 )
-from raftkv.tools.simulation.repair_faults import RepairFaults
 from raftkv.tools.simulation.scheduler import ITERATION_NS
 from raftkv.tools.simulation.staged import FAULTS, fault
 
@@ -71,7 +71,7 @@ def plan_faults(options: Options) -> list[Fault]:
     return faults
 
 
-class Nemesis(RepairFaults):
+class Nemesis(ArchiveFaults):
     """Applies a plan of faults to a cluster."""
 
     def __init__(
@@ -109,8 +109,6 @@ class Nemesis(RepairFaults):
         cluster.network.cuts.clear()
         cluster.network.held.clear()
         cluster.network.calm()
-        if cluster.archivers is not None:
-            cluster.archivers.bucket.calm()
         for machine in cluster.machines:
             machine.calm()
             if machine.flipped is not None:
@@ -128,15 +126,6 @@ class Nemesis(RepairFaults):
         member = FAULTS[planned.kind](self, rng, planned.seconds)
         if self._trace is not None:
             self._trace(planned.kind, member, planned.seconds)
-
-    @fault
-    def failing_archive(self, rng: random.Random, seconds: float) -> int:
-        """Let the archive fail, be slow, or return stale listings."""
-        assert self._cluster.archivers is not None
-        bucket = self._cluster.archivers.bucket
-        bucket.disturb(rng)
-        self._later(seconds * rng.choice((1, 3)), bucket.calm)
-        return -1
 
     # Processes
 

@@ -45,6 +45,8 @@ BACKUP = "backup"
 """Fault type: the members have --backup-url, and the archive is restored at the end."""
 FAILING_ARCHIVE = "failing-archive"
 """Fault type that needs a backup."""
+BACKUP_FAULTS = {"wrong-clock": 0.5, "damaged-object": 0.5, "foreign-writer": 0.3, "copied-writer": 0.15}
+"""Fault types that only seeds with a backup draw, and their probabilities among those seeds."""
 SEEDS_WITHOUT_BACKUP = 2000
 """Highest seed that never draws a backup.
 
@@ -164,6 +166,7 @@ PROBABILITIES = {
     SMALL_DISK: 0.12,
     BACKUP: 0.15,
     FAILING_ARCHIVE: 0.1,
+    **BACKUP_FAULTS,
     **dict.fromkeys(REJOINS, 0.15),
     **dict.fromkeys(REPAIRS, 0.1),
 }
@@ -210,7 +213,9 @@ def draw(
         )
         if seed <= SEEDS_WITHOUT_BACKUP:
             faults -= {BACKUP, FAILING_ARCHIVE}
-    if FAILING_ARCHIVE in faults:
+        if not faults & {BACKUP, FAILING_ARCHIVE}:
+            faults = faults.difference(BACKUP_FAULTS)
+    if faults & {FAILING_ARCHIVE, *BACKUP_FAULTS}:
         faults |= {BACKUP}
     if faults & {PARTITIONED_CHANGE, FORGOTTEN_CHANGE, ADDRESS_CHANGES}:
         faults |= {MEMBER_CHANGES}

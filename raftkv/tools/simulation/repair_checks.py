@@ -73,7 +73,7 @@ class RepairChecks:
             self._index, self.conf_state = state.index, state.membership.conf_state
         self._note(member, mark_of(state.store.backend))
         if not self.corrupt and state.alarms.is_on(CORRUPT, member):
-            if not (self._holders and (any(map(self._is_contested, self._holders)) or lacks_majority())):
+            if not (self._holders and (any(map(self.is_contested, self._holders)) or lacks_majority())):
                 raise Violation(f"I35: CORRUPT is raised for {member:x}, although a majority agrees")
             self.corrupt = True
 
@@ -83,9 +83,9 @@ class RepairChecks:
             self._holders[mark].add(member)
         self._few_voters |= bool(self._holders) and len(self.conf_state.voters) < 3
 
-    def _is_contested(self, mark: bytes) -> bool:
-        """Whether a mark may have been on half of the voters."""
-        return len(self._holders[mark]) > 1 or self._few_voters
+    def is_contested(self, mark: bytes) -> bool:
+        """Return whether a mark may have been on half of the voters."""
+        return mark in self._holders and (len(self._holders[mark]) > 1 or self._few_voters)
 
     def differs(self, member: NodeId) -> None:
         """Check a member that has found that it differs from a majority (I35).
@@ -94,7 +94,7 @@ class RepairChecks:
             Violation: no fault explains the difference.
         """
         self.differences += 1
-        if not any(member in holders or self._is_contested(mark) for mark, holders in self._holders.items()):
+        if not any(member in holders or self.is_contested(mark) for mark, holders in self._holders.items()):
             raise Violation(f"I35: {member:x} is declared different, but no fault has changed its state")
 
     def leaves(self, member: NodeId, voters: ConfState) -> None:
@@ -125,7 +125,7 @@ class RepairChecks:
         (index, _), mark = applied_position(tables), mark_of(tables)
         if index < self._applied.get(member, 0):
             raise Violation(f"I34: {member:x} had applied {self._applied[member]}, but its new store only {index}")
-        if mark and not self._is_contested(mark):
+        if mark and not self.is_contested(mark):
             raise Violation(f"I34: {member:x} has installed a store that no majority has")
         self._note(member, mark)
         old, new = before.hard_state[:2], Wal.open(disk.copy(data_dir.wal), data_dir.wal)[1].hard_state[:2]
