@@ -355,7 +355,7 @@ def restore(
     timeline = catalog.timelines[span.timeline]
     named = span.timeline if len(catalog.timelines) > 1 else None
     problems: list[str] = []
-    for base in reversed([base for base in timeline.base_backups_of(span) if target.offset(base.point) <= 0]):
+    for base in _starting_points(timeline, span, target):
         try:
             replay = Replay(bucket, decoder, base, disk, directory, progress)
         except Unusable as error:
@@ -374,6 +374,17 @@ def restore(
             raise
         return replay
     raise ArchiveError(f"{problems[0]}; {other_base_backup(bucket, decoder, timeline, span, target, named)}")
+
+
+def _starting_points(timeline: Timeline, span: Span, target: Target) -> list[BaseBackup]:
+    """Return the base backups that lead to a target, in the order in which to try them.
+
+    The newest comes first, unless a verification has reached the target without it. It was still being uploaded then,
+    and a verified restore point must not depend on an object that nobody has compared.
+    """
+    proofs = [one for one in timeline.verdicts if one.verified and target.offset(one.point) >= 0]
+    bases = [base for base in reversed(timeline.base_backups_of(span)) if target.offset(base.point) <= 0]
+    return sorted(bases, key=lambda base: any(one.base < base.point.index for one in proofs[-1:]))
 
 
 def _locate(
