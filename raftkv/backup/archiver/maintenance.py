@@ -35,6 +35,9 @@ logger = logging.getLogger(__name__)
 
 MERGES_PER_ROUND = 16
 """Maximum number of merges in one round, which bounds the time for which merging delays a base backup."""
+ROUNDS_FOR_CHECKS = 10
+"""Maximum number of rounds for which a routine base backup waits for the checks of the previous one. Under heavy
+writes, one is due in every round, and nothing would otherwise be merged, checked or expired."""
 
 
 class _Assessment(NamedTuple):
@@ -92,6 +95,8 @@ class ArchiveMaintenance:
         self._verifier = ArchiveVerifier(context, self._wanted.set)
         self._hurried = 0
         """Number of consecutive rounds that have asked for the next one to begin early."""
+        self._rounds_for_checks = 0
+        """Number of rounds that are left for the checks of this leader's last base backup; 0: it has passed them."""
 
     def elapsed_ms(self) -> int:
         """Return the time for which leaders have archived this timeline, by their monotonic clocks."""
@@ -155,6 +160,7 @@ class ArchiveMaintenance:
                 # Nothing expires before it has been checked, so a full archive would otherwise stay full.
                 await self._scrub(timeline)
                 raise
+            self._rounds_for_checks = ROUNDS_FOR_CHECKS
             self._verifier.postpone()
             self._wanted.set()
             return True
@@ -164,6 +170,8 @@ class ArchiveMaintenance:
             await status.attempt(Problem.MERGE, self._merge(timeline))
         await self._scrub(timeline)
         found = await self._report(timeline)
+        checked = self._scrubber.has_caught_up and self._verifier.has_caught_up(timeline, found.verified)
+        self._rounds_for_checks = 0 if checked else max(0, self._rounds_for_checks - 1)
         if len(timeline.damaged) > damaged:
             self._wanted.set()
         elif covered and not found.due:
@@ -239,7 +247,7 @@ class ArchiveMaintenance:
             span=reaching[0] if reaching else None,
             due=not current
             or retention.needs_replacement(usable)
-            or retention.base_backup_is_due(timeline, now, context.options),
+            or (not self._rounds_for_checks and retention.base_backup_is_due(timeline, now, context.options)),
             backs_off=retention.backs_off(usable, now, context.options),
             intact=self._scrubber.newest_intact(timeline),
             verified=None if refuted else usable.verified(),

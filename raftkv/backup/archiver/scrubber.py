@@ -46,6 +46,8 @@ class ArchiveScrubber:
         self._context = context
         self._reads: dict[str, _Read] = {}
         self._failed_reads: Counter[str] = Counter()
+        self.has_caught_up = False
+        """Whether the last `run` has tried every object that was due."""
 
     async def run(self, timeline: Timeline, should_stop: Callable[[], bool]) -> None:
         """Read the objects that are due, at a limited rate, and update `timeline.damaged`.
@@ -56,7 +58,9 @@ class ArchiveScrubber:
             ArchiveError: an object cannot be read. The others are still tried.
         """
         context, known, failure = self._context, len(timeline.damaged), None
-        for name in await context.for_maintenance(partial(self._due, timeline)):
+        due = await context.for_maintenance(partial(self._due, timeline))
+        self.has_caught_up = True
+        for name in due:
             try:
                 await context.for_maintenance(partial(self.read, timeline, name))
             except ArchiveError as error:
@@ -64,6 +68,7 @@ class ArchiveScrubber:
             loaded_bytes = timeline.sizes[name] if timeline.sizes[name] <= MAX_OBJECT_BYTES else 0
             await asyncio.sleep(max(loaded_bytes, REQUEST_BYTES) / context.options.check_bytes_per_second)
             if len(timeline.damaged) > known or should_stop():
+                self.has_caught_up = name == due[-1]
                 break
         if failure is not None:
             raise failure

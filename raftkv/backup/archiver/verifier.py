@@ -63,6 +63,12 @@ class ArchiveVerifier:
             since = newest
         self._task = self._loop.create_task(self._run(context.environment.verify, timeline, since))
 
+    def has_caught_up(self, timeline: Timeline, verified: Verdict | None) -> bool:
+        """Return whether the last verification covers the newest base backup, or this member cannot verify."""
+        if self._context.environment.verify is None:
+            return True
+        return verified is not None and all(base.point.index <= verified.base for base in timeline.base_backups)
+
     def close(self) -> None:
         """Cancel the verification in progress."""
         if self._task is not None:
