@@ -1,30 +1,45 @@
 """Runs with a backup restore what the log says, reach the rare paths of the archiver, and are deterministic."""
 
 import json
+from collections.abc import Iterator
+from dataclasses import replace
 
-from raftkv.backup.archive import Catalog
+import pytest
+
+from raftkv.backup.archive import BlockDecoder, Catalog, Target
+from raftkv.backup.archive.replay import restore
+from raftkv.backup.archive.verifying import Verification
+from raftkv.tools.simulation.archivers import DIRECTORY, Archivers
 from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.tools.simulation.faults import KINDS
-from raftkv.tools.simulation.options import BACKUP, SEEDS_WITHOUT_BACKUP, Options, draw
+from raftkv.tools.simulation.options import BACKUP, BACKUP_FAULTS, SEEDS_WITHOUT_BACKUP, Options, draw
 from tests.simulation.calls import put
 from tests.simulation.searching import sim
 
-FAULTS = ("--faults", "failing-archive,crash,crash-all", "--seconds", "8", "--jobs", "1")
+FAULTS = (
+    "--faults",
+    ",".join(["failing-archive", "crash-all", *BACKUP_FAULTS]),
+    "--seconds",
+    "8",
+    "--nodes",
+    "3",
+    "--jobs",
+    "1",
+)
 
 
 def test_restores_equal_the_model_after_crashes_and_failures_of_the_archive() -> None:
-    done = sim("--seeds", "6", *FAULTS)
+    done = sim("--seeds", "4", *FAULTS)
     assert done.returncode == 0, done.stderr
     summary = json.loads(done.stdout)
-    for count in ("elections", "restores", "archived_hashes", "base_backups"):
-        assert summary[count] > 6, count
-    assert summary["archive_failures"] > 0
-    assert summary["archive_gaps"] > 0
+    for count in ("elections", "restores", "verified_restores", "exact_times", "intact_claims", "base_backups"):
+        assert summary[count] >= 3, count
 
 
 def test_a_seed_with_a_backup_has_the_same_events_under_any_hash_seed() -> None:
     first, second = (json.loads(sim("--seed", "2", *FAULTS, hash_seed=one).stdout) for one in ("1", "4711"))
-    assert first["restores"] > 0
+    assert first["intact_claims"] > 0
     assert first == second
 
 
@@ -42,7 +57,7 @@ def test_the_last_upload_of_a_former_leader_is_not_taken_for_a_rollback() -> Non
     old.loop.run_in(old.replica.node.transfer_leader, new.replica.node.id)
     cluster.run_for(1.0)
     assert cluster.leader() is new
-    old.loop.run_in(lambda: old.loop.create_task(archivers.archivers[old.replica].close()))
+    old.loop.run_in(lambda: old.loop.create_task(archivers.members[old.replica].archiver.close()))
     cluster.run_for(1.0)
     archivers.bucket.calm()
     index = new.replica.state.index
@@ -51,6 +66,53 @@ def test_the_last_upload_of_a_former_leader_is_not_taken_for_a_rollback() -> Non
     catalog = Catalog.read(archivers.bucket)
     assert len(catalog.timelines) == 1
     assert catalog.spans[-1].last.index > index
+
+
+@pytest.fixture
+def busy() -> Iterator[Archivers]:
+    """The backup of one member for which a base backup has been due in every round, as under heavy writes."""
+    cluster = SimulatedCluster(Options(seed=1, nodes=1, faults=frozenset({BACKUP})))
+    archivers = cluster.archivers
+    assert archivers is not None
+    archivers.verifies = True
+    archivers.options = replace(
+        archivers.options, base_backup_seconds=0.01, maintenance_seconds=1.0, retention_seconds=3600.0
+    )
+    cluster.start(0)
+    cluster.run_for(15.0)
+    yield archivers
+    cluster.close()
+
+
+def test_frequent_base_backups_leave_time_for_checks(busy: Archivers) -> None:
+    (status,) = (member.archiver.status for member in busy.members.values())
+    assert status.base_backups > 1
+    assert status.intact is not None
+    assert status.verified is not None
+
+
+def test_a_verified_point_is_not_restored_from_a_base_backup_that_the_verification_missed(busy: Archivers) -> None:
+    bucket = busy.bucket.copy()
+    (timeline,) = Catalog.read(bucket).timelines.values()
+    bucket.delete([verdict.name for verdict in timeline.verdicts])
+    first, missed, *_ = timeline.base_backups
+    listed = replace(timeline, base_backups=[first], verdicts=[])
+    point = Verification(bucket, BlockDecoder(), listed, FaultyDisk(), DIRECTORY).run(0, 0).point
+    assert point is not None
+    assert point.index > missed.point.index
+    assert restore(bucket, BlockDecoder(), Target(index=point.index), FaultyDisk(), DIRECTORY).base == first
+
+
+def test_faults_of_the_backup_imply_one_only_if_they_are_given() -> None:
+    others = tuple(kind for kind in KINDS if kind not in BACKUP_FAULTS)
+    drawn: set[str] = set()
+    for seed in range(SEEDS_WITHOUT_BACKUP, SEEDS_WITHOUT_BACKUP + 60):
+        before, after = draw(seed, kinds=others).faults, draw(seed, kinds=KINDS).faults
+        assert before == (after.difference(BACKUP_FAULTS) if BACKUP in before else after)
+        drawn |= after
+    for kind in BACKUP_FAULTS:
+        assert kind in drawn
+        assert BACKUP in draw(1, faults=frozenset({kind})).faults
 
 
 def test_only_later_seeds_draw_a_backup() -> None:

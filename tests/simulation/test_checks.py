@@ -10,6 +10,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.backup.archive.names import BaseBackup, RestorePoint
+from raftkv.backup.archiver.status import Checked, Problem
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntriesResponse, Entry, EntryKind, HeartbeatResponse, RequestVoteResponse, Role
@@ -18,7 +19,7 @@ from raftkv.testing.checkers.history import ClientOperation
 from raftkv.testing.checkers.linearizability import Access
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.archive_checks import ArchiveChecks
-from raftkv.tools.simulation.archivers import AMPLE_BYTES, Archivers
+from raftkv.tools.simulation.archivers import AMPLE_BYTES, CHOICES, Archivers
 from raftkv.tools.simulation.clients import RandomWatcher
 from raftkv.tools.simulation.invariants import HASH_INTERVAL, LOOK_BACK
 from raftkv.tools.simulation.machine import Process
@@ -428,8 +429,19 @@ def test_an_alarm_although_all_members_agree_is_found(repairing: Simulation) -> 
 
 
 @pytest.fixture
-def archiving() -> Iterator[Simulation]:
-    """With this seed, the archivers keep everything, and record a hash twice a second."""
+def archiving(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
+    """The archivers keep everything, record a hash twice a second, and leave the verification to the checks."""
+    fixed = {
+        "retention_seconds": 3600.0,
+        "backlog_bytes": AMPLE_BYTES,
+        "hash_seconds": 0.5,
+        "hash_pause": 1.0,
+        "maintenance_seconds": 1.0,
+    }
+    for name, value in fixed.items():
+        monkeypatch.setitem(CHOICES, name, (value,))
+    monkeypatch.setattr("raftkv.tools.simulation.archivers.VERIFYING", 0.0)
+    monkeypatch.setattr("raftkv.tools.simulation.archive_checks.CATCH_UP_SECONDS", 15.0)
     for simulation in started(frozenset({BACKUP}), seed=8):
         # The first entries can then be changed for the model, because members no longer compare them.
         for _ in range(LOOK_BACK):
@@ -443,8 +455,29 @@ def archivers(simulation: Simulation) -> Archivers:
 
 
 def second_timeline(simulation: Simulation) -> None:
-    objects = archivers(simulation).bucket.contents.objects
-    objects |= {"0" * 16 + name[16:]: data for name, data in objects.items()}
+    """An empty timeline, which no member would report."""
+    archivers(simulation).bucket.contents.put("0" * 16 + "-manifest", b"")
+
+
+def invented_verification(simulation: Simulation) -> None:
+    archivers(simulation).members[follower(simulation).replica].archiver.status.verified = Checked(1, 1, 1)
+
+
+def invented_check(simulation: Simulation) -> None:
+    archivers(simulation).members[follower(simulation).replica].archiver.status.intact = Checked(1, 1, 1)
+
+
+def invented_problem(simulation: Simulation) -> None:
+    archivers(simulation).members[follower(simulation).replica].archiver.status.report(Problem.DAMAGED, "invented")
+
+
+def only_unchecked_base_backups(simulation: Simulation) -> None:
+    """Every restore point remains, but behind a base backup that nobody has read."""
+    bucket = archivers(simulation).bucket
+    names = [name for name in bucket.list() if "-base-" in name]
+    for name in names:
+        bucket.put(name.replace("-x0-", "-x1-"), b"unread")
+    bucket.delete(names)
 
 
 def missed_grant(simulation: Simulation) -> None:
@@ -509,6 +542,10 @@ def changes_never_uploaded(simulation: Simulation) -> None:
         (member_reports_an_age, "I40: the backup has not caught up"),
         (unexpected_error, "I40: an archiver has raised"),
         (changes_never_uploaded, "I41"),
+        (only_unchecked_base_backups, "I39: the last base backup that was checked"),
+        (invented_verification, "I45"),
+        (invented_check, "I46"),
+        (invented_problem, "I49: .* no fault has caused: invented"),
     ],
 )
 def test_the_checks_of_the_archive_find(archiving: Simulation, change: Change, violation: str) -> None:

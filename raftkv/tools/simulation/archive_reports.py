@@ -6,7 +6,7 @@ a copy of the archive, because the model that it must equal is built at the end 
 
 from typing import NamedTuple
 
-from raftkv.backup.archive.names import BaseBackup, parse
+from raftkv.backup.archive.names import DAMAGED, BaseBackup, parse
 from raftkv.backup.archiver.status import Checked, Problem
 from raftkv.tools.simulation.archivers import Archivers, ArchivingMember, restorable
 from raftkv.tools.simulation.bucket import MemoryBucket
@@ -93,6 +93,9 @@ class ArchiveReports:
     def _has_cause(self, kind: Problem) -> bool:
         """Return whether a fault so far can explain a problem."""
         archivers, bucket = self._archivers, self._archivers.bucket
+        if kind is Problem.DAMAGED and not any(name.endswith(DAMAGED) for name in bucket.stored):
+            # A former leader may still let objects expire that its successor, by its own clocks, expects to stay.
+            return bucket.is_damaged or (archivers.expirations > 0 and self._cluster.invariants.elections > 1)
         if kind in (Problem.DAMAGED, Problem.MISSING):
             return bucket.is_damaged
         if kind is Problem.MISMATCH:

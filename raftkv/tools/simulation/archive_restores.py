@@ -139,6 +139,9 @@ class ArchiveRestores:
                 if target.time_us is not None:
                     self._check_time(target.time_us, end)
                 problem = self._difference(replay, target.revision, end)
+                if problem and target.revision is not None and faulty.is_damaged:
+                    # The revision may also have ended inside the next entry.
+                    problem = self._difference(replay, target.revision, end + 1)
         except (ArchiveError, StoreDamaged) as error:
             if faulty.is_damaged:
                 return
