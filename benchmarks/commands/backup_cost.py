@@ -13,7 +13,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,6 +29,7 @@ MONTH_SECONDS = 30 * 24 * 3600
 DOLLARS_PER_MILLION = {"PUT": 5.0, "LIST": 5.0, "GET": 0.4, "DELETE": 0.0}
 """Assumed prices of requests."""
 KEYS, VALUE_BYTES = 100, 200
+MAX_IN_FLIGHT = 32
 TIMEOUT_SECONDS = 60.0
 SLOW_ELECTIONS = ("--heartbeat-interval=1000", "--election-timeout=10000")
 """Flags with which many clusters keep their leaders on one busy machine. They do not affect the backup."""
@@ -82,12 +83,14 @@ def _start(cell: Cell, group: MemberGroup) -> None:
 
 def _load(cell: Cell, group: MemberGroup, stop: threading.Event) -> None:
     leader = group.leader()
-    with group.client(timeout=TIMEOUT_SECONDS) as client:
-        began, puts = time.monotonic(), 0
-        while not stop.wait(began + puts / cell.rate - time.monotonic() if cell.rate else None):
-            client.put(f"/cost/{puts % KEYS}", os.urandom(VALUE_BYTES))
-            puts += 1
-    if puts < cell.rate * (time.monotonic() - began - TIMEOUT_SECONDS / 2):
+    # The puts overlap, so that a slow one does not lower the rate.
+    with group.client(timeout=TIMEOUT_SECONDS) as client, ThreadPoolExecutor(MAX_IN_FLIGHT) as pool:
+        puts: list[Future[int]] = []
+        began = time.monotonic()
+        while not stop.wait(began + len(puts) / cell.rate - time.monotonic() if cell.rate else None):
+            puts.append(pool.submit(client.put, f"/cost/{len(puts) % KEYS}", os.urandom(VALUE_BYTES)))
+        missing = sum(not put.done() or put.exception() is not None for put in puts)
+    if missing > MAX_IN_FLIGHT:
         raise CheckFailed(f"a cluster has not kept up with {cell.rate} puts a second: measure fewer at once")
     if group.leader() is not leader:
         raise CheckFailed("a cluster has elected another leader: measure fewer at once")

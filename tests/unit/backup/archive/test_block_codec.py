@@ -14,13 +14,17 @@ from raftkv.backup.archive.block_codec import (
     checked_blocks,
     read_identities,
     with_trailer,
-    zstd,
 )
 from raftkv.backup.archive.errors import ArchiveError, Damaged
 from raftkv.backup.archive.limits import MAX_MANIFEST_BYTES
 from raftkv.backup.archive.names import LABEL, ManifestName
 from raftkv.backup.archiver import ArchiveOptions
 from tests.support.blocks import HEADER_BYTES, block, chunks, framed, trailer
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
 
 KEY, OTHER_KEY = x25519.Identity.generate(), x25519.Identity.generate()
 PRIVATE, PUBLIC = str(KEY), str(KEY.to_public())
