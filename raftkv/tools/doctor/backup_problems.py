@@ -51,7 +51,7 @@ DIAGNOSES = (
     ),
     Diagnosis(
         "backup-damaged",
-        {"damaged": "The archive has damaged objects, so some moments cannot be restored."},
+        {"damaged": "Objects of the archive are damaged or lost, so some moments cannot be restored."},
         (Remedy.REPLACE_OBJECTS,),
         (_LIST,),
     ),

@@ -36,7 +36,7 @@ def summary(facts: Facts) -> str:
     intact = _checked(facts, "intact", "checksums intact") or "checksums not checked yet"
     verified = _checked(facts, "verified", "verified (replayed and matched)")
     if metrics.total(_PROBLEM, kind="damaged"):
-        intact, verified = "some objects are damaged", verified or "not verified"
+        intact, verified = "some objects are damaged or lost", verified or "not verified"
     if metrics.total(_PROBLEM, kind="mismatch"):
         verified = "the last verification has failed"
     return (

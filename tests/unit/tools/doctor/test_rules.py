@@ -555,7 +555,7 @@ def test_the_summary_says_only_what_was_checked(world: World) -> None:
     assert summary(verified_timestamp_seconds=NOW + DAY).endswith("7, at an unknown time (the clocks differ).")
     for kind in (Problem.DAMAGED, Problem.MISMATCH):
         world.metric(1, f'raftkv_backup_problem{{kind="{kind}"}}', 1)
-    assert summary().endswith("; some objects are damaged; the last verification has failed.")
+    assert summary().endswith("; some objects are damaged or lost; the last verification has failed.")
 
 
 @pytest.mark.parametrize("kind", Problem)
