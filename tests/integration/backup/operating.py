@@ -81,7 +81,7 @@ def logged(member: Process, kind: Problem, words: str = "") -> str:
     """Wait until a member has a problem in its metrics, and with `words` in its log. Return that line."""
     pattern = rf"the backup has a problem \({kind}\): .*{re.escape(words)}.*"
     until(lambda: kind in problems(member), f"the metrics have the problem {kind} (see {member.log_file})", pause=0.2)
-    return until(lambda: re.findall(pattern, member.log()), f"{pattern} is in {member.log_file}")[-1]
+    return str(until(lambda: re.findall(pattern, member.log()), f"{pattern} is in {member.log_file}")[-1])
 
 
 def reported(member: Process, kind: Problem, words: str = "") -> str:
