@@ -162,11 +162,12 @@ class Verification:
 
     def _replay(self, replay: Replay, end: int) -> None:
         try:
-            replay.advance(self._timeline, Target(), end, strict=True)
+            # The state hash covers only the checksums of the base backup's values, so read each of them. Do so first,
+            # because a compaction may remove a value that an earlier restore point needs.
             replay.settle()
-            # Read every value to verify it: the state hash covers only the checksums of the values.
             for _ in replay.store.view().records():
                 pass
+            replay.advance(self._timeline, Target(), end, strict=True)
         except Unusable as error:
             raise _failure(error, nearest(replay.point)) from error
         except StoreDamaged as error:
