@@ -132,6 +132,8 @@ class ArchiveAccess:
         """Write the label, unless that could fix the wrong recipients for good."""
         context = self._context
         if await context.for_uploads(lambda: Catalog.read(context.bucket).timelines):
+            if await context.for_uploads(partial(read_label, context.bucket)) is not None:
+                raise Refused("another writer has just created the archive")
             return self._missing("has lost its label")
         own = context.encoder.recipients
         voters = context.source.other_voters
