@@ -6,15 +6,18 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.backup.archive import BlockDecoder, Catalog, Target
+from raftkv.backup.archive import BlockDecoder, BlockEncoder, Catalog, Target
+from raftkv.backup.archive.errors import Damaged
 from raftkv.backup.archive.replay import restore
 from raftkv.backup.archive.verifying import Verification
+from raftkv.backup.archiver import Problem
+from raftkv.pb import rpc_pb2
 from raftkv.tools.simulation.archivers import DIRECTORY, Archivers
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.tools.simulation.faults import KINDS
 from raftkv.tools.simulation.options import BACKUP, BACKUP_FAULTS, SEEDS_WITHOUT_BACKUP, Options, draw
-from tests.simulation.calls import put
+from tests.simulation.calls import call, put
 from tests.simulation.searching import sim
 
 FAULTS = (
@@ -78,8 +81,13 @@ def busy() -> Iterator[Archivers]:
     archivers.options = replace(
         archivers.options, base_backup_seconds=0.01, maintenance_seconds=1.0, retention_seconds=3600.0
     )
+    archivers.options = replace(archivers.options, object_bytes=1 << 20, block_bytes=1 << 20)
     cluster.start(0)
-    cluster.run_for(15.0)
+    put(cluster, 0, b"key", b"old value")
+    cluster.run_for(13.0)
+    compaction = rpc_pb2.CompactionRequest(revision=put(cluster, 0, b"key", b"current"))
+    call(cluster, 0, "/etcdserverpb.KV/Compact", compaction.SerializeToString())
+    cluster.run_for(2.0)
     yield archivers
     cluster.close()
 
@@ -101,6 +109,34 @@ def test_a_verified_point_is_not_restored_from_a_base_backup_that_the_verificati
     assert point is not None
     assert point.index > missed.point.index
     assert restore(bucket, BlockDecoder(), Target(index=point.index), FaultyDisk(), DIRECTORY).base == first
+
+
+def test_a_verification_finds_a_wrong_value_that_is_compacted_later(busy: Archivers) -> None:
+    bucket = busy.bucket.copy()
+    (timeline,) = Catalog.read(bucket).timelines.values()
+    base = next(base for base in timeline.base_backups if base.point.revision == 2)
+    (name,) = base.names
+    (block,) = BlockDecoder().decode(name, bucket.get(name))
+    bucket.put(name, BlockEncoder().encode_object(name, [block.replace(b"old value", b"bad value")]))
+    with pytest.raises(Damaged, match="the restored store is damaged"):
+        Verification(bucket, BlockDecoder(), replace(timeline, base_backups=[base]), FaultyDisk(), DIRECTORY).run(0, 0)
+
+
+def test_an_archive_that_another_writer_is_creating_is_not_reported_as_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = SimulatedCluster(Options(seed=1, nodes=1, faults=frozenset({BACKUP})))
+    archivers = cluster.archivers
+    assert archivers is not None
+
+    def create_and_list(*arguments: str) -> dict[str, int]:
+        archivers.unrelated.write(0.0, 1, ["other"])
+        return archivers.bucket.contents.list(*arguments)
+
+    monkeypatch.setattr(archivers.bucket, "list", create_and_list)
+    cluster.start(0)
+    (status,) = (member.archiver.status for member in archivers.members.values())
+    cluster.run_until(lambda: Problem.MISSING in status.problems or status.base_backups > 0, 10.0, step=0.01)
+    cluster.close()
+    assert status.base_backups
 
 
 def test_faults_of_the_backup_imply_one_only_if_they_are_given() -> None:

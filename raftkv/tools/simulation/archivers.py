@@ -15,7 +15,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import in_thread
 from raftkv.replica.state.changes import EntryChanges
 from raftkv.store.engine import StoreDamaged
-from raftkv.tools.simulation.bucket import BucketThread, FaultyBucket, MemberBucket
+from raftkv.tools.simulation.bucket import FAST_CALL_SECONDS, BucketThread, FaultyBucket, MemberBucket
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.tools.simulation.foreign_writers import UnrelatedCluster
 from raftkv.tools.simulation.machine import Process
@@ -31,6 +31,7 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "retention_seconds": (6.0, 6.0, 10.0, 3600.0),
     "upload_seconds": (0.2, 0.5),
     "check_seconds": (3.0, 8.0),
+    "check_bytes_per_second": (32 << 20,),
     "access_seconds": (2.0, 15.0),
     "marker_seconds": (0.5, 1.0),
     "idle_seconds": (1.5, 4.0),
@@ -159,7 +160,7 @@ class Archivers:
 
     def calm(self) -> None:
         """End the faults of the archive. Damaged objects, wrong clocks and other writers stay."""
-        self.bucket.calm()
+        self.bucket.calm(FAST_CALL_SECONDS)
         self.calm_index = len(self._committed_at)
 
     def stop(self) -> None:

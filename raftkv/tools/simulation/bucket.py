@@ -12,6 +12,8 @@ from raftkv.tools.simulation.scheduler import ProcessLoop, Scheduler
 
 CALL_SECONDS = 0.02
 """Mean duration of a job that calls a healthy archive."""
+FAST_CALL_SECONDS = 0.004
+"""That duration after the faults. A run has tiny objects and short intervals, and its checks must get through them."""
 OPERATIONS = ("put", "get", "list", "delete")
 
 
@@ -85,9 +87,9 @@ class FaultyBucket:
         else:
             self._stale, self._stale_at = self.contents.list(), self._scheduler.now
 
-    def calm(self) -> None:
-        """End all faults."""
-        self._failing, self._call_seconds, self._stale = {}, CALL_SECONDS, None
+    def calm(self, call_seconds: float = CALL_SECONDS) -> None:
+        """End all faults, and set the mean duration of a job."""
+        self._failing, self._call_seconds, self._stale = {}, call_seconds, None
 
     def damage(self, name: str, data: bytes | None) -> None:
         """Replace the contents of an object, or delete it if `data` is None."""

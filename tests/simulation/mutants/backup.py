@@ -65,7 +65,7 @@ def cuts_take_all_table_changes(original: Any) -> Any:
     return repeat
 
 
-@searched("I38", seeds=40, faults="backup")
+@searched("I38", "I49", seeds=40, faults="backup", nodes=1, first=4)
 @replaces(Replay, "_change")
 def restores_forget_users(original: Any) -> Any:
     """A restore does not repeat the changes of users and roles, which a watch would not report either."""
@@ -113,7 +113,7 @@ def overlooks_clock_steps(original: Any) -> Any:
     return lambda last, now: 0.0
 
 
-@searched("I47", seeds=200, faults="wrong-clock", seconds=6, nodes=3)
+@searched("I47", seeds=200, faults="wrong-clock", seconds=6, nodes=3, first=7)
 @replaces(clock, "SKEW_SECONDS")
 def trusts_its_own_clock(original: Any) -> Any:
     """The times of a leader count as exact, however far its clock is from those of the other voters."""

@@ -17,7 +17,7 @@ from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.state.membership import Membership
 from raftkv.transport.peer.addresses import AddressBook
-from tests.simulation.mutants.registry import replaces, searched
+from tests.simulation.mutants.registry import replaces, searched, staged
 
 CHANGES = (
     "crash,crash-all,power-failure,partition,isolation,one-way-partition,flapping-links,message-loss,slow-network,pause,"
@@ -121,7 +121,7 @@ def heartbeats_commit_too_much(original: Any) -> Any:
     return handle
 
 
-@searched("I5", seeds=1, seconds=20, first=7100307)
+@staged("tests/unit/raft/test_recovery.py")
 @replaces(RaftLog, "commit_acknowledged")
 def heartbeats_commit_replaced_entries(original: Any) -> Any:
     """A follower ignores a heartbeat's `commit_term`, so after a rollback it commits an entry that was replaced."""
