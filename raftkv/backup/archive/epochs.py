@@ -5,6 +5,8 @@ and agreed with those of a majority. Within an epoch, times are exact and in log
 of the clock begins another epoch, and nothing is assumed about the time between two of them.
 
 A time is resolved only if exactly one epoch holds it, and no other reading of a clock speaks against that epoch.
+The archive has only the readings at entries. So it cannot reveal a sole member's clock that was always wrong, or every
+time that a clock has repeated while it was set several times within seconds.
 """
 
 from collections import defaultdict

@@ -98,3 +98,12 @@ async def test_only_the_time_that_markers_record_counts_across_restarts(
         (span,) = world.timeline.spans()
         assert (span.first.revision > 1) == expires
         world.check_restores()
+
+
+@in_virtual_time
+async def test_nothing_expires_while_no_later_base_backup_can_be_checked(tmp_path: Path) -> None:
+    async with World(tmp_path, retention_seconds=8) as world:
+        world.bucket.fail("get", on="-base-")
+        await world.write(5, pause=5)
+        world.bucket.fail()
+        world.check_restores(2)

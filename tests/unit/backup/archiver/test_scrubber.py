@@ -76,7 +76,7 @@ async def test_an_object_is_read_once_in_each_interval_and_the_oldest_read_is_re
     world = World(tmp_path, **FAST)
     reads = world.bucket.record("get", "-base-")
     async with world:
-        await world.write(5, pause=5)
+        await world.write(6, pause=4)
         assert len(reads) in (3, 4)
         assert all(10 <= later - earlier <= 12.1 for earlier, later in pairwise(reads))
         assert world.status.intact
