@@ -30,8 +30,9 @@ class History:
         self.now = self.offset = self.index = 0
         self.bucket = MemoryBucket()
         self.bucket.put(BaseBackup(ONE, RestorePoint(0, 0, EPOCH_US), 1).names[0], b"x")
+        # The index keeps two epochs from beginning in the same microsecond.
         environment = SimpleNamespace(
-            now_us=lambda: EPOCH_US + (self.now + self.offset) * MICROSECONDS, monotonic=lambda: self.now
+            now_us=lambda: EPOCH_US + (self.now + self.offset) * MICROSECONDS + self.index, monotonic=lambda: self.now
         )
         self.clock = ArchiveClock(cast(Any, SimpleNamespace(environment=environment)))
         self.shown: dict[int, set[int]] = {}

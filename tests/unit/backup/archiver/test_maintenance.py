@@ -15,8 +15,8 @@ from tests.unit.backup.archive.world import DAY_US, World
 async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: Path) -> None:
     async with World(tmp_path, retention_seconds=40) as world:
         for _ in range(8):
-            await world.write(30)
-            world.check_restores(max(2, world.store.revision - 79))
+            await world.write(15, pause=1)
+            world.check_restores(max(2, world.store.revision - 39))
         (span,) = world.timeline.spans()
         assert world.now_us() - span.first.time_us < 90_000_000
         assert len(world.timeline.changes) < 30
@@ -26,15 +26,15 @@ async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: 
 @pytest.mark.parametrize("operation", ["put", "after put", "delete"])
 @in_virtual_time
 async def test_an_interrupted_merge_loses_nothing(tmp_path: Path, operation: str) -> None:
-    async with World(tmp_path, idle_seconds=1000) as world:
-        await world.write(20)
+    async with World(tmp_path, idle_seconds=1000, maintenance_seconds=25) as world:
+        await world.write(8)
         await asyncio.sleep(10)
         world.bucket.fail(operation)
-        await asyncio.sleep(60)
+        await asyncio.sleep(10)
         assert (Problem.DELETION if operation == "delete" else Problem.MERGE) in world.problems
         world.check_restores()
         world.bucket.fail()
-        await asyncio.sleep(130)
+        await asyncio.sleep(55)
         assert (len(world.timeline.changes), world.problems) == (1, set())
         world.check_restores()
 
