@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 
 from raftkv.backup.archive import ArchiveError
+from raftkv.backup.archive.manifests import write_label
 from raftkv.backup.archive.names import (
     MICROSECONDS,
 )
@@ -65,6 +66,7 @@ async def test_a_leader_that_no_majority_agrees_with_records_no_exact_times(tmp_
 async def test_silent_voters_confirm_no_clock_and_refute_none(tmp_path: Path) -> None:
     world = World(tmp_path)
     world.peers |= {2: None, 3: None}
+    write_label(world.bucket, world.encoder)
     async with world:
         assert not await can_restore_by_time(world)
         world.peers[2] = []
