@@ -49,6 +49,8 @@ class HealthChecks:
         """Number of results, by (livez or readyz, name of the check, success or error)."""
         self.last: dict[tuple[str, str], bool] = {}
         """Whether the last run of a check succeeded, by (livez or readyz, name of the check)."""
+        self._reasons: dict[tuple[str, str], str] = {}
+        """Why the last run of a check failed. Only changes are logged, because probes repeat during a long wait."""
 
     @property
     def _replica(self) -> ReplicaApi:
@@ -90,9 +92,11 @@ class HealthChecks:
                 await self.by_kind[kind][name]()
             except StatusError as error:
                 outcome[name] = str(error)
-                logger.warning("%s check %s failed: %s", kind, name, error)
+                if outcome[name] != self._reasons.get((kind, name)):
+                    logger.warning("%s check %s failed: %s", kind, name, error)
             else:
                 outcome[name] = ""
+            self._reasons[kind, name] = outcome[name]
             self.last[kind, name] = not outcome[name]
             self.results[kind, name, "error" if outcome[name] else "success"] += 1
         return outcome
