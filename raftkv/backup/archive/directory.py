@@ -38,7 +38,9 @@ class DirectoryBucket:
             if name != LABEL:
                 os.stat(self._path / LABEL)
             elif not self._path.exists():
-                self._path.mkdir(0o700, exist_ok=True)
+                remedy = f"check that it is mounted, and that {self._path.parent} exists and is writable"
+                with self._explained("create", remedy):
+                    self._path.mkdir(0o700, exist_ok=True)
                 files.sync_name(self._path)
             fd, unfinished = tempfile.mkstemp(prefix=_UNFINISHED, dir=self._path)
             path = self._path / name

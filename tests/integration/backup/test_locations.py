@@ -51,7 +51,7 @@ def test_a_mount_that_is_missing_at_the_first_start_is_not_created(tmp_path: Pat
     bucket = open_bucket(f"file://{tmp_path}/mount/archive")
     with cluster(tmp_path, 1, *flags(bucket)) as running:
         put(running, "during")
-        reported(running.members[0], Problem.UPLOAD, "check that it is mounted")
+        reported(running.members[0], Problem.UPLOAD, f"it is mounted, and that {tmp_path}/mount exists")
         assert not (tmp_path / "mount").exists()
         (tmp_path / "mount").mkdir()
         check_backup_works(running, bucket)
@@ -87,6 +87,7 @@ def test_an_archive_that_is_gone_is_only_created_again_on_request(bucket: Bucket
         check_backup_works(running, bucket)
 
 
+@pytest.mark.soak
 def test_an_archive_that_returns_is_continued(bucket: Bucket, tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *flags(bucket)) as running:
         (member,) = running.members
@@ -130,6 +131,7 @@ def test_another_url_is_only_used_once_the_operator_moves_there(storage: str, bu
         assert export(bucket).keys() == {b"as a follower", b"as the leader"}
 
 
+@pytest.mark.soak
 def test_the_url_of_another_clusters_archive_is_not_followed(storage: str, bucket: Bucket, tmp_path: Path) -> None:
     foreign = open_bucket(f"{storage}/foreign")
     with cluster(tmp_path / "foreign", 1, *flags(foreign)):
