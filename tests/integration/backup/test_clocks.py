@@ -59,7 +59,16 @@ def check_only_by_revision(bucket: Bucket, moment: Moment) -> None:
     assert export(bucket, "--rev", str(moment.revision))[b"k"] == moment.value
 
 
-@pytest.mark.parametrize("way", ["stepped", "restarted"])
+@pytest.mark.parametrize(
+    ("storage", "way"),
+    [
+        ("directory", "restarted"),
+        ("s3", "stepped"),
+        pytest.param("directory", "stepped", marks=pytest.mark.soak),
+        pytest.param("s3", "restarted", marks=pytest.mark.soak),
+    ],
+    indirect=["storage"],
+)
 def test_a_wrong_clock_deletes_nothing_and_shifts_no_time(
     way: str, bucket: Bucket, error_seconds: int, tmp_path: Path
 ) -> None:

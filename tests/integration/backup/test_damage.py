@@ -117,6 +117,7 @@ def test_objects_are_deleted(kind: str, bucket: Bucket, tmp_path: Path) -> None:
             assert (metric(member, "gaps_total"), "the backup has a gap" in member.log()) == (1, True)
 
 
+@pytest.mark.soak
 def test_the_label_is_damaged(bucket: Bucket, tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *flags(bucket)) as running:
         wait_archived(bucket, 1)

@@ -200,12 +200,10 @@ def test_another_history_begins_a_new_timeline(way: str, bucket: Bucket, tmp_pat
 
     # Both histories have a revision with this number.
     assert new.last.revision == old.last.revision
-    if way == "rollback":
-        # Nobody has asked for a rollback, so either history may be the wanted one.
-        with pytest.raises(ArchiveError, match="timelines that have diverged"):
-            exported_keys(bucket, Target(), tmp_path)
-    newest = Target(timeline=new.timeline if way == "rollback" else None)
-    assert exported_keys(bucket, newest, tmp_path) == {b"shared": b"1", b"new": b"1"}
+    # A snapshot file does not say where it comes from, and nobody has asked for the rollback. So the user must choose.
+    with pytest.raises(ArchiveError, match="unrelated timelines" if way == "restore" else "have diverged"):
+        exported_keys(bucket, Target(), tmp_path)
+    assert exported_keys(bucket, Target(timeline=new.timeline), tmp_path) == {b"shared": b"1", b"new": b"1"}
     assert exported_keys(bucket, Target(timeline=old.timeline), tmp_path) == {b"shared": b"1", b"old": b"1"}
     for timeline in (old.timeline, new.timeline):
         assert verify(bucket, BlockDecoder(), timeline=timeline).spans
