@@ -27,7 +27,7 @@ from raftkv.server.api.kv import KVService
 from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.auth import Caller
-from raftkv.store.cooperative import finish
+from raftkv.store.cooperative import BATCH_ITEMS, Ranking, finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
@@ -37,11 +37,20 @@ from tests.support.store_steps import apply_delete, apply_put
 
 pytestmark = pytest.mark.plain_python("counts the lines that are executed")
 
-KEYS = 20_000
-MAX_LINES = 18_000
-"""Maximum work of one iteration, with budgets that are at most a twentieth of a member's."""
+KEYS = 5000
+MAX_LINES = 4500
+"""Maximum work of one iteration, with budgets that are at most an eightieth of a member's."""
 LEASE = 7
 PREFIX = {"key": b"k/", "range_end": b"k0"}
+
+
+@pytest.fixture(autouse=True)
+def _small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shrink the batches with the budgets. Counting lines is slow, and a lower limit needs fewer keys to exceed it."""
+    for name, module in list(sys.modules.items()):
+        if name.startswith("raftkv.") and "BATCH_ITEMS" in vars(module):
+            monkeypatch.setattr(module, "BATCH_ITEMS", BATCH_ITEMS // 4)
+    monkeypatch.setattr(Ranking.take, "__defaults__", (BATCH_ITEMS // 4,))
 
 
 class World:
@@ -113,7 +122,7 @@ class World:
             **PREFIX,
             sort_target=target,
             sort_order=order,
-            limit=rng.choice((0, 1, 1, 500, KEYS - 1)),
+            limit=rng.choice((0, 1, 1, 125, KEYS - 1)),
             revision=rng.choice((0, self.old_revision)),
             keys_only=rng.random() < 0.3,
             count_only=rng.random() < 0.1,
@@ -142,7 +151,7 @@ class World:
 def counting_lines() -> Iterator[list[int]]:
     lines = [0]
 
-    def trace(*_: object) -> Any:
+    def trace(frame: object, event: str, argument: object) -> Any:
         lines[0] += 1
         return trace
 
@@ -157,7 +166,7 @@ def counting_lines() -> Iterator[list[int]]:
 def run(directory: Path, seed: int, test: Callable[[World], Awaitable[None]], *, filled: bool = True) -> None:
     async def main() -> None:
         replica = await leading_replica(
-            directory, Store(Backend(), batch_keys=100), read_budget=100, apply_budget=25, watch_budget=100
+            directory, Store(Backend(), batch_keys=25), read_budget=25, apply_budget=6, watch_budget=25
         )
         world = World(replica, seed)
         if filled:
@@ -185,7 +194,7 @@ def test_ranges_of_every_shape(tmp_path: Path, seed: int) -> None:
 
 def test_many_small_ranges_at_once(tmp_path: Path) -> None:
     async def test(world: World) -> None:
-        request = pb.RangeRequest(key=b"k/00000", range_end=b"k/00090", sort_target="MOD", sort_order="DESCEND")
+        request = pb.RangeRequest(key=b"k/00000", range_end=b"k/00022", sort_target="MOD", sort_order="DESCEND")
         await world.check(world.kv.range, request, calls=200)
 
     run(tmp_path, 0, test)
@@ -211,7 +220,7 @@ def test_transactions_that_compare_or_read_many_keys(tmp_path: Path, seed: int, 
             end = rng.choice((b"", b"k/%05d" % (number + 3)))
             return pb.RequestOp(request_range=pb.RangeRequest(key=b"k/%05d" % number, range_end=end))
 
-        many = pb.RequestOp(request_txn=world.tree(get, 4000))
+        many = pb.RequestOp(request_txn=world.tree(get, 1000))
         await world.check(world.kv.txn, pb.TxnRequest(success=[*write, many]))
 
     run(tmp_path, seed, test)
@@ -230,11 +239,11 @@ def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: 
 
     async def test(world: World) -> None:
         world.log_in()
-        deletes, puts, compares = (pb.RequestOp(request_txn=world.tree(leaf, 4096)) for leaf in (delete, put, compare))
+        deletes, puts, compares = (pb.RequestOp(request_txn=world.tree(leaf, 1024)) for leaf in (delete, put, compare))
         await world.check(world.kv.txn, pb.TxnRequest(success=[compares], failure=[deletes, puts]))
         await world.check(world.kv.txn, pb.TxnRequest(success=[deletes, puts]))
         with pytest.raises(errors.DuplicateKey):
-            await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, deletes, put(4000)]))
+            await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, deletes, put(1000)]))
         with pytest.raises(errors.EmptyKey):
             await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, pb.RequestOp(request_put=pb.PutRequest())]))
         await raise_alarm(world.replica.api.consensus.propose, NOSPACE, 1)
@@ -247,7 +256,7 @@ def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: 
 def test_deleting_all_keys_beside_a_watcher(tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # With these budgets, one full batch of events would exceed the limit.
     for module in ("engine.history", "mvcc.events", "watch.event"):
-        monkeypatch.setattr(f"raftkv.store.{module}.BATCH_ITEMS", 50)
+        monkeypatch.setattr(f"raftkv.store.{module}.BATCH_ITEMS", 12)
 
     async def test(world: World) -> None:
         hub = world.replica.api.hub
