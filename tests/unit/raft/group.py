@@ -82,6 +82,8 @@ class Group:
         self.commits: dict[int, int] = dict.fromkeys(self.nodes, 0)
         self.leaders: dict[int, int] = {}
         self.leader_logs: dict[int, list[Entry]] = {}
+        self._matched_logs: dict[int, list[Entry]] = {}
+        """The log of each node when it was last compared with the others."""
         self.reads: dict[bytes, int] = {}
         self.answers: list[tuple[int, ReadState]] = []
         self.votes: dict[tuple[int, int], int] = {}
@@ -144,7 +146,7 @@ class Group:
             self._apply(node, ready)
             for state in ready.read_states:
                 self._answer(node, state)
-        self.check()
+        self.check(core)
 
     def sync(self, node: int, count: int | None = None) -> None:
         """Complete the oldest `count` writes, by default all, and send the messages that waited for them."""
@@ -166,7 +168,7 @@ class Group:
         """Compact the log up to `index`, which has been applied, into a snapshot."""
         self.disks[node].snapshot_index = max(index, self.disks[node].snapshot_index)
         self.nodes[node].compact(index)
-        self.check()
+        self.check(self.nodes[node])
 
     def report_snapshots(self) -> None:
         """Report the snapshots that are no longer in transit to their leaders as failed."""
@@ -286,6 +288,8 @@ class Group:
         if isinstance(message, AppendEntries | Heartbeat):
             disk = self.disks[message.sender]
             known = max(disk.hard_state.commit, disk.snapshot_index)
+            if message.commit <= known:
+                return
             announced = self.log(self.nodes[message.sender])[known : message.commit]
             assert all(entry.kind is not EntryKind.CONF_CHANGE for entry in announced), (
                 f"{message} announces a membership change that is not durable"
@@ -322,6 +326,8 @@ class Group:
             self.nodes[node].applied_to(ready.committed[-1].index)
 
     def _check_committed(self, node: RaftNode) -> None:
+        if node.log.commit == self.commits[node.id]:
+            return
         for entry in self.log(node)[self.commits[node.id] : node.log.commit]:
             if entry.index <= len(self.committed):
                 assert self.committed[entry.index - 1] == entry, f"{node.id} committed a different entry: {entry}"
@@ -343,33 +349,35 @@ class Group:
         self.answers.append((node, state))
         assert state.index >= self.reads[state.context], f"stale read: {state} at {self.reads[state.context]}"
 
-    def check(self) -> None:
-        for node in self.nodes.values():
-            if node.log.commit != self.commits[node.id]:
-                self._check_committed(node)
-            if node.role is Role.LEADER:
-                known = self.leaders.setdefault(node.term, node.id)
-                assert known == node.id, f"two leaders in term {node.term}: {known} and {node.id}"
-                log = self.log(node)
-                before = self.leader_logs.get(node.term)
-                if before is None:
-                    state = self.disks[node.id].hard_state
-                    assert (state.term, state.voted_for) == (node.term, node.id), (
-                        f"the vote of {node.id} for itself is not durable"
-                    )
-                    # A leader elected by delayed votes may lack entries committed in later terms. No node follows it.
-                    needed = sum(term < node.term for term in self.committed_in)
-                    assert log[:needed] == self.committed[:needed], f"leader {node.id} lacks committed entries"
-                else:
-                    assert log[: len(before)] == before, f"leader {node.id} changed its log"
-                self.leader_logs[node.term] = log
-        self._check_log_matching()
+    def check(self, node: RaftNode) -> None:
+        """Check a node after an event, which cannot have changed the others."""
+        self._check_committed(node)
+        log = self.log(node)
+        if node.role is Role.LEADER:
+            self._check_leader(node, log)
+        if log != self._matched_logs.get(node.id):
+            self._check_log_matching(log)
+            self._matched_logs[node.id] = log
 
-    def _check_log_matching(self) -> None:
-        logs = [self.log(node) for node in self.nodes.values()]
-        first = logs[0]
-        for other in logs[1:]:
-            for index in range(min(len(first), len(other)) - 1, -1, -1):
-                if first[index].term == other[index].term:
-                    assert first[: index + 1] == other[: index + 1], "logs with an equal entry differ before it"
+    def _check_leader(self, node: RaftNode, log: list[Entry]) -> None:
+        known = self.leaders.setdefault(node.term, node.id)
+        assert known == node.id, f"two leaders in term {node.term}: {known} and {node.id}"
+        before = self.leader_logs.get(node.term)
+        if before is None:
+            state = self.disks[node.id].hard_state
+            assert (state.term, state.voted_for) == (node.term, node.id), (
+                f"the vote of {node.id} for itself is not durable"
+            )
+            # A leader elected by delayed votes may lack entries committed in later terms. No node follows it.
+            needed = sum(term < node.term for term in self.committed_in)
+            assert log[:needed] == self.committed[:needed], f"leader {node.id} lacks committed entries"
+        else:
+            assert log[: len(before)] == before, f"leader {node.id} changed its log"
+        self.leader_logs[node.term] = log
+
+    def _check_log_matching(self, log: list[Entry]) -> None:
+        for other in map(self.log, self.nodes.values()):
+            for index in range(min(len(log), len(other)) - 1, -1, -1):
+                if log[index].term == other[index].term:
+                    assert log[: index + 1] == other[: index + 1], "logs with an equal entry differ before it"
                     break
