@@ -365,7 +365,10 @@ def test_an_attack_at_most_triples_the_latency_of_others(name: str, tls: Tls) ->
     assert sorted(found)[1] <= 3
 
 
-def test_a_thousand_connections() -> None:
+def test_a_thousand_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The first connection is silent until the last one is open, which takes long on a busy machine.
+    monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", WAIT_SECONDS)
+
     async def scenario() -> None:
         app = App(wait)
         async with serving(app) as server, contextlib.AsyncExitStack() as stack:
