@@ -16,7 +16,11 @@ from tests.support.promises import SECURITY
 def test_no_code_can_execute_its_input() -> None:
     found = set()
     for path in (*(ROOT / "raftkv").rglob("*.py"), *(ROOT / "cli").rglob("*.py")):
-        for node in ast.walk(ast.parse(path.read_bytes())):
+        source = path.read_bytes()
+        # Parsing every file would take seconds.
+        if not re.search(rb"\b(pickle|marshal|shelve|yaml|eval|exec)\b", source):
+            continue
+        for node in ast.walk(ast.parse(source)):
             match node:
                 case ast.Import(names=names):
                     found |= {alias.name for alias in names} & {"pickle", "marshal", "shelve"}

@@ -104,17 +104,25 @@ def test_the_stderr_of_raftctl_is_searched(run: Any) -> None:
     assert "raftctl: " in found_secrets()
 
 
-@pytest.mark.parametrize("logged", ["s3cret", "harmless"])
-def test_a_test_that_reveals_a_secret_fails(logged: str, tmp_path: Path) -> None:
-    (tmp_path / "test_planted.py").write_text(f"import logging\ndef test(): logging.warning({logged!r})\n")
+PLANTED = """
+import logging
+def test_revealing(): logging.warning("s3cret")
+def test_harmless(): logging.warning("harmless")
+"""
+
+
+def test_a_test_that_reveals_a_secret_fails(tmp_path: Path) -> None:
+    (tmp_path / "test_planted.py").write_text(PLANTED)
     command = (sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", "--rootdir", str(tmp_path), str(tmp_path))
     clean = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    clean["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     done = subprocess.run(
         command, cwd=ROOT, env=clean, capture_output=True, text=True, timeout=BOUND_SECONDS, check=False
     )
-    assert "1 passed" in done.stdout, done.stdout + done.stderr
-    assert ("secrets were found in a log line of root: s3cret" in done.stdout) == (logged == "s3cret")
-    assert done.returncode == (logged == "s3cret")
+    assert "2 passed, 1 error" in done.stdout, done.stdout + done.stderr
+    assert "ERROR at teardown of test_revealing" in done.stdout
+    assert "secrets were found in a log line of root: s3cret" in done.stdout
+    assert done.returncode == 1
 
 
 def test_passwords_in_tests_must_be_marked(tmp_path: Path) -> None:

@@ -229,12 +229,10 @@ def test_thousands_of_streams_at_once(asgi: bool) -> None:
     async def scenario() -> None:
         async with serving(asgi) as (_, channel):
             calls = [channel.stream_stream("/test.Service/Talk")() for _ in range(streams)]
-            for call in calls:
-                await call.write(b"x")
-            assert [await call.read() for call in calls] == [b"x!"] * streams
-            for call in calls:
-                await call.done_writing()
-            assert [await call.read() for call in calls] == [b"bye"] * streams
+            await asyncio.gather(*(call.write(b"x") for call in calls))
+            assert await asyncio.gather(*(call.read() for call in calls)) == [b"x!"] * streams
+            await asyncio.gather(*(call.done_writing() for call in calls))
+            assert await asyncio.gather(*(call.read() for call in calls)) == [b"bye"] * streams
             assert [await call.code() for call in calls] == [grpc.StatusCode.OK] * streams
 
     asyncio.run(scenario())

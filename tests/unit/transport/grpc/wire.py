@@ -103,14 +103,15 @@ class Wire:
 
     async def data(self, stream: int, data: bytes, *, end: bool = False) -> None:
         """Send a part of a request, as fast as the server's windows allow."""
-        while len(data) > (room := self.available_window(stream)):
+        sent = 0
+        while len(data) - sent > (room := self.available_window(stream)):
             if room:
-                self.h2.send_data(stream, data[:room])
-                data = data[room:]
+                self.h2.send_data(stream, data[sent : sent + room])
+                sent += room
             await self.flush()
             if not self.available_window(stream):
                 await self.until(lambda: self.available_window(stream) > 0)
-        self.h2.send_data(stream, data, end_stream=end)
+        self.h2.send_data(stream, data[sent:], end_stream=end)
         await self.flush()
 
     def available_window(self, stream: int) -> int:

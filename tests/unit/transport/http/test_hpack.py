@@ -1,35 +1,45 @@
-"""The HPACK decoder, compared with that of the hpack library."""
+"""The HPACK decoder, compared with that of the hpack library.
+
+The inputs come from seeds, because Hypothesis takes much longer to generate them than it takes to decode them.
+"""
+
+import random
 
 import hpack
 import pytest
-from hypothesis import HealthCheck, example, given, settings
-from hypothesis import strategies as st
 
 from raftkv.transport.http.frames import ProtocolError
 from raftkv.transport.http.hpack import Decoder
 
 LIMIT = 4000
-QUICK = settings(max_examples=500, deadline=None, suppress_health_check=list(HealthCheck))
 
-NAMES = st.one_of(st.sampled_from([b":method", b":path", b"grpc-timeout", b"cookie", b"x"]), st.binary(max_size=20))
-VALUES = st.one_of(st.sampled_from([b"GET", b"/", b"5S", b""]), st.binary(max_size=60), st.integers(0, 1500).map(bytes))
-HEADERS = st.lists(st.tuples(NAMES, VALUES, st.booleans()), max_size=12)
-STRINGS = st.one_of(
-    st.binary(max_size=12).map(lambda data: bytes((len(data),)) + data),
-    st.binary(max_size=12).map(lambda data: bytes((0x80 | len(data),)) + data),
-    st.sampled_from(
-        [b"\x81\xff", b"\x81\x1f", b"\x84\xff\xff\xff\xff", b"\x82\x1f\xff", b"\x85", b"\x7f\x80\x01", b"\x80"]
-    ),
-)
-CHUNKS = st.one_of(
-    st.binary(max_size=6),
-    st.integers(0, 255).map(lambda byte: bytes((byte,))),
-    st.builds(lambda a, b: b"\x40" + a + b, STRINGS, STRINGS),
-    st.builds(lambda a, b: b"\x0f\x01" + a + b, STRINGS, STRINGS),
-    st.sampled_from(
-        [b"\x20", b"\x3f\xe1\x1f", b"\x3f\xe2\x1f", b"\x3f\x81\x00", b"\xff\x00", b"\xbe", b"\x80", b"\x5e"]
-    ),
-)
+NAMES = (b":method", b":path", b"grpc-timeout", b"cookie", b"x")
+VALUES = (b"GET", b"/", b"5S", b"")
+EDGE_STRINGS = (b"\x81\xff", b"\x81\x1f", b"\x84\xff\xff\xff\xff", b"\x82\x1f\xff", b"\x85", b"\x7f\x80\x01", b"\x80")
+EDGE_CHUNKS = (b"\x20", b"\x3f\xe1\x1f", b"\x3f\xe2\x1f", b"\x3f\x81\x00", b"\xff\x00", b"\xbe", b"\x80", b"\x5e")
+
+
+def up_to(rng: random.Random, limit: int) -> int:
+    """Return a size from 0 to `limit`. Small ones are more likely."""
+    return rng.randint(0, rng.randint(1, limit))
+
+
+def random_header(rng: random.Random) -> tuple[bytes, bytes, bool]:
+    """Return a name, a value, and whether they must stay out of the table."""
+    name = rng.choice((rng.choice(NAMES), rng.randbytes(up_to(rng, 20))))
+    value = rng.choice((rng.choice(VALUES), rng.randbytes(up_to(rng, 60)), bytes(up_to(rng, 1500))))
+    return name, value, rng.random() < 0.5
+
+
+def random_string(rng: random.Random) -> bytes:
+    data = rng.randbytes(up_to(rng, 12))
+    return rng.choice((bytes([len(data)]) + data, bytes([0x80 | len(data)]) + data, rng.choice(EDGE_STRINGS)))
+
+
+def random_chunk(rng: random.Random) -> bytes:
+    """Return a part of a block, which is often invalid."""
+    literals = [start + random_string(rng) + random_string(rng) for start in (b"\x40", b"\x0f\x01")]
+    return rng.choice((rng.randbytes(up_to(rng, 6)), rng.randbytes(1), rng.choice(EDGE_CHUNKS), *literals))
 
 
 class Pair:
@@ -55,25 +65,27 @@ class Pair:
         return found is not None
 
 
-@QUICK
-@given(st.lists(st.tuples(HEADERS, st.booleans(), st.sampled_from([None, 0, 50, 4096])), max_size=8))
-def test_encoded_headers(blocks: list[tuple[list[tuple[bytes, bytes, bool]], bool, int | None]]) -> None:
-    encoder, pair = hpack.Encoder(), Pair()
-    for headers, packed, size in blocks:
-        if size is not None:
-            encoder.header_table_size = size
-        if not pair.decode(encoder.encode(headers, huffman=packed)):
-            return
+def test_encoded_headers() -> None:
+    for seed in range(500):
+        rng, encoder, pair = random.Random(seed), hpack.Encoder(), Pair()
+        for _ in range(rng.randint(1, 8)):
+            if (size := rng.choice((None, 0, 50, 4096))) is not None:
+                encoder.header_table_size = size
+            headers = [random_header(rng) for _ in range(up_to(rng, 12))]
+            if not pair.decode(encoder.encode(headers, huffman=rng.random() < 0.5)):
+                break
 
 
-@QUICK
-@given(st.lists(st.lists(CHUNKS, max_size=12).map(b"".join), max_size=6))
-@example([b"\x40\x01n" + b"\x7f\xe1\x1f" + b"a" * 4064, b"\xbe"])
-def test_arbitrary_blocks(blocks: list[bytes]) -> None:
-    pair = Pair()
-    for block in blocks:
-        if not pair.decode(block):
-            return
+def test_arbitrary_blocks() -> None:
+    for seed in range(2000):
+        rng, pair = random.Random(seed), Pair()
+        for _ in range(6):
+            if not pair.decode(b"".join(random_chunk(rng) for _ in range(up_to(rng, 12)))):
+                break
+
+
+def test_a_header_that_exceeds_the_limit_and_the_table_is_refused() -> None:
+    assert not Pair().decode(b"\x40\x01n" + b"\x7f\xe1\x1f" + b"a" * 4064)
 
 
 def test_table_size_updates_do_not_count_towards_the_header_size() -> None:

@@ -81,10 +81,10 @@ class Peer:
 
     async def answer(self, stream: int, message: bytes) -> None:
         self.h2.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
-        rest = framed(message)
+        rest = memoryview(framed(message))
         while rest:
             size = min(self.h2.local_flow_control_window(stream), self.h2.max_outbound_frame_size, len(rest))
-            self.h2.send_data(stream, rest[:size], pad_length=3 if len(message) < 100 else None)
+            self.h2.send_data(stream, bytes(rest[:size]), pad_length=3 if len(message) < 100 else None)
             rest = rest[size:]
             self.flush()
             if rest:
