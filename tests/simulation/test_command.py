@@ -20,22 +20,18 @@ def _signals() -> Iterator[None]:
     signal.signal(signal.SIGTERM, before)
 
 
-@pytest.mark.parametrize("seed", ["3", "5"])
-def test_a_seed_has_the_same_events_under_any_hash_seed(seed: str) -> None:
-    runs = [json.loads(sim("--seed", seed, hash_seed=hash_seed).stdout) for hash_seed in ("1", "4711")]
-    assert runs[0] == runs[1]
-    assert runs[0]["events"] > 1000
-
-
-def test_the_number_of_processes_does_not_change_the_results() -> None:
+def test_neither_the_hash_seed_nor_the_number_of_processes_changes_the_events() -> None:
+    """tests/packaging/compiled/test_wheels.py compares more and longer runs under two hash seeds."""
     found = []
-    for jobs in ("1", "2"):
-        done = sim("--seeds", "4", "--first", "7000", "--seconds", "2", "--jobs", jobs)
+    for jobs, hash_seed in (("1", "1"), ("2", "4711")):
+        done = sim("--seeds", "4", "--first", "3", "--seconds", "3", "--jobs", jobs, hash_seed=hash_seed)
         assert done.returncode == 0, done.stderr
         found.append(json.loads(done.stdout))
         for name in ("elapsed_seconds", "cpu_seconds"):
             assert found[-1].pop(name) > 0
     assert found[0] == found[1]
+    assert found[0]["events"] > 1000
+    assert found[0]["faults"]
 
 
 FAILURES_WHILE_FREEING = """
