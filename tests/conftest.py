@@ -1,6 +1,8 @@
 """Hooks for the whole test suite."""
 
+import contextlib
 import gc
+import importlib
 import logging
 import os
 import random
@@ -58,18 +60,33 @@ def pure_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Generator[None, object, object]:
+def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
     """Hide the imported modules and the list of tests from the garbage collector.
 
     They live until the end, and each full collection would traverse them. What tests create is collected as usual.
     """
     gc.disable()
     try:
+        if "tests/unit" in session.config.args:
+            _import_share_of_unit_tests(session.config.rootpath)
         return (yield)
     finally:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+def _import_share_of_unit_tests(root: Path) -> None:
+    """Import other files than the other workers, so that each finds the rest in the cache of bytecode.
+
+    All workers collect all files in the same order. In a new clone, each would rewrite the assertions of every file.
+    """
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    for path in sorted(root.glob("tests/unit/**/test_*.py"))[worker::workers]:
+        # pytest imports such a file again, and reports the outcome.
+        with contextlib.suppress(Exception, pytest.skip.Exception):
+            importlib.import_module(".".join(path.relative_to(root).with_suffix("").parts))
 
 
 @pytest.hookimpl(wrapper=True)
