@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import ETCD_API_VERSION
+from raftkv.client import Put
 from tests.support.etcd_programs import required
 from tests.support.processes import Cluster, cluster
 from tests.support.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
@@ -151,8 +152,8 @@ def test_both_programs_show_the_same_error_for_a_repeated_compaction(three: Clus
 def test_a_long_range_is_printed_completely_and_in_order(three: Cluster, tmp_path: Path) -> None:
 
     with three.client() as client:
-        for number in range(2_500):
-            client.put(f"/long/{number:05d}", "v")
+        for first in range(0, 2_500, 100):
+            client.txn(then=[Put(f"/long/{number:05d}", "v") for number in range(first, first + 100)])
     code, output, _ = run(raftctl, "get /long/ --prefix --keys-only", three.endpoints)
     assert code == 0
     keys = output.split()

@@ -23,8 +23,8 @@ from raftkv.client import Client
 from raftkv.pb import rpc_pb2
 from raftkv.system.build_info import COMPILED
 from tests.integration.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
-from tests.support import secrets
-from tests.support.processes import free_ports
+from tests.support import secrets, zygote
+from tests.support.processes import Process, free_ports
 
 ANY_PORTS = [
     *("--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:2379"),
@@ -50,9 +50,11 @@ def run(directory: Path, *arguments: str, **variables: str) -> "subprocess.Compl
 def error_of(directory: Path, *arguments: str, **variables: str) -> str:
     """Run a command that must fail without changing any file, and return its error message."""
     before = snapshot(directory)
-    result = run(directory, *arguments, **variables)
-    assert result.returncode == 1, result.stderr
-    assert result.stdout == ""
+    with contextlib.chdir(directory):
+        result = zygote.run(["raftkv", *arguments], environment() | variables, preload=Process.preload)
+    secrets.search("raftkv", result.stderr)
+    assert result.status == 1, result.stderr
+    assert result.stdout == b""
     assert "Traceback" not in result.stderr
     lines = [line for line in result.stderr.splitlines() if line.startswith("raftkv: ")]
     assert len(lines) == 1, result.stderr

@@ -17,12 +17,13 @@ import pytest
 from raftkv.client import Client, ClientError
 from raftkv.client._core.tls import ClientTls
 from raftkv.replica.requests.leases import PEER_RENEW
-from tests.support import secrets
+from tests.support import secrets, zygote
 from tests.support.certificates import Authority, trusting
 from tests.support.processes import START_SECONDS, Cluster, Process, free_ports
+from tests.support.raftctl import run
 
 NO_ETCDCTL = shutil.which("etcdctl") is None
-PROGRAMS = {"etcdctl": ("etcdctl",), "raftctl": (sys.executable, "-m", "raftctl")}
+PROGRAMS = {"etcdctl": lambda *arguments: run(["etcdctl", *arguments], ETCDCTL_API="3"), "raftctl": zygote.raftctl}
 with_each_client = pytest.mark.parametrize(
     "program",
     [pytest.param("etcdctl", marks=pytest.mark.skipif(NO_ETCDCTL, reason="etcdctl is not installed")), "raftctl"],
@@ -76,20 +77,14 @@ class Secured:
     ) -> tuple[int, str]:
         certificate, key = pair or self.alice
         members = self.cluster.members if member is None else [self.cluster.members[member]]
-        result = subprocess.run(
-            [
-                *(*PROGRAMS[program], "--endpoints", ",".join(f"https://{one.endpoint}" for one in members)),
-                *("--command-timeout", f"{seconds}s", "--dial-timeout", f"{seconds}s"),
-                *("--cacert", str(self.ca.file), "--cert", str(certificate), "--key", str(key)),
-                *arguments,
-            ],
-            capture_output=True,
-            text=True,
-            timeout=180,
-            env={**os.environ, "ETCDCTL_API": "3"},
+        result = PROGRAMS[program](
+            *("--endpoints", ",".join(f"https://{one.endpoint}" for one in members)),
+            *("--command-timeout", f"{seconds}s", "--dial-timeout", f"{seconds}s"),
+            *("--cacert", str(self.ca.file), "--cert", str(certificate), "--key", str(key)),
+            *arguments,
         )
         secrets.search(program, result.stderr)
-        return result.returncode, result.stdout + result.stderr
+        return result.status, result.stdout.decode() + result.stderr
 
     def start(self) -> None:
         for member in self.cluster.members:
