@@ -59,7 +59,7 @@ def concurrent_rejoins(original: Any) -> Any:
     return lambda node, membership, old: None
 
 
-@searched("I23", seeds=60, faults="lost-volume")
+@searched("I23", seeds=60, faults="lost-volume", first=5)
 @replaces(Membership, "_replace")
 def forgets_to_promote(original: Any) -> Any:
     """A member that loses its data again before its promotion stays a learner."""
@@ -93,7 +93,7 @@ def forgets_rollbacks(original: Any) -> Any:
 # Repair
 
 
-@searched("I34", seeds=60, faults="differing-state")
+@searched("I34", seeds=60, faults="differing-state", first=7)
 @replaces(Repairs, "send_store")
 def repairs_without_majority(original: Any) -> Any:
     """A member offers its store for a repair although no majority confirms its hash."""
@@ -163,7 +163,7 @@ def remembers_read_errors(original: Any) -> Any:
     return lambda self: None
 
 
-@searched("I24", seeds=40, faults="read-hiccup")
+@searched("I24", seeds=40, faults="read-hiccup", first=10)
 @replaces(applier, "REREAD_SECONDS")
 def applies_without_rereading(original: Any) -> Any:
     """A member stops for a repair when one read for an entry fails."""

@@ -163,7 +163,7 @@ def no_directory_sync_before_rename(original: Any) -> Any:
     return _skips_directory_sync(original, 0)
 
 
-@searched("I24", seeds=40, faults="torn-flush")
+@searched("I24", seeds=40, faults="torn-flush", first=12)
 @replaces(Files, "commit")
 def no_directory_sync_after_rename(original: Any) -> Any:
     """A flush ends before the rename of its manifest is durable."""
@@ -197,7 +197,7 @@ def does_not_verify_values(original: Any) -> Any:
     return lambda self, row, value: value
 
 
-@searched("I5", "I26", seeds=40, faults="store-damage")
+@searched("I5", "I26", seeds=40, faults="store-damage", first=11)
 @replaces(ReplicatedState, "_apply_batch")
 def damage_becomes_a_result(original: Any) -> Any:
     """A write that needs a damaged value fails on that member, which continues with the next entry."""
