@@ -85,6 +85,7 @@ def busy() -> Iterator[Archivers]:
     cluster.start(0)
     put(cluster, 0, b"key", b"old value")
     cluster.run_for(13.0)
+    put(cluster, 0, b"key", b"previous")
     compaction = rpc_pb2.CompactionRequest(revision=put(cluster, 0, b"key", b"current"))
     call(cluster, 0, "/etcdserverpb.KV/Compact", compaction.SerializeToString())
     cluster.run_for(2.0)

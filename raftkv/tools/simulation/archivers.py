@@ -196,7 +196,7 @@ class Archivers:
             return
         bucket, sound = self.bucket, self.bucket.sound()
         # A member may discard an upload that seemed to fail. It may also rely on an object that it has checked, even if
-        # that was damaged afterwards.
+        # that was damaged afterwards, until it has seen the damage.
         before, after = sound - (bucket.unacknowledged - bucket.checked), (sound | bucket.checked).difference(names)
         lost = max(restorable(before) - restorable(after), default=0)
         horizon = self._scheduler.now - (self.options.retention_seconds - 0.002) * SECOND

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
-from raftkv.backup.archive.names import DAMAGED
+from raftkv.backup.archive.names import DAMAGED, PROBE
 from raftkv.replica.runtime.background import Done, Work
 from raftkv.tools.simulation.scheduler import ProcessLoop, Scheduler
 
@@ -181,6 +181,7 @@ class MemberBucket:
         self.url = bucket.url
         self.read_at: dict[str, int] = {}
         """Time (ns) at which the member last read each object while that was undamaged."""
+        self._seen_damaged: set[str] = set()
         self._bucket = bucket
         self._scheduler = scheduler
         self._fail = fail
@@ -198,6 +199,9 @@ class MemberBucket:
         if self._bucket.is_sound(name):
             self.read_at[name] = self._scheduler.now
             self._bucket.checked.add(name)
+            self._seen_damaged.discard(name)
+        else:
+            self._seen_damaged.add(name)
         return data
 
     def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
@@ -206,6 +210,9 @@ class MemberBucket:
     def delete(self, names: Sequence[str]) -> None:
         for name in names:
             self._check_own(name)
+        if names != [PROBE]:
+            # This member can no longer rely on the earlier checks of these objects.
+            self._bucket.checked -= self._seen_damaged
         self._bucket.delete(names)
 
 
