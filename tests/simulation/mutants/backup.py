@@ -161,7 +161,7 @@ def gives_way_to_a_copy(original: Any) -> Any:
 # Damaged objects
 
 
-@searched("I45", seeds=200, faults="damaged-object", seconds=6, nodes=1)
+@searched("I45", seeds=200, faults="damaged-object", seconds=6, nodes=1, first=11)
 @replaces(Replay, "_check_hash")
 def verifies_without_comparing(original: Any) -> Any:
     """A replay counts as verified when it reaches a recorded hash, even if its own hash differs."""
@@ -188,7 +188,7 @@ def scrubs_without_checksums(original: Any) -> Any:
     return lambda name, data: data if "-base-" in name else original(name, data)
 
 
-@searched("I39", seeds=200, faults="damaged-object", nodes=1)
+@searched("I39", seeds=200, faults="damaged-object", seconds=15, nodes=1, first=27)
 @replaces(retention, "expired")
 def expires_behind_unchecked_base_backups(original: Any) -> Any:
     """Any base backup lets the earlier ones expire, even a damaged one."""
