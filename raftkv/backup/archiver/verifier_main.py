@@ -4,6 +4,7 @@ Its arguments are URL TIMELINE INDEX DIRECTORY BYTES_PER_SECOND. If it fails, it
 """
 
 import sys
+import threading
 import time
 from collections.abc import Sequence
 
@@ -34,7 +35,8 @@ class PacedBucket:
 
     def get(self, name: str) -> bytes:
         data = self._bucket.get(name)
-        time.sleep(max(len(data), REQUEST_BYTES) / self._bytes_per_second)
+        # `time.sleep` fails with EINVAL under libfaketime, which the member may pass on in a test of wrong clocks.
+        threading.Event().wait(max(len(data), REQUEST_BYTES) / self._bytes_per_second)
         return data
 
     def list(self, prefix: str = "", after: str = "") -> dict[str, int]:

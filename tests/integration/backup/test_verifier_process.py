@@ -121,10 +121,10 @@ def test_damage_is_a_verdict_and_a_lack_of_memory_is_not(tmp_path: Path, monkeyp
 
 
 def test_reads_are_paced_by_their_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.backup.archiver.verifier_main.time", clock := Mock())
+    monkeypatch.setattr("raftkv.backup.archiver.verifier_main.threading", threads := Mock())
     for size, seconds in ((1, 1), (3 * REQUEST_BYTES, 3)):
         PacedBucket(Mock(get=Mock(return_value=bytes(size))), REQUEST_BYTES).get("name")
-        clock.sleep.assert_called_with(seconds)
+        threads.Event().wait.assert_called_with(seconds)
 
 
 def test_the_priority_is_lowered_after_some_work() -> None:
