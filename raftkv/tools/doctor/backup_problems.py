@@ -83,7 +83,7 @@ DIAGNOSES = (
         "backup-clock",
         {
             "clock": "No majority agrees with the clock of {members}, which dates the archived changes.",
-            "future": "The archive has changes that are dated in the future, by the clock of {members}.",
+            "future": "The archive has changes that are dated in the future, unless the clock of {members} is behind.",
         },
         (Remedy.SET_CLOCKS,),
     ),

@@ -16,6 +16,8 @@ OVERDUE_SECONDS = 600
 """Time beyond twice --backup-check-interval after which a check is overdue."""
 SKEW_SECONDS = 5
 """How far a member's clock may be ahead of this machine's without being mentioned."""
+WRONG_CLOCK_SECONDS = 300
+"""Difference between the leader's clock and this machine's that is reported. It allows for a slow examination."""
 _AGE, _INFO, _PROBLEM = "raftkv_backup_age_seconds", "raftkv_backup_info", "raftkv_backup_problem"
 _UNCHECKED = "raftkv_backup_unchecked_seconds"
 
@@ -77,6 +79,26 @@ def different_flags(facts: Facts) -> Iterator[Finding]:
             yield Finding("warning", "backup-flags", [], text, evidence, advice, ["raftctl doctor"])
 
 
+def wrong_clock(facts: Facts) -> Iterator[Finding]:
+    """Report a leader whose clock is far from this machine's. Members cannot notice an error that all of them share."""
+    metrics = _of_leader(facts)
+    if (
+        facts.leader is None
+        or not metrics.total("raftkv_backup_intact_revision")
+        or metrics.total(_PROBLEM, kind="clock")
+    ):
+        return
+    # The time of a check plus its age is what the leader's clock shows now.
+    ahead = (
+        metrics.total("raftkv_backup_intact_timestamp_seconds") + metrics.total(_UNCHECKED, check="intact") - facts.now
+    )
+    if abs(ahead) > WRONG_CLOCK_SECONDS:
+        name, direction = facts.leader.name, "ahead of" if ahead > 0 else "behind"
+        text = f"The clock of {name} is {duration(abs(ahead))} {direction} this machine's."
+        evidence = ["It dates the archived changes. Check this machine's clock first."]
+        yield Finding("warning", "backup-clock", [name], text, evidence, advise(Remedy.SET_CLOCKS))
+
+
 def stopped_backup(facts: Facts) -> Iterator[Finding]:
     """Report a cluster that has had an archive, if no member has --backup-url."""
     found = [labels for one in facts.members for labels, _ in one.seen.after.samples("raftkv_backup_stopped")]
@@ -106,6 +128,7 @@ def overdue_checks(facts: Facts) -> Iterator[Finding]:
     if manual := not metrics.total("raftkv_backup_verifies"):
         reason = "they have no private key" if _setting(metrics, "recipients") else "of --backup-verify=false"
         evidence = [f"The members do not verify it, because {reason}.", *evidence]
+        evidence.append("The leader takes up to a minute to notice a verification.")
     if (waited > limit or (manual and not verified)) and not metrics.total(_PROBLEM, kind="mismatch"):
         severity: Severity = "warning" if waited > limit else "note"
         text = f"The backup has {f'not been verified for {duration(waited)}' if verified else 'never been verified'}."

@@ -66,6 +66,7 @@ RULES = (
     backups.stopped_backup,
     backups.different_flags,
     backups.problems,
+    backups.wrong_clock,
     backups.old_backup,
     backups.overdue_checks,
     certificates,

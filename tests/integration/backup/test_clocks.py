@@ -19,6 +19,7 @@ from tests.integration.backup.operating import (
 )
 from tests.integration.cluster.archives import put
 from tests.support.processes import Cluster, wait_log
+from tests.support.remedies import finding, wait_gone
 from tests.support.wrong_clock import WrongClock
 
 YEAR_SECONDS = 365 * 24 * 3600
@@ -120,6 +121,19 @@ def test_a_leader_whose_clock_differs_records_no_times(bucket: Bucket, error_sec
         check_only_by_revision(bucket, wrong)
         # The leader's clock has shown this time, but the cluster did not exist then.
         check_only_by_revision(bucket, wrong._replace(time_us=wrong.time_us - error_seconds * 1_000_000))
+        clock.stop_member()
+
+
+@pytest.mark.parametrize("storage", ["directory"], indirect=True)
+def test_a_sole_member_with_a_wrong_clock_verifies_and_is_reported(bucket: Bucket, tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, *flags(bucket, key=None)) as running:
+        (member,) = running.members
+        clock = WrongClock(member, -YEAR_SECONDS)
+        running.start()
+        assert "days behind this machine's" in finding(member.endpoint, "backup-clock")["summary"]
+        wait_checked(member, 1, "verified")
+        clock.set(0)
+        wait_gone(member.endpoint, "backup-clock")
         clock.stop_member()
 
 

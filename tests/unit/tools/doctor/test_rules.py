@@ -570,6 +570,16 @@ def test_each_problem_of_the_backup_is_a_warning_and_is_in_the_runbook(world: Wo
     assert world.found() == ["warning isolated m2"]
 
 
+@pytest.mark.parametrize(
+    ("ahead", "found"), [(60, []), (DAY, ["warning backup-clock m1"]), (-DAY, ["warning backup-clock m1"])]
+)
+def test_the_leaders_clock_is_compared_with_this_machines(world: World, ahead: float, found: list[str]) -> None:
+    backup_ages(world, 0, 0, 0)
+    backup(world, intact_revision=1, intact_timestamp_seconds=NOW + ahead - 3600)
+    world.metric(1, 'raftkv_backup_unchecked_seconds{check="intact"}', 3600)
+    assert world.found() == found
+
+
 def test_one_outage_of_the_archive_is_one_finding(world: World) -> None:
     backup_ages(world, 5, 5, 5)
     for n, kind in ((1, Problem.UPLOAD), (1, Problem.UNREACHABLE), (3, Problem.UNREACHABLE)):
