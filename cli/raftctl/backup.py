@@ -287,7 +287,7 @@ def prune_archive(url: str, *, named: tuple[str, ...], dry_run: bool, force: boo
 
 
 def _print_pruned(plan: "PrunePlan", *, dry_run: bool) -> None:
-    from raftkv.backup.archive.manifests import describe_writer
+    from raftkv.backup.archive.targets import describe_timeline
 
     lines = []
     records: dict[str, list[object]] = {"deleted": [], "kept": []}
@@ -297,7 +297,7 @@ def _print_pruned(plan: "PrunePlan", *, dry_run: bool) -> None:
             sizes = one.sizes.values()
             listed.append({"timeline": one.id, "objects": len(sizes), "size": sum(sizes)})
             lines.append(
-                f"{verb} timeline {one.id} ({describe_writer(plan.manifests.get(one.id))}; {plural(one.keys, 'key')}): "
+                f"{verb} timeline {one.id} ({describe_timeline(one, plan.manifests)}): "
                 f"{plural(len(sizes), 'object')}, {golang.humanize(sum(sizes))}"
             )
     if session().form == "json":

@@ -185,7 +185,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The backup of {{ $labels.job }} was not found {{ $labels.check }} for {{ $value | humanizeDuration }}."
+          summary: "The backup of {{ $labels.job }} is overdue for the check '{{ $labels.check }}'."
           runbook: docs/guides/runbook.md#backup-unchecked
 
       - alert: RaftkvClientsRefused

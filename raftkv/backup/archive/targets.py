@@ -104,11 +104,15 @@ def choose_timeline(bucket: Bucket, catalog: Catalog, wanted: str | None) -> Tim
     raise ArchiveError(f"{bucket.url} has {what}: choose {describe_choices(timelines, manifests)}")
 
 
+def describe_timeline(timeline: Timeline, manifests: Manifests) -> str:
+    """Return the cluster of a timeline and its number of keys, in words."""
+    return f"{describe_writer(manifests.get(timeline.id))}; {timeline.keys} key{'' if timeline.keys == 1 else 's'}"
+
+
 def describe_choices(timelines: list[Timeline], manifests: Manifests) -> str:
     """Return the flag that selects each timeline, with what a user needs to tell them apart."""
     return " or ".join(
-        f"--timeline {one.id} ({describe_writer(manifests.get(one.id))}; {one.keys} keys; ends with {one.end})"
-        for one in timelines
+        f"--timeline {one.id} ({describe_timeline(one, manifests)}; ends with {one.end})" for one in timelines
     )
 
 
@@ -195,7 +199,8 @@ def _refusal(catalog: Catalog, limits: dict[str, float], target: Target, url: st
         if target.revision is not None and _within(span, target):
             return not_in_history(target, span.timeline, limits[span.timeline])
     points = [(point, span.timeline) for span in spans for point in (span.last, span.first)]
-    problem = f"{url} does not cover {target}"
+    where = url if catalog.timelines.keys() <= limits.keys() else f"timeline {target.timeline} of {url}"
+    problem = f"{where} does not cover {target}"
     if target.time_us is not None:
         for span in spans:
             ends = [one.last for one in catalog.timelines[span.timeline].changes]
@@ -204,6 +209,8 @@ def _refusal(catalog: Catalog, limits: dict[str, float], target: Target, url: st
             inexact = inexact or "the cluster was stopped or electing a leader then, or its clocks were wrong"
         elif target.offset(min(points, key=lambda one: one[0].time_us)[0]) > 0:
             inexact = ""
+        elif all(target.offset(point) < 0 for point, _ in points):
+            problem += " yet. If the cluster is running, try again after its next upload"
     if inexact:
         problem = f"{url} cannot resolve {target} exactly, because {inexact}. Choose a revision instead"
     point, timeline = min(points, key=lambda one: abs(target.offset(one[0])))

@@ -168,9 +168,10 @@ class ArchiveAccess:
             return (self._missing("is gone, or is not mounted here") if has_existed else None), False
         if list(label.recipients) == own:
             return None, True
+        change = "change the archive's recipients" if own else "stop encrypting the archive"
         problem = (
             f"this member uploads nothing, because it has {_named(own)} and {bucket.url} has "
-            f"{_named(label.recipients)}. Correct --backup-recipient, or change the archive with `{self._init} --force`"
+            f"{_named(label.recipients)}. Correct --backup-recipient, or {change} with `{self._init} --force`"
         )
         return (Problem.RECIPIENTS, problem), True
 

@@ -3,8 +3,9 @@
 import math
 
 from raftkv.backup.archive.catalog import Catalog, Timeline
-from raftkv.backup.archive.manifests import describe_writer, read_manifests, root_of, write_message
+from raftkv.backup.archive.manifests import read_manifests, root_of, write_message
 from raftkv.backup.archive.names import ManifestName
+from raftkv.backup.archive.targets import describe_timeline
 from raftkv.backup.archiver.context import ArchiveContext
 from raftkv.backup.archiver.status import Problem
 from raftkv.pb.archive_pb2 import TimelineManifest
@@ -97,6 +98,4 @@ class TimelineSurvey:
         return self._surveyed_at - self._grew_at.get(timeline, -math.inf) <= SILENCES * silence_seconds
 
     def _describe(self, timelines: list[Timeline]) -> str:
-        return " and ".join(
-            f"timeline {one.id} ({describe_writer(self._manifests.get(one.id))}; {one.keys} keys)" for one in timelines
-        )
+        return " and ".join(f"timeline {one.id} ({describe_timeline(one, self._manifests)})" for one in timelines)

@@ -168,7 +168,7 @@ class Config:
     backup_url: str = _setting(
         "",
         "Archive every change continuously, to file:///PATH or s3://BUCKET/PREFIX. Use the same on all members. "
-        "none: end an earlier backup on purpose.",
+        "The value none ends an earlier backup on purpose.",
         group="Backup",
     )
     backup_interval_seconds: float = _setting(

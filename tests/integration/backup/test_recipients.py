@@ -41,7 +41,7 @@ def test_a_member_without_recipients_writes_no_plain_text(bucket: Bucket, tmp_pa
         before = wait_archived(bucket, put(running, "before", SECRET))
         restart(member, "--backup-recipient", "")
         put(running, "without the flag", SECRET)
-        reported(member, Problem.RECIPIENTS, "Correct --backup-recipient")
+        reported(member, Problem.RECIPIENTS, "Correct --backup-recipient, or stop encrypting")
 
         # Without its data, the member has no memory of the archive.
         member.stop()

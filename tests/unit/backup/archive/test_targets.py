@@ -37,7 +37,8 @@ def test_a_restored_timeline_replaces_its_parent(bucket: MemoryBucket) -> None:
     ("target", "message"),
     [
         ({"revision": 5}, r"does not cover revision 5; the nearest .* \(--rev 12 --timeline 1+\)"),
-        ({"time_us": at(90).time_us}, r"does not cover 1970.*; the nearest .* \(--rev 60 --timeline 2+\)"),
+        ({"time_us": at(90).time_us}, r"does not cover 1970.* try again .* \(--rev 60 --timeline 2+\)"),
+        ({"revision": 20, "timeline": OTHER}, "^timeline 2+ of .* does not cover revision 20"),
         ({"revision": 35}, "several timelines .* choose with --timeline 1+ or 2+"),
         ({"timeline": "3"}, "has no timeline 3"),
     ],

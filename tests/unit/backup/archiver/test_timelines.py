@@ -46,7 +46,7 @@ async def test_a_member_that_has_lost_its_volume_reports_its_earlier_timeline(tm
         await world.stop()
         shutil.rmtree(world.data)
         await world.start()
-        assert f"timeline {first} (cluster 1 of 1; 1 keys)" in world.status.problems[Problem.UNRELATED]
+        assert f"timeline {first} (cluster 1 of 1; 1 key)" in world.status.problems[Problem.UNRELATED]
         with pytest.raises(ArchiveError, match="unrelated timelines"):
             world.check_restores()
 
