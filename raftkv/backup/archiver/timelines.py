@@ -1,8 +1,10 @@
 """The leader's timeline among the others of an archive: its manifest, and the report of other writers."""
 
 import math
+from collections import Counter
 
 from raftkv.backup.archive.catalog import Catalog, Timeline
+from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.manifests import read_manifests, root_of, write_message
 from raftkv.backup.archive.names import ManifestName
 from raftkv.backup.archive.targets import describe_timeline
@@ -12,6 +14,8 @@ from raftkv.pb.archive_pb2 import TimelineManifest
 
 PAGE_OBJECTS, ROUNDS_PER_SURVEY = 1000, 10
 """S3 lists 1,000 objects in one request. If other timelines have more, only every tenth round lists them too."""
+READ_ATTEMPTS = 4
+"""Failed reads after which the manifest of another timeline counts as lost."""
 SILENCES = 3
 """Number of its longest pauses for which another writer must be silent, before it is no longer reported."""
 
@@ -23,6 +27,7 @@ class TimelineSurvey:
         self._context = context
         self._marker = context.source.marker
         self._manifests: dict[str, TimelineManifest] = {}
+        self._failed_reads: Counter[str] = Counter()
         self._others: dict[str, Timeline] = {}
         self._ends: dict[str, int] | None = None
         """The highest index that was seen of each other timeline; None before the first listing."""
@@ -48,13 +53,24 @@ class TimelineSurvey:
         return catalog.timeline(own)
 
     def _survey(self, others: dict[str, Timeline]) -> None:
-        self._manifests |= read_manifests(self._context.bucket, [one for one in others if one not in self._manifests])
+        for timeline in others:
+            if timeline not in self._manifests:
+                self._read_other_manifest(timeline)
         self._others, self._surveyed_at = others, self._context.environment.monotonic()
         if self._ends is None:
             self._ends = {one.id: one.end.index for one in others.values()}
         for one in others.values():
             if one.end.index > self._ends.get(one.id, 0):
                 self._ends[one.id], self._grew_at[one.id] = one.end.index, self._surveyed_at
+
+    def _read_other_manifest(self, timeline: str) -> None:
+        try:
+            self._manifests |= read_manifests(self._context.bucket, [timeline])
+        except ArchiveError:
+            # Another user's file may never become readable, and must not keep this cluster from taking base backups.
+            self._failed_reads[timeline] += 1
+            if self._failed_reads[timeline] < READ_ATTEMPTS:
+                raise
 
     def _update_manifest(self, members: list[str], *, is_new: bool) -> None:
         context, own, ancestry = self._context, self._marker.timeline, self._marker.ancestry

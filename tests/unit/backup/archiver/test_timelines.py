@@ -10,9 +10,7 @@ import pytest
 
 from raftkv.backup.archive import ArchiveError
 from raftkv.backup.archive.manifests import read_manifests
-from raftkv.backup.archive.names import (
-    ManifestName,
-)
+from raftkv.backup.archive.names import ManifestName
 from raftkv.backup.archiver import ArchiveOptions, Problem
 from raftkv.backup.archiver.timelines import TimelineSurvey
 from raftkv.pb.log_pb2 import Ancestry, TimelineMarker
@@ -93,3 +91,12 @@ def test_a_large_other_timeline_is_seldom_listed() -> None:
     for _ in range(11):
         survey.read([])
     assert prefixes == ["", *[OTHER] * 9, ""]
+
+
+@in_virtual_time
+async def test_an_unreadable_manifest_of_another_cluster_does_not_stop_the_maintenance(tmp_path: Path) -> None:
+    async with World(tmp_path, maintenance_seconds=2, base_backup_seconds=10) as world:
+        add_timeline(world.bucket, ONE, 1, 5)
+        world.bucket.fail("get", on=ONE)
+        await asyncio.sleep(10)
+        assert (world.problems, world.status.base_backups) == ({Problem.UNRELATED}, 2)
