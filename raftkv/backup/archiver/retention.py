@@ -5,6 +5,7 @@ incomplete listing deletes less, not more.
 """
 
 from collections.abc import Collection, Iterable, Iterator
+from itertools import pairwise
 from typing import NamedTuple
 
 from raftkv.backup.archive.catalog import Timeline
@@ -130,12 +131,16 @@ def merged(timeline: Timeline) -> list[str]:
 def merges(timeline: Timeline, options: ArchiveOptions) -> Iterator[list[ArchiveSegment]]:
     """Yield the runs of adjacent changes of one clock epoch that should become one object each, newest first.
 
-    An object is merged only if that makes it grow by half, so it is rewritten a logarithmic number of times.
+    An object is merged only if that makes it grow by half, so it is rewritten a logarithmic number of times. No run
+    crosses a change of the recipients, because a restore from the next base backup would then need the old key too.
     """
+    new_keys = [new.point.index for old, new in pairwise(timeline.base_backups) if old.fingerprint != new.fingerprint]
     run: list[ArchiveSegment] = []
     total = 0
     for changes in reversed(timeline.changes):
         fits = changes.size_bytes <= max(2 * total, SMALL_BYTES) and total + changes.size_bytes <= options.object_bytes
+        if run and any(changes.last.index <= index < run[-1].last.index for index in new_keys):
+            fits = False
         if run and not (fits and (changes.last.index + 1, changes.epoch_us) == (run[-1].first, run[-1].epoch_us)):
             if len(run) >= MERGED:
                 yield run[::-1]

@@ -5,11 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.backup.archive import Catalog
-from raftkv.backup.archive.names import (
-    DAMAGED,
-    MICROSECONDS,
-    ArchiveSegment,
-)
+from raftkv.backup.archive.names import DAMAGED, MICROSECONDS, ArchiveSegment, BaseBackup
 from raftkv.backup.archiver import ArchiveOptions, retention
 from tests.unit.backup.archive.listings import ONE, OTHER, archive, at, segment, spans, verdict
 
@@ -82,6 +78,11 @@ def test_one_failed_verification_is_answered_at_once() -> None:
 def test_clock_epochs_are_not_merged() -> None:
     listing = {ArchiveSegment(ONE, index, at(index), epoch_us=index // 5).name: 1 for index in range(1, 10)}
     assert [len(run) for run in retention.merges(Catalog(listing).timeline(ONE), OPTIONS)] == [5, 4]
+
+
+def test_changes_after_a_new_key_are_not_merged_with_those_for_the_old_one() -> None:
+    listing = archive([2], 50) | {BaseBackup(ONE, at(22), 1, fingerprint=7).names[0]: 1}
+    assert [run[0].first for run in retention.merges(Catalog(listing).timeline(ONE), OPTIONS)] == [21, 1]
 
 
 def test_merging_bounds_the_objects_and_the_bytes_that_it_rewrites() -> None:
