@@ -367,6 +367,11 @@ def restore(
             if replay.point.revision > last_revision:
                 raise not_in_history(asked, span.timeline, last_revision)
             replay.settle()
+            if _is_suspect(timeline, base):
+                replay.notes.append(
+                    "this state may be wrong, because a verification of the objects around it has failed: "
+                    "`raftctl backup verify` shows why"
+                )
         except BaseException as error:
             replay.close()
             if isinstance(error, Unusable):
@@ -374,6 +379,12 @@ def restore(
             raise
         return replay
     raise ArchiveError(f"{problems[0]}; {other_base_backup(bucket, decoder, timeline, span, target, named)}")
+
+
+def _is_suspect(timeline: Timeline, base: BaseBackup) -> bool:
+    """Return whether a verification has failed at a base backup, or at the next one, which its changes must match."""
+    bases = [one.point.index for one in timeline.base_backups if one.point.index >= base.point.index][:2]
+    return any(one.base in bases and not one.verified for one in timeline.verdicts)
 
 
 def _starting_points(timeline: Timeline, span: Span, target: Target) -> list[BaseBackup]:

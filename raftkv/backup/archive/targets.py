@@ -124,11 +124,12 @@ def newest_span(catalog: Catalog, timeline: Timeline, url: str) -> Span:
     """
     if not (spans := timeline.spans()):
         raise _nothing(catalog, f"timeline {timeline.id} of {url}" if len(catalog.timelines) > 1 else url)
-    if timeline.changes and (last := timeline.changes[-1].last).index > spans[-1].last.index:
-        raise ArchiveError(
-            f"{url} has changes up to {last}, but objects before them are missing; "
-            + nearest(spans[-1].last, timeline.id if len(catalog.timelines) > 1 else None)
-        )
+    end = spans[-1].last
+    advice = nearest(end, timeline.id if len(catalog.timelines) > 1 else None)
+    if timeline.changes and (last := timeline.changes[-1].last).index > end.index:
+        raise ArchiveError(f"{url} has changes up to {last}, but objects before them are missing; {advice}")
+    if (verified := max((one.point.revision for one in timeline.verdicts if one.verified), default=0)) > end.revision:
+        raise ArchiveError(f"{url} was verified up to revision {verified}, but those objects are missing; {advice}")
     return spans[-1]
 
 

@@ -200,6 +200,8 @@ async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
         world.bucket.fail()
         with pytest.raises(ArchiveError, match=message):
             verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
+        with world.restored(revision=3) as found:
+            assert "this state may be wrong" in "".join(found.notes)
 
 
 @pytest.mark.parametrize("by_time", [False, True])

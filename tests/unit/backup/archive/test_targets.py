@@ -5,12 +5,10 @@ from typing import Any
 import pytest
 
 from raftkv.backup.archive import ArchiveError, BlockDecoder, Catalog, Target
-from raftkv.backup.archive.names import (
-    ManifestName,
-)
+from raftkv.backup.archive.names import ManifestName
 from raftkv.backup.archive.targets import locate
 from raftkv.pb.log_pb2 import Ancestry
-from tests.unit.backup.archive.listings import ONE, OTHER, THIRD, add_timeline, at
+from tests.unit.backup.archive.listings import ONE, OTHER, THIRD, add_timeline, at, verdict
 from tests.unit.backup.archive.world import EPOCH_US, MemoryBucket
 
 CHILD = {"ancestry": Ancestry(root=ONE, parent=ONE, revision=25, restored=True), "supersedes": {ONE: 40}}
@@ -82,3 +80,12 @@ def test_a_timeline_with_a_damaged_manifest_must_be_named_unless_it_is_alone(buc
     assert chosen(bucket, timeline=OTHER) == OTHER
     bucket.delete([*bucket.list(ONE)])
     assert chosen(bucket) == OTHER
+
+
+def test_a_verdict_reveals_that_the_newest_objects_are_lost(bucket: MemoryBucket) -> None:
+    bucket.objects |= dict.fromkeys(verdict(12, 38, verified=True), b"")
+    assert chosen(bucket, timeline=ONE) == ONE
+    bucket.delete([*bucket.list(f"{ONE}-changes-")])
+    with pytest.raises(ArchiveError, match=r"verified up to revision 38, but .* missing.*--rev 12"):
+        chosen(bucket, timeline=ONE)
+    assert chosen(bucket, timeline=ONE, revision=12) == ONE
