@@ -4,7 +4,6 @@ import contextlib
 import os
 import stat
 import tempfile
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -16,7 +15,8 @@ from raftkv.system import files
 _UNFINISHED = ".unfinished-"
 """Prefix of the files that are still being written."""
 _ABANDONED_SECONDS = 3600
-"""Age at which an unfinished file is deleted. It allows for a slow writer, and for the clock of a file server."""
+"""Age at which an unfinished file is deleted. It is measured against the directory's last change, so that both times
+come from the file server, and a member with a wrong clock does not delete the leader's upload."""
 
 
 class DirectoryBucket:
@@ -77,7 +77,7 @@ class DirectoryBucket:
         sizes, changed = {}, False
         with self._explained("list", "check that it is mounted and readable"):
             try:
-                names = os.listdir(self._path)
+                names, changed_at = os.listdir(self._path), os.stat(self._path).st_mtime
             except FileNotFoundError:
                 return {}, False
             for name in sorted(names):
@@ -85,7 +85,7 @@ class DirectoryBucket:
                 if name.startswith(_UNFINISHED):
                     # Ignore errors, because a process that only reads the archive may not be allowed to delete.
                     with contextlib.suppress(OSError):
-                        if time.time() - os.stat(path).st_mtime > _ABANDONED_SECONDS:
+                        if changed_at - os.stat(path).st_mtime > _ABANDONED_SECONDS:
                             os.remove(path)
                 elif name > after and name.startswith(prefix) and not name.startswith("."):
                     try:

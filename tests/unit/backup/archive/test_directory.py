@@ -79,11 +79,14 @@ def test_a_failed_put_keeps_the_old_object_and_leaves_no_file(tmp_path: Path, mo
 
 
 def test_a_listing_hides_other_entries_and_deletes_only_abandoned_files(tmp_path: Path) -> None:
+    """This machine's clock is years ahead of the file server's."""
     (tmp_path / "lost+found").mkdir()
     for name in (".unfinished-old", ".nfs0001", "old"):
         (tmp_path / name).touch()
         os.utime(tmp_path / name, (0, 0))
     (tmp_path / ".unfinished-new").touch()
+    for path in (tmp_path, tmp_path / ".unfinished-new"):
+        os.utime(path, (10**6, 10**6))
     assert open_bucket(f"file://{tmp_path}").list() == {"old": 0}
     assert sorted(os.listdir(tmp_path)) == [".nfs0001", ".unfinished-new", "lost+found", "old"]
 
