@@ -46,15 +46,12 @@ class ArchiveVerifier:
         context, now, newest = self._context, self._loop.time(), timeline.base_backups[-1].point.index
         if context.environment.verify is None or (self._task is not None and not self._task.done()):
             return
-        if (
-            current := verified is not None
-            and verified.base == newest
-            and Problem.REPLAY not in context.status.problems
-        ):
+        current = verified is not None and verified.base == newest and Problem.REPLAY not in context.status.problems
+        if current:
             self._fruitless = 0
         resting = verified is not None and verified.point.revision == context.source.revision and now < self._rested_at
         recent = resting or now - self._last_at < context.options.check_seconds
-        if now < self._not_before or (current and recent and Problem.REPLAY not in context.status.problems):
+        if now < self._not_before or (current and recent):
             return
         # Continue from the last verified base backup, so that every change is replayed once. After any trouble, prove
         # the newest one first. Older base backups may also be encrypted, if the recipients have changed.

@@ -4,13 +4,7 @@ from typing import Any
 
 from raftkv.backup.archive import Catalog, RestorePoint
 from raftkv.backup.archive.manifests import write_message
-from raftkv.backup.archive.names import (
-    MICROSECONDS,
-    ArchiveSegment,
-    BaseBackup,
-    ManifestName,
-    Verdict,
-)
+from raftkv.backup.archive.names import MICROSECONDS, ArchiveSegment, BaseBackup, ManifestName, Verdict
 from raftkv.pb.archive_pb2 import TimelineManifest
 from tests.unit.backup.archive.world import MemoryBucket
 

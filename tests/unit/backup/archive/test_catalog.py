@@ -5,11 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.backup.archive import Catalog
-from raftkv.backup.archive.names import (
-    DAMAGED,
-    BaseBackup,
-    parse,
-)
+from raftkv.backup.archive.names import DAMAGED, BaseBackup, parse
 from tests.unit.backup.archive.listings import ONE, archive, segment, spans, verdict
 
 

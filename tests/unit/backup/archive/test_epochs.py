@@ -9,11 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Catalog, RestorePoint, Target
-from raftkv.backup.archive.names import (
-    MICROSECONDS,
-    ArchiveSegment,
-    BaseBackup,
-)
+from raftkv.backup.archive.names import MICROSECONDS, ArchiveSegment, BaseBackup
 from raftkv.backup.archive.targets import locate
 from raftkv.backup.archiver.clock import ArchiveClock
 from raftkv.pb.archive_pb2 import ArchivedChanges

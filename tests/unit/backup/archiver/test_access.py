@@ -12,9 +12,7 @@ from pyrage import x25519
 from raftkv.backup.archive import BlockEncoder
 from raftkv.backup.archive.block_codec import is_encrypted
 from raftkv.backup.archive.labelling import label_archive
-from raftkv.backup.archive.names import (
-    LABEL,
-)
+from raftkv.backup.archive.names import LABEL
 from raftkv.backup.archiver import ArchiveStatus, Problem
 from raftkv.backup.archiver.access import ArchiveAccess
 from tests.support.replica.alone import in_virtual_time

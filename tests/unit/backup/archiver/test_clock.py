@@ -10,9 +10,7 @@ import pytest
 
 from raftkv.backup.archive import ArchiveError
 from raftkv.backup.archive.manifests import write_label
-from raftkv.backup.archive.names import (
-    MICROSECONDS,
-)
+from raftkv.backup.archive.names import MICROSECONDS
 from raftkv.backup.archiver import Problem
 from raftkv.backup.archiver.clock import ArchiveClock
 from tests.support.replica.alone import in_virtual_time

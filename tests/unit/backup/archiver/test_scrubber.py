@@ -6,11 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive.names import (
-    DAMAGED,
-    LABEL,
-    MICROSECONDS,
-)
+from raftkv.backup.archive.names import DAMAGED, LABEL, MICROSECONDS
 from raftkv.backup.archiver import Problem
 from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import EPOCH_US, World
