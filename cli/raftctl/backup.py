@@ -90,6 +90,8 @@ def init_archive(url: str, *, recipients: tuple[str, ...], force: bool) -> None:
         # An empty value is refused as an invalid key. It may be an unset variable, and must not mean "no encryption".
         encoder = BlockEncoder([key.strip() for keys in recipients for key in keys.split(",")])
         changed = label_archive(bucket, encoder, force=force)
+    if changed and force:
+        _print_notes(["a running leader may use the previous recipients, or none, for another 15 s"])
     encryption = describe_encryption(encoder.recipients)
     if session().form == "json":
         printer.table((), (), {"url": bucket.url, "recipients": encoder.recipients, "changed": changed})

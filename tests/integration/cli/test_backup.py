@@ -201,7 +201,9 @@ def test_init_changes_recipients_only_with_force(tmp_path: Path) -> None:
     for flags in ((), ("--recipient", keys[0])):
         done = raftctl("backup", "init", url, *flags)
         assert (done.status, "--force" in done.stderr, read_label(open_bucket(url)).recipients) == (1, True, keys)
-    printed = json.loads(succeeded(raftctl("backup", "init", url, "--force", "-w", "json")))
+    done = raftctl("backup", "init", url, "--force", "-w", "json")
+    assert "a running leader may use the previous recipients" in done.stderr
+    printed = json.loads(succeeded(done))
     assert (printed["changed"], read_label(open_bucket(url)).recipients) == (True, [])
 
 
