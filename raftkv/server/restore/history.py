@@ -9,6 +9,7 @@ import os
 from dataclasses import dataclass
 
 from raftkv.backup.archive import ArchiveError, BlockEncoder, Bucket, Catalog, open_bucket
+from raftkv.backup.archive.catalog import Timeline
 from raftkv.backup.archive.directory import DirectoryBucket
 from raftkv.backup.archive.manifests import read_manifests, stopped_after_seconds, write_label
 from raftkv.backup.archive.names import RestoreRecord
@@ -58,16 +59,18 @@ class RestoreHistory:
         """List the archives. `timeline` is that of an earlier survey, if there is one to compare with. Blocks.
 
         Raises:
-            ArchiveError: one cannot be read, or the operator has to choose a timeline.
+            ArchiveError: one cannot be read, the operator has to choose a timeline, or the source is an old copy.
         """
-        catalogs = [Catalog.read(bucket) for bucket in self._buckets]
+        # List the source last, so that it never seems to lag if both URLs lead to the same growing archive.
+        catalogs = [Catalog.read(bucket) for bucket in reversed(self._buckets)][::-1]
         manifests: dict[str, TimelineManifest] = {}
         ends: dict[str, int] = {}
         for bucket, catalog in zip(self._buckets, catalogs, strict=True):
             manifests |= read_manifests(bucket, catalog.timelines)
             ends |= {one.id: max(one.end.index, ends.get(one.id, 0)) for one in catalog.timelines.values()}
-        if self._source.archive is not None:
-            timeline = timeline or choose_timeline(self._source.archive, catalogs[0], self._source.target.timeline).id
+        if self._source.archive is not None and not timeline:
+            timeline = choose_timeline(self._source.archive, catalogs[0], self._source.target.timeline).id
+            self._check_not_stale(catalogs[0].timeline(timeline), catalogs[-1].timeline(timeline))
         related = related_timelines(timeline, ends, manifests)
         return Survey(
             timeline=timeline,
@@ -76,6 +79,15 @@ class RestoreHistory:
             highest_revision=max(highest_revision(catalog, related) for catalog in catalogs),
             silence_seconds=max((stopped_after_seconds(one, manifests) for one in related), default=0.0),
         )
+
+    def _check_not_stale(self, source: Timeline, backup: Timeline) -> None:
+        """Raise ArchiveError if the newest point is wanted, but --backup-url has more of the source's timeline."""
+        target = self._source.target
+        if target.revision is None and target.time_us is None and backup.end.revision > source.end.revision:
+            raise ArchiveError(
+                f"{self._source.location} ends with {source.end}, but {self._buckets[-1].url} goes on to {backup.end}: "
+                f"restore from there, or accept the loss with --restore-rev {source.end.revision}"
+            )
 
     def record(self, state: RestoredState, revision: int, cluster_id: int) -> None:
         """Record in each writable archive that a cluster starts from `state` at a revision. Blocks.

@@ -93,10 +93,21 @@ def test_a_relative_in_another_archive_counts_but_a_stranger_does_not(bucket: Bu
         first_revision(bucket, backup_url=other.url)
 
 
+def test_an_old_copy_of_the_archive_is_not_taken_for_the_newest_point(bucket: Bucket) -> None:
+    original = open_bucket(f"{bucket.url}/original")
+    write_label(original, BlockEncoder())
+    grow(original, PARENT, 20)
+    with pytest.raises(ArchiveError, match=r"goes on to revision 20.*--restore-rev 10"):
+        first_revision(bucket, backup_url=original.url)
+    assert first_revision(bucket, backup_url=original.url, restore_rev=10) == 20 + REVISION_MARGIN
+    assert first_revision(original, backup_url=bucket.url) == 20 + REVISION_MARGIN
+
+
 @pytest.mark.parametrize(
     ("flags", "problem"),
     [
         ({"restore_time": "10m ago"}, r"use --restore-time 2\d+-"),
+        ({"force_new_cluster": True}, "would split"),
         ({"restore_time": "yesterday"}, "is not a time"),
         ({"restore_time": "2026-03-01T14:05:00Z", "restore_rev": 1}, "cannot be used together"),
         ({"restore_start_revision": REVISION_LIMIT}, "too large"),
