@@ -45,12 +45,14 @@ class Identity:
 class RestoredToken(NamedTuple):
     """The token of a cluster that --restore-from has founded. Its random part gives each restore new IDs.
 
-    >>> RestoredToken.decode(RestoredToken("production", 1000000007, ["5f0c", "c81d"]).encode())
-    RestoredToken(given='production', start_revision=1000000007, nonces=['5f0c', 'c81d'])
+    >>> RestoredToken.decode(RestoredToken("production", 42, 1000000007, ["5f0c", "c81d"]).encode())
+    RestoredToken(given='production', cluster_id_of_flags=42, start_revision=1000000007, nonces=['5f0c', 'c81d'])
     """
 
     given: str
     """The value of --initial-cluster-token."""
+    cluster_id_of_flags: int | None = None
+    """The cluster ID that an empty member derives from the same flags without --restore-from."""
     start_revision: int = 0
     nonces: Sequence[str] = ()
     """The offers of the initial members (`raftkv.server.restore.restorer`)."""
@@ -58,12 +60,12 @@ class RestoredToken(NamedTuple):
     @classmethod
     def decode(cls, token: str) -> "RestoredToken":
         """Split a cluster's token. That of any other cluster has no nonces."""
-        found = re.fullmatch(r"(.*)\+restored-([0-9]+)((?:-[0-9a-f]+)+)", token, re.DOTALL)
-        return cls(token) if found is None else cls(found[1], int(found[2]), found[3].split("-")[1:])
+        found = re.fullmatch(r"(.*)\+restored-([0-9a-f]+)-([0-9]+)((?:-[0-9a-f]+)+)", token, re.DOTALL)
+        return cls(token) if found is None else cls(found[1], int(found[2], 16), int(found[3]), found[4].split("-")[1:])
 
     def encode(self) -> str:
         """Return the token from which the IDs are derived."""
-        return f"{self.given}+restored-{self.start_revision}-{'-'.join(self.nonces)}"
+        return f"{self.given}+restored-{self.cluster_id_of_flags:x}-{self.start_revision}-{'-'.join(self.nonces)}"
 
 
 class DataLost(StartError):
@@ -128,12 +130,6 @@ def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2
     update = f"raftctl member update {own.ID:x} --peer-urls {','.join(config.initial_advertise_peer_urls)}"
     moved = f"this member is at {', '.join(own.peerURLs)}. If it has moved, run `{update}`"
     return [*found, f"--initial-advertise-peer-urls {ignored} {moved}"]
-
-
-def cluster_id_of_flags(identity: Identity, initial_members: Iterable[rpc_pb2.Member]) -> int | None:
-    """Return the ID that an empty member derives from the flags of a restored cluster; None for any other cluster."""
-    token = RestoredToken.decode(identity.cluster_token)
-    return cluster_id(member_id(one.peerURLs, token.given) for one in initial_members) if token.nonces else None
 
 
 def member_id(peer_urls: Iterable[str], cluster_token: str) -> int:

@@ -11,7 +11,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.requests.member_changes import PEER_MEMBERS
 from raftkv.server.api.peer_calls import backup_methods, peer_methods, repair_methods
 from raftkv.server.assembly import REJOIN, answer_rejoin, known_members
-from raftkv.server.datadir.identity import Identity, cluster_id_of_flags
+from raftkv.server.datadir.identity import Identity, RestoredToken
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.gateway import Router, peer_pages
 from raftkv.server.member.host import Listening, Network, Remember
@@ -72,9 +72,7 @@ class PeerPort:
         cluster_id, member_id = identity.cluster_id, identity.member_id
         authenticator = PeerAuthenticator(cluster_id, member_id)
         methods = {
-            rejoin_check.INTRODUCE: Method.unary(
-                partial(self._answer_introduction, identity, authenticator, known_peers)
-            ),
+            rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, known_peers)),
             PEER_MEMBERS: Method.unary(partial(self._answer_members, identity)),
             REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
             MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
@@ -89,6 +87,8 @@ class PeerPort:
             ),
             **(instead or {}),
         }
+        if (of_flags := RestoredToken.decode(identity.cluster_token).cluster_id_of_flags) is not None:
+            methods[rejoin_check.INTRODUCE] = _recognising(of_flags, methods[rejoin_check.INTRODUCE])
         pages = peer_pages(cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
         await self._serve(methods, Router(pages))
 
@@ -141,20 +141,9 @@ class PeerPort:
         return await answer_rejoin(identity, self._replica, request)
 
     async def _answer_introduction(
-        self,
-        identity: Identity,
-        authenticator: PeerAuthenticator,
-        known_peers: KnownPeers,
-        request: bytes,
-        context: Context,
+        self, authenticator: PeerAuthenticator, known_peers: KnownPeers, request: bytes, context: Context
     ) -> bytes:
         """Tell a member without data whether it has taken part before, or become the witness of a new member."""
-        initial_members = () if self._replica is None else self._replica.state.membership.initial_members
-        # An empty member cannot derive the IDs of a restored cluster from its flags. If it were refused as a stranger,
-        # it could found a second cluster with other empty members.
-        is_initial = claimed_cluster(context) == cluster_id_of_flags(identity, initial_members)
-        if is_initial and not decode(peer_pb2.Introduction, request).has_data:
-            return peer_pb2.Acquaintance(took_part=True).SerializeToString()
         sender = authenticator.sender(context)
         if decode(peer_pb2.Introduction, request).has_data:
             if self._replica is None or self._record is None:
@@ -165,3 +154,18 @@ class PeerPort:
             return answer.SerializeToString()
         empty = self._replica is None or self._replica.empty
         return peer_pb2.Acquaintance(empty=empty, took_part=sender in known_peers).SerializeToString()
+
+
+def _recognising(cluster_id_of_flags: int, introduce: Method) -> Method:
+    """Return `introduce` for a restored cluster, whose IDs an empty member cannot derive from its flags.
+
+    If that member were refused as a stranger, it could found a second cluster with other empty members.
+    """
+
+    async def answer(request: bytes, context: Context) -> bytes:
+        if claimed_cluster(context) == cluster_id_of_flags and not decode(peer_pb2.Introduction, request).has_data:
+            return peer_pb2.Acquaintance(took_part=True).SerializeToString()
+        response: bytes = await introduce.handler(request, context)
+        return response
+
+    return Method.unary(answer)

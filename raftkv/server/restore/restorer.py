@@ -14,7 +14,7 @@ import re
 import secrets
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Protocol, TypeVar
@@ -29,6 +29,7 @@ from raftkv.server.config import Config, StartError
 from raftkv.server.config.settings import check_first_start
 from raftkv.server.datadir.identity import DataLost, RestoredToken, first_members
 from raftkv.server.recovery.contacts import CallUrl
+from raftkv.server.recovery.join import all_members
 from raftkv.server.recovery.rejoin import CALLERS_SECONDS, LOG_SECONDS
 from raftkv.server.recovery.rejoin_check import INTRODUCE
 from raftkv.server.restore.history import RestoreHistory, Survey
@@ -176,13 +177,16 @@ class Restorer:
     async def _joins(self, clusters: list[KnownMembers]) -> bool:
         """Return whether this member was added to a running cluster. Raise DataLost if it may rejoin one.
 
-        Both need a leader. Without one, the operator may be about to delete the remaining data, in order to restore.
+        A rejoin needs a leader. Without one, the operator may be about to delete the remaining data, in order to
+        restore. An added member cannot wait for a leader, because the election may need its vote.
         """
         config = self._config
-        if (known := next((one for one in clusters if one.leading), None)) is None:
+        urls, exists = config.initial_advertise_peer_urls, config.initial_cluster_state == "existing"
+        running = (one for one in clusters if one.leading or (exists and _has_added(one, urls)))
+        if (known := next(running, None)) is None:
             return False
-        own = listed_at(known.members, config.initial_advertise_peer_urls)
-        joins = config.initial_cluster_state == "existing" and (own is None or not own.name)
+        own = listed_at(known.members, urls)
+        joins = exists and (own is None or not own.name)
         if not joins and not config.auto_rejoin:
             return False
         await self._host.blocking(self._prepared.discard)
@@ -271,7 +275,8 @@ class Restorer:
             if decides and (token := await self._decide(offer)):
                 return token
             leading = answers.offers.get(self._coordinator, offer)
-            if leading.growing and leading.state.index != offer.state.index and not answers.obstacles:
+            ahead = leading.state.index - offer.state.index
+            if ((ahead > 0 and offer.growing) or (ahead < 0 and leading.growing)) and not answers.obstacles:
                 # Members that read a growing timeline at different moments would never agree on its end.
                 self._target = Target(timeline=leading.state.timeline, index=leading.state.index)
                 return ""
@@ -294,7 +299,8 @@ class Restorer:
             return ""
         offers = [offer, *answers.offers.values()]
         revision, nonces = max(one.start_revision for one in offers), [one.nonce for one in offers]
-        return RestoredToken(self._config.initial_cluster_token, revision, nonces).encode()
+        of_flags, _ = first_members(self._config)
+        return RestoredToken(of_flags.cluster_token, of_flags.cluster_id, revision, nonces).encode()
 
     def _decision(self, offer: RestoreOffer | None, clusters: list[KnownMembers]) -> str:
         """Return the token of the cluster that was founded with an offer, and still awaits this member; or none."""
@@ -347,6 +353,12 @@ class Restorer:
             raise StartError(f"--restore-from: {problem}") from error
         except StoreDamaged as error:
             raise StartError(f"{error.problem}: check the disk, and delete {self._prepared.path}") from error
+
+
+def _has_added(known: KnownMembers, urls: Sequence[str]) -> bool:
+    """Return whether a cluster has added a member at these peer URLs, which has never started."""
+    own = listed_at(all_members(known), urls)
+    return own is not None and not own.name and all(own.ID != one.ID for one in known.initial_members)
 
 
 def _shared_flags(config: Config, target: Target) -> dict[str, str]:

@@ -3,6 +3,7 @@
 Tests of the protocol restore a file, because that has no timeline to watch.
 """
 
+import os
 import re
 import shutil
 import signal
@@ -18,6 +19,9 @@ from raftkv.backup.archive.revisions import REVISION_MARGIN
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.pb.log_pb2 import Ancestry
+from raftkv.server.config import Config
+from raftkv.server.restore.history import RestoreHistory
+from raftkv.server.restore.source import RestoreSource
 from raftkv.testing import until
 from tests.integration.cluster.archives import writing
 from tests.integration.cluster.store_files import Failpoints
@@ -149,6 +153,27 @@ def test_a_growing_timeline_needs_a_token(bucket: Bucket, tmp_path: Path) -> Non
         refused(three, "token is used up")
 
 
+def test_members_agree_on_a_timeline_that_has_stopped_growing(lost: Path, tmp_path: Path) -> None:
+    archive = shutil.copytree(lost / "archive", tmp_path / "archive")
+    config = Config(restore_from=f"file://{archive}")
+    history = RestoreHistory(config, RestoreSource(config))
+    token = history.live_token(history.survey())
+    (timeline,) = Catalog.read(open_bucket(config.restore_from)).timelines.values()
+    with Cluster(tmp_path, 2, "--restore-from", config.restore_from, "--restore-token", token) as two:
+        for name in timeline.sizes.keys() - {*timeline.base_backups[0].names}:
+            (archive / name).unlink()
+        coordinator, other = two.members
+        points = Failpoints(coordinator)
+        points.set("restore-prepared=delay(600)")
+        start(*two.members)
+        until((other.data / "member/prepared/offer").exists, "the early end is offered")
+        coordinator.kill()
+        points.set("")
+        shutil.copytree(lost / "archive", archive, dirs_exist_ok=True, ignore=lambda *_: os.listdir(archive))
+        two.start()
+        assert state(two.members)[0] == b"bad"
+
+
 @pytest.mark.parametrize("size", [3, pytest.param(5, marks=pytest.mark.soak)])
 def test_members_may_crash_at_every_step(from_file: tuple[str, ...], tmp_path: Path, size: int) -> None:
     def crash(member: Process, step: str) -> None:
@@ -261,9 +286,17 @@ def test_a_forgotten_flag_never_rewinds_or_splits(from_file: tuple[str, ...], tm
         second.stop()
         second.arguments = [word for word in second.arguments if word not in from_file]
         assert "knows that it took part" in refusal(second)
+        # That also holds while the only member with data waits for a repair.
+        survivor.kill()
+        old_data = shutil.copytree(survivor.data, tmp_path / "old")
+        shutil.rmtree(survivor.data / "member/store")
+        survivor.start()
+        wait_log(survivor, "fetching a store from another member")
+        wipe(second)
+        assert "knows that it took part" in refusal(second)
 
         three.kill()
-        old_data = survivor.data.replace(tmp_path / "old")
+        wipe(survivor)
         survivor.arguments, second.arguments = arguments, [*second.arguments, *from_file]
         for problem in ("already founded", f"cannot start at revision {START}"):
             advice = refused(three, problem)
@@ -276,6 +309,21 @@ def test_a_forgotten_flag_never_rewinds_or_splits(from_file: tuple[str, ...], tm
         survivor.start()
         wait_log(survivor, "refused messages from member")
         assert state([first, second])[0] == b"good"
+
+
+def test_a_forgotten_flag_lets_a_single_member_get_a_second_voter(from_file: tuple[str, ...], tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2, *from_file) as two:
+        first, second = two.members
+        first.set_flag("--initial-cluster", f"{first.name}={first.peer_url}")
+        first.start()
+        before = state([first])
+        with first.client() as client:
+            client.admin.add_member(second.peer_url)
+        # Now there is no leader until the new member votes.
+        first.kill()
+        second.set_flag("--initial-cluster-state", "existing")
+        start(first, second)
+        assert state(two.members) == before
 
 
 def test_a_read_only_source_needs_another_place_for_the_record(from_file: tuple[str, ...], tmp_path: Path) -> None:
