@@ -43,7 +43,7 @@ def lost(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def from_file(lost: Path, tmp_path: Path) -> tuple[str, ...]:
-    return "--restore-from", shutil.copy(lost / "good.db", tmp_path), "--restore-start-revision", str(START)
+    return "--restore-from", str(shutil.copy(lost / "good.db", tmp_path)), "--restore-start-revision", str(START)
 
 
 @pytest.fixture
@@ -239,7 +239,7 @@ def test_members_that_differ_wait_until_they_agree(from_file: tuple[str, ...], l
         wait_log(first, "has --restore-start-revision '1000'")
         third.stop()
         third.set_flag(*from_file[2:])
-        third.set_flag("--restore-from", shutil.copy(lost / "bad.db", tmp_path))
+        third.set_flag("--restore-from", str(shutil.copy(lost / "bad.db", tmp_path)))
         third.start()
         wait_log(first, f"member {third} has rebuilt revision 3")
         assert not any(map(has_log, three.members))
@@ -258,7 +258,7 @@ def test_a_forgotten_flag_never_rewinds_or_splits(from_file: tuple[str, ...], tm
         cluster_id = state(three.members)[2]
 
         added = three.add_member()
-        assert state([added])[::2] == (b"later", cluster_id)
+        assert state(three.members)[::2] == (b"later", cluster_id)
         three.remove_member(added)
 
         wipe(first)
