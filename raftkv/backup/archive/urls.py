@@ -16,12 +16,15 @@ _S3 = re.compile(r"s3://([\w.-]+)((?:/(?!\.\.?(?:/|$))[\w.=+-]+)*)/?", re.ASCII)
 def open_bucket(url: str) -> Bucket:
     """Return the bucket at `file:///path` or `s3://bucket/prefix`, without accessing it. The path is taken literally.
 
+    >>> open_bucket("file:////mnt//backup/").url
+    'file:///mnt/backup'
+
     Raises:
         ArchiveError: the URL or an AWS_* variable is invalid, or the extra `s3` is not installed.
     """
     if url.startswith("file://") and url.isprintable() and os.path.isabs(path := url.removeprefix("file://")):
-        # Members compare their URLs, so a trailing slash must make no difference.
-        return DirectoryBucket(str(PurePath(path)))
+        # Members compare their URLs, so extra slashes must make no difference.
+        return DirectoryBucket(str(PurePath("/", path.lstrip("/"))))
     if found := _S3.fullmatch(url):
         return S3Bucket(found[1], found[2].removeprefix("/"))
     # Do not quote a URL that may hold credentials. A secret may contain slashes, so it cannot be cut out reliably.
