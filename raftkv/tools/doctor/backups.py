@@ -19,6 +19,7 @@ SKEW_SECONDS = 5
 WRONG_CLOCK_SECONDS = 300
 """Difference between the leader's clock and this machine's that is reported. It allows for a slow examination."""
 _AGE, _INFO, _PROBLEM = "raftkv_backup_age_seconds", "raftkv_backup_info", "raftkv_backup_problem"
+_OTHER_TIMELINES = {"unrelated", "second_writer"}
 _UNCHECKED = "raftkv_backup_unchecked_seconds"
 
 
@@ -58,6 +59,9 @@ def problems(facts: Facts) -> Iterator[Finding]:
         if members := [one for one in informed if one.name in names]:
             # Blame no member for the contents of the archive, which the leader only reports.
             blamed = any("{members}" in sentence for sentence in diagnosis.sentences.values())
+            if _OTHER_TIMELINES & diagnosis.sentences.keys():
+                # The listing cannot tell, because clusters with the same flags have the same ID.
+                sentences.append(f"This cluster's own timeline is {_setting(members[0].seen.after, 'timeline')}.")
             yield Finding(
                 "warning",
                 diagnosis.code,
@@ -211,7 +215,7 @@ def _command(template: str, metrics: MetricsPage) -> str:
         url=shlex.quote(_setting(metrics, "url")), recipients=recipients and f" --recipient {shlex.quote(recipients)}"
     )
     if template.startswith("raftctl backup verify"):
-        if metrics.total(_PROBLEM, kind="unrelated") or metrics.total(_PROBLEM, kind="second_writer"):
+        if any(metrics.total(_PROBLEM, kind=kind) for kind in _OTHER_TIMELINES):
             command += f" --timeline {shlex.quote(_setting(metrics, 'timeline'))}"
         if recipients:
             command += " --identity KEY_FILE"

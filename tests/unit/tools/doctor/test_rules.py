@@ -565,6 +565,7 @@ def test_each_problem_of_the_backup_is_a_warning_and_is_in_the_runbook(world: Wo
     (finding,) = world.findings()
     assert finding.severity == "warning"
     assert "log of m2" in finding.evidence[-1]
+    assert ("own timeline is t." in finding.evidence[0]) == (kind in (Problem.UNRELATED, Problem.SECOND_WRITER))
     assert f"`{kind}`" in (ROOT / "docs/guides/runbook.md").read_text()
     world.isolate(2)
     assert world.found() == ["warning isolated m2"]
