@@ -97,6 +97,8 @@ def init_archive(url: str, *, recipients: tuple[str, ...], force: bool) -> None:
         printer.table((), (), {"url": bucket.url, "recipients": encoder.recipients, "changed": changed})
     elif changed:
         print(f"Initialized the archive {bucket.url}: new objects are {encryption}")
+        if force:
+            print("Running members notice that within 15 s. Restart each with the matching --backup-recipient.")
     else:
         print(f"The archive {bucket.url} already exists, and is {encryption}")
 
@@ -250,7 +252,7 @@ def _restore_command(path: str, done: "Exported") -> str:
     "--timeline", "named", multiple=True, metavar="ID", help="Timeline to delete; repeatable.  [default: superseded]"
 )
 @switch("--dry-run", help="Check and print what would be deleted, and change nothing.")
-@switch("--force", help="Delete a named timeline even if no other one can be restored.")
+@switch("--force", help="Delete a named timeline even if no other one has keys that can be restored.")
 def prune_archive(url: str, *, named: tuple[str, ...], dry_run: bool, force: bool) -> None:
     """Delete old timelines, which no retention covers.
 

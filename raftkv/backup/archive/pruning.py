@@ -76,10 +76,12 @@ class Pruning:
             raise ArchiveError(
                 f"{url} has no timeline {' or '.join(chosen)}: `raftctl backup list` shows those that it has"
             )
-        if not self._force and any(one.base_backups for one in deleted) and not any(map(self._is_restorable, kept)):
+        # A cluster that has restarted on an empty volume has a restorable timeline too, which replaces no data.
+        left = [one for one in kept if one.keys] if any(one.keys for one in deleted) else kept
+        if not self._force and any(one.base_backups for one in deleted) and not any(map(self._is_restorable, left)):
             raise ArchiveError(
                 f"nothing could be restored from {url} without timeline {' and '.join(one.id for one in deleted)}: "
-                "wait until another timeline has an intact base backup, or delete the last backup with --force"
+                "wait until another timeline has keys and an intact base backup, or delete the last backup with --force"
             )
         seconds = max((_watch_seconds(one, successors[one.id], manifests) for one in deleted), default=0.0)
         return PrunePlan(deleted, kept, catalog, manifests, seconds)

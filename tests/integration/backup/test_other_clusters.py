@@ -22,7 +22,7 @@ from tests.integration.backup.operating import (
 )
 from tests.integration.cluster.archives import put, wait_archived
 from tests.support.processes import Cluster, cluster
-from tests.support.remedies import quoted, run
+from tests.support.remedies import attempt, quoted, run
 
 
 def test_a_restart_on_an_empty_volume_is_not_taken_for_the_cluster(bucket: Bucket, tmp_path: Path) -> None:
@@ -35,7 +35,9 @@ def test_a_restart_on_an_empty_volume_is_not_taken_for_the_cluster(bucket: Bucke
         running.start()
         empty = wait_archived(bucket, 1, other_than=lost).timeline
 
-        assert "restore it with --restore-from" in reported(member, Problem.UNRELATED, lost)
+        line = reported(member, Problem.UNRELATED, lost)
+        assert "restore it with --restore-from" in line
+        assert "delete the last backup with --force" in attempt(running, quoted(line, "raftctl backup prune")).stderr
         with pytest.raises(ExportRefused, match="unrelated timelines") as refused:
             export(bucket)
         choices = re.findall(r"--timeline (\w+) \(cluster \w+ of m0; (\d+) keys", str(refused.value))
