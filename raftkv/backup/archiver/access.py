@@ -106,7 +106,12 @@ class ArchiveAccess:
         if self._is_elsewhere(marker):
             self._decide(self._other_url(marker), exists=False)
             return
-        refusal, exists = await context.for_uploads(partial(self._read_label, marker))
+        try:
+            refusal, exists = await context.for_uploads(partial(self._read_label, marker))
+        except ArchiveError:
+            # Writes may still succeed, but the recipients may have changed meanwhile.
+            self._granted = False
+            raise
         self._decide(refusal or (None if exists else self._founding), exists=exists)
         if probe and self._granted:
             # A leader that misses its own uploads needs no advice: it takes a base backup.

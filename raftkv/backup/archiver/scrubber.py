@@ -85,6 +85,8 @@ class ArchiveScrubber:
             blocks = checked_blocks(name, bucket.get(name))
             timeline.damaged.discard(name)
         except ObjectMissing:
+            # The listing is probably stale. If later ones still show the object, it counts as unreadable.
+            self._failed_reads[name] += 1
             return None
         except Damaged as error:
             if name not in timeline.damaged:

@@ -128,3 +128,15 @@ async def test_a_follower_proves_its_access_within_the_check_interval(tmp_path: 
         await asyncio.sleep(15)
         assert not status.problems
         proving.cancel()
+
+
+@in_virtual_time
+async def test_nothing_is_uploaded_while_the_label_cannot_be_read(tmp_path: Path) -> None:
+    async with World(tmp_path, access_seconds=1) as world:
+        world.bucket.fail("get", on=LABEL)
+        await asyncio.sleep(2)
+        await world.write(1, pause=2)
+        assert world.timeline.end.revision < world.store.revision
+        world.bucket.fail()
+        await asyncio.sleep(6)
+        world.check_restores()

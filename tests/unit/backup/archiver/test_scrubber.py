@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.backup.archive.errors import ObjectMissing
 from raftkv.backup.archive.names import DAMAGED, LABEL, MICROSECONDS
 from raftkv.backup.archiver import Problem
 from tests.support.replica.alone import in_virtual_time
@@ -109,4 +110,19 @@ async def test_storage_that_damages_everything_gets_ever_fewer_base_backups(tmp_
         assert world.archiver.age_seconds > 0
         world.bucket.fail()
         await asyncio.sleep(40)
+        world.check_restores()
+
+
+@in_virtual_time
+async def test_a_base_backup_that_is_listed_but_never_found_is_replaced(tmp_path: Path) -> None:
+    async with World(tmp_path, **FAST) as world:
+        lost = world.timeline.base_backups[0].names
+
+        def fault(operation: str, name: str) -> None:
+            if operation == "get" and name in lost:
+                raise ObjectMissing(name)
+
+        world.bucket.fault = fault
+        await asyncio.sleep(23)
+        assert world.status.base_backups == 2
         world.check_restores()
