@@ -223,6 +223,8 @@ class Archiver:
         bucket, marker = self._context.bucket, self._source.marker
         if marker.timeline:
             if not await self._context.for_uploads(partial(bucket.list, *changes_from(marker.timeline, first))):
+                if marker.url != bucket.url:
+                    logger.warning("the backup moves from %s to this member's --backup-url %s", marker.url, bucket.url)
                 marker.term, marker.url = term, bucket.url
                 marker.lacks_until = self._backlog.start if self._backlog.start > marker.index else 0
                 return marker
