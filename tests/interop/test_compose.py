@@ -1,4 +1,4 @@
-"""docker-compose.yml and the image, with a Docker engine. Only the soak tests use the compiled image."""
+"""docker-compose.yml and the image, with a Docker engine. Only soak tests use the compiled image."""
 
 import re
 import shlex
@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
+from raftkv.testing import until
 from tests.support.compose import LONG_TIMEOUTS, Project, built_image, compiled, engine, project, run
 from tests.support.paths import ROOT
 
@@ -73,6 +74,18 @@ def test_three_members_keep_serving_without_their_leader(plain: dict[str, str]) 
         compose("up", "-d", "--no-build", "--force-recreate")
         compose.wait_healthy(*services)
         assert compose.raftctl("a", "get", "/registry/hello") == "/registry/hello\nagain\n"
+
+
+@pytest.mark.soak
+def test_three_members_verify_their_archive_and_are_restored_from_it(plain: dict[str, str]) -> None:
+    services, url = ("a", "b", "c"), "file:///backup"
+    with project(plain | {"RAFTKV_BACKUP_URL": url}) as compose:
+        compose.wait_healthy(*services)
+        compose.raftctl("a", "put", "/registry/hello", "world")
+        until(lambda: "-verified-" in compose.execute("a", "ls", "/backup"), "it is verified", seconds=300, pause=2)
+        compose.replace_members(*services, RAFTKV_RESTORE_FROM=url)
+        compose.wait_healthy(*services)
+        assert compose.raftctl("b", "get", "/registry/hello") == "/registry/hello\nworld\n"
 
 
 @pytest.mark.soak

@@ -162,6 +162,13 @@ class Project:
     def __call__(self, *arguments: str) -> str:
         return run(*self._command, *arguments, env=self._env)
 
+    def replace_members(self, *services: str, **variables: str) -> None:
+        """Delete the containers and the data of these services, and start the project with further variables."""
+        self("down", "-t", "10")
+        run("docker", "volume", "rm", *(f"{self._name}_{service}" for service in services), env=self._env)
+        self._env = self._env | variables
+        self("up", "-d", "--no-build")
+
     def _container(self, service: str) -> str:
         """Return the ID of a service's container. This asks Docker, because version 1 of Compose is slow to start."""
         labels = (f"project={self._name}", f"service={service}")
