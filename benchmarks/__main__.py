@@ -5,12 +5,13 @@ import shlex
 import signal
 import sys
 
-from benchmarks.commands import backup_cost, compare, distant_reads, failover, kubernetes, outage, run
+from benchmarks.commands import backup_cost, compare, distant_reads, failover, fleet, kubernetes, outage, run
 
 PROGRAM = "python -m benchmarks"
 COMMANDS = {
     "run": run,
     "compare": compare,
+    "fleet": fleet,
     "failover": failover,
     "outage": outage,
     "distant-reads": distant_reads,

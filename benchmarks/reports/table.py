@@ -64,7 +64,7 @@ def _failed(reason: str) -> str:
 
 def _figure(cell: Cell, kind: str) -> str:
     unit = "/s" if cell.unit == "/s" else f" {cell.unit}"
-    return f"{_number(cell.median(kind))}{unit}{_remarks(cell, kind)}"
+    return f"{number(cell.median(kind))}{unit}{_remarks(cell, kind)}"
 
 
 def _others(cells: list[Cell]) -> str:
@@ -113,8 +113,9 @@ def _remarks(cell: Cell, kind: str) -> str:
 
 
 def _medians(series: Iterable[list[float]]) -> str:
-    return " / ".join(_number(statistics.median(values)) for values in series if values)
+    return " / ".join(number(statistics.median(values)) for values in series if values)
 
 
-def _number(value: float) -> str:
+def number(value: float) -> str:
+    """Return a figure with about three significant digits."""
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"

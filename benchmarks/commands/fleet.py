@@ -1,0 +1,123 @@
+"""Measure what thousands of clients cost, each with a connection, a lease and a watch.
+
+Without options, this prints the table of the targets. Each mode has its own size and steps, which options override:
+  tls        3,000 agents with client certificates: join, rest, fanout, list
+  json       500 agents of the JSON gateway: join, fanout, list
+  passwords  150 agents with one password: join, restart
+"""
+
+import argparse
+import dataclasses
+import shlex
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from benchmarks.argument_types import count, counts, some_of
+from benchmarks.reports import fleet as reports
+from benchmarks.runner.fleet import Plan, Run, measure, modes
+from benchmarks.servers.contenders import ETCD, FORMS, missing, versions
+from tests.support.load import go_client
+from tests.support.load.fleet import SOURCES, STEPS
+from tests.support.load.machine import describe
+from tests.support.paths import ROOT
+
+EXAMPLES = (
+    "--json build/fleet.json",
+    "--sweep benchmarks/images/fleet.svg",
+    "--servers plain --modes tls --agents 500 --steps list --profile build/profiles",
+    "--modes tls --members 3 --steps reconnect,rolling",
+)
+SERVERS = {ETCD.name: ETCD, **FORMS}
+SWEEP: dict[str, Any] = {
+    "modes": ("tls",),
+    "agents": (100, 300, 1000, 3000, 10_000),
+    "steps": ("rest", "fanout"),
+    "rate": 1,
+    "rest_seconds": 10.0,
+}
+"""The defaults of a sweep. At a higher rate, the largest fleet would saturate two cores."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of this command."""
+    add = parser.add_argument
+    add("--servers", type=some_of(list(SERVERS)), default="etcd,compiled", help="etcd, compiled, plain (etcd,compiled)")
+    add("--modes", type=some_of(("tls", "json", "passwords")), help="tls, json, passwords (all)")
+    add("--steps", type=some_of(STEPS), help=f"the steps after join, in order: {', '.join(STEPS[1:])}")
+    add("--agents", type=counts, help="number of agents, or several such as 100,1000")
+    add("--members", type=count, help="members of the cluster (1)")
+    add("--no-tls", dest="tls", action="store_false", default=None, help="connect without TLS")
+    add("--ttl", type=count, help="TTL of the leases in seconds (30; 60 with passwords)")
+    add("--rate", type=count, help="updates a second during fanout (10)")
+    add("--seconds", type=float, help="duration of fanout (10)")
+    add("--rest-seconds", type=float, help="duration of rest (20)")
+    add("--flags", type=shlex.split, default=[], help="further flags of the members, such as --flags='--bcrypt-cost 8'")
+    add("--sweep", type=Path, metavar="SVG", help="plot 100 to 10,000 agents with TLS, at one update a second")
+    add("--profile", type=Path, metavar="DIRECTORY", help="keep a `perf record` of the members for each step")
+    add("--json", type=Path, default=ROOT / "build" / "fleet.json", help="file for all results (build/fleet.json)")
+
+
+def plans(options: argparse.Namespace) -> list[Plan]:
+    """Return the standard plans, changed by the options.
+
+    Raises:
+        ValueError: the options contradict each other, or exceed the limit on open files.
+    """
+    given = (SWEEP if options.sweep else {}) | {
+        name: value for name, value in vars(options).items() if value is not None
+    }
+    settings = {
+        name: given[name] for name in ("members", "tls", "ttl", "rate", "seconds", "rest_seconds") if name in given
+    }
+    standard, found = modes(), []
+    for plan in (standard[mode] for mode in given.get("modes", standard)):
+        steps = ("join", *(step for step in given.get("steps", plan.steps) if step != "join"))
+        if "logins" in steps and not plan.workload.passwords:
+            raise ValueError(f"the mode {plan.mode} has no logins: add --modes passwords")
+        sizes = given.get("agents", [plan.workload.agents])
+        found += [Plan(plan.mode, dataclasses.replace(plan.workload, agents=size, **settings), steps) for size in sizes]
+    if options.sweep and len(given["modes"]) > 1:
+        raise ValueError(f"--modes {','.join(given['modes'])}: a sweep plots one mode")
+    return found
+
+
+def main(options: argparse.Namespace) -> int:
+    """Run the command and return its exit status."""
+    contenders = [SERVERS[name] for name in options.servers]
+    try:
+        planned = plans(options)
+        absent = missing(contenders) or go_client.missing(SOURCES)
+    except ValueError as error:
+        absent = str(error)
+    if options.profile and not shutil.which("perf"):
+        absent = "not installed: perf (Debian: linux-perf)"
+    if absent:
+        print(absent, file=sys.stderr)
+        return 2
+    runs: list[Run] = []
+    with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as base:
+        machine = describe(Path(base), versions(contenders))
+        for plan in planned:
+            for contender in contenders:
+                runs.append(measure(plan, contender, Path(base), options.flags, options.profile))
+                reports.write_json(runs, options.json, machine, options.command_line)
+    print(f"`{options.command_line}`", "", *(f"- {name}: {value}" for name, value in machine.items()), sep="\n")
+    _report(runs, options.sweep)
+    return int(any(run.problems() for run in runs))
+
+
+def _report(runs: list[Run], plot: Path | None) -> None:
+    """Print a table, or one for each size if a mode has several, and the problems."""
+    sizes = dict.fromkeys(run.plan.workload.agents for run in runs if run.plan.mode == runs[0].plan.mode)
+    for size in sizes:
+        shown = [run for run in runs if len(sizes) == 1 or run.plan.workload.agents == size]
+        heading = ["", f"{size:,} agents:"] if len(sizes) > 1 else []
+        print(*heading, "", *reports.markdown(shown), sep="\n")
+    for run in runs:
+        for problem in run.problems():
+            print(f"\n{run.server}, {run.plan.mode}, {run.plan.workload.agents:,} agents: {problem}")
+    if plot:
+        reports.write_plot(runs, plot)
