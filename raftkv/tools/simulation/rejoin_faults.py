@@ -61,9 +61,18 @@ class RejoinFaults(LogFaults):
         rejoins, another member fails just before, or its old volume returns afterwards."""
         cluster, number = self._cluster, self._any(rng)
         machine = cluster.machines[number]
-        old = machine.disk
-        if not self._mount(machine, None):
+        old, process = machine.disk, machine.process
+        if process is None or not self._mount(machine, None):
             return number
+        member = process.identity.member_id
+
+        def return_old_volume() -> None:
+            if machine.process is None or machine.process.identity.member_id != member:
+                self._mount(machine, old)
+            elif _has_others_to_notice(machine.process):
+                # A member that had not taken part yet has kept its ID, so its old volume is now an older copy.
+                self._roll_back(machine, old, rng, seconds)
+
         kept = rng.choice(((), (), (machine.data_dir.store,), (machine.data_dir.store, machine.data_dir.wal)))
         for directory in kept:
             for path, image in old.synced_files(directory).items():
@@ -77,7 +86,7 @@ class RejoinFaults(LogFaults):
         elif chance < 0.5:
             self._later((1.2 + rng.random()) * self._election, self._cut, self._links(self._any(rng)), seconds * 2)
         elif chance < 0.7:
-            self._later(6 * self._election + seconds, self._mount, machine, old)
+            self._later(6 * self._election + seconds, return_old_volume)
         self._later(rng.choice((0.02, seconds)), cluster.start, number)
         return number
 
@@ -91,35 +100,40 @@ class RejoinFaults(LogFaults):
         """
         cluster, number = self._cluster, self._any(rng)
         machine, process = cluster.machines[number], cluster.process(number)
-        if process is None or len(process.replica.node.conf_state.voters) < 3 or machine.repairs or machine.unmounted:
+        if process is None or not _has_others_to_notice(process) or machine.repairs or machine.unmounted:
             return number
         if number in cluster.unsound():
             return number
         member, copy = process.identity.member_id, machine.disk.image(f"{machine.options.seed}/{machine.lives}/copy")
 
+        def roll_back() -> None:
+            if machine.process is not None and machine.process.identity.member_id == member:
+                self._roll_back(machine, copy, rng, seconds)
+
+        self._later(seconds, roll_back)
+        return number
+
+    def _roll_back(self, machine: Machine, copy: FaultyDisk, rng: random.Random, seconds: float) -> None:
+        """Restart a running member with an older copy of its volume, and end that after a little over `seconds`."""
+        assert machine.process is not None
+
         def restart() -> None:
             if machine.disk is copy:
-                cluster.kill(number, power=rng.random() < 0.5)
-                cluster.start(number)
+                self._cluster.kill(machine.number, power=rng.random() < 0.5)
+                self._cluster.start(machine.number)
 
         def end() -> None:
             if machine.disk is copy:
                 self._end_rollback(machine)
 
-        def roll_back() -> None:
-            if machine.process is None or machine.process.identity.member_id != member:
-                return
-            if self._mount(machine, copy, rolled_back=member):
-                if (chance := rng.random()) < 0.2:
-                    copy.cut_power(after=rng.randrange(6))
-                elif chance < 0.4:
-                    copy.fail(rng.choice(("create", "sync_directory")), errno.EIO)
-                for _ in range(rng.randrange(4)):
-                    self._later(3 * self._election * rng.random(), restart)
-                self._later(3 * self._election + seconds, end)
-
-        self._later(seconds, roll_back)
-        return number
+        if self._mount(machine, copy, rolled_back=machine.process.identity.member_id):
+            if (chance := rng.random()) < 0.2:
+                copy.cut_power(after=rng.randrange(6))
+            elif chance < 0.4:
+                copy.fail(rng.choice(("create", "sync_directory")), errno.EIO)
+            for _ in range(rng.randrange(4)):
+                self._later(3 * self._election * rng.random(), restart)
+            self._later(3 * self._election + seconds, end)
 
     def _end_rollback(self, machine: Machine) -> None:
         """Put the right volume back, unless the member has noticed its rollback and can replace itself."""
@@ -163,6 +177,11 @@ class RejoinFaults(LogFaults):
             self._later((1.3 + rng.random() / 2) * self._election, self._cut, self._links(leader), 2 * self._election)
         cluster.client_loop.run_in(start)
         return number
+
+
+def _has_others_to_notice(process: Process) -> bool:
+    """Return whether the other voters are a majority, and so can elect the leader that reveals a rollback."""
+    return len(process.replica.node.conf_state.voters) >= 3
 
 
 def _has_committed(leader: Process | None) -> bool:
