@@ -198,7 +198,6 @@ class Launcher:
 
     async def _first_start(self, known_peers: KnownPeers, also_check: AlsoCheck) -> OpenData:
         initial_members: Sequence[rpc_pb2.Member]
-        voters: Sequence[rpc_pb2.Member]
         members: Sequence[rpc_pb2.Member] = ()
         host = self._host
         config = await with_listed_urls(self._config, host.look_up)
@@ -208,24 +207,24 @@ class Launcher:
             config, known = await join.ask_members(config, call, host.look_up)
             self._identity = join.joined_identity(config, known)
             initial_members, members = known.initial_members, join.all_members(known)
-            voters = [one for one in members if not one.isLearner]
         else:
             self._identity, initial_members = first_members(config)
-            voters = initial_members
         await self._peers.serve(self.identity, known_peers)
         rejoiner = Rejoiner(config, call, lambda: self._peers.announced)
 
+        def known_voters() -> Sequence[rpc_pb2.Member]:
+            return self._with_announced_urls([one for one in members or initial_members if not one.isLearner])
+
         async def current_voters() -> Sequence[rpc_pb2.Member]:
             nonlocal members
-            newer = await rejoiner.leaders_members(self.identity)
+            newer = await rejoiner.leaders_members(self.identity) if joins else None
             listed = () if newer is None else newer.members
             if own := next((one for one in listed if self.identity.member_id == one.ID), None):
                 join.check_never_started(config, own)
                 members = listed
-            return [one for one in members if not one.isLearner]
+            return known_voters()
 
-        refresh = current_voters if joins else None
-        await rejoin_check.check_rejoin(config, self.identity, voters, call, also_check, refresh)
+        await rejoin_check.check_rejoin(config, self.identity, known_voters(), call, also_check, current_voters)
 
         def create() -> OpenData:
             store = self._open_store_without_log()
@@ -242,6 +241,17 @@ class Launcher:
             return _tidied(OpenData(wal, None, store, Membership(store), known_peers))
 
         return await host.blocking(create)
+
+    def _with_announced_urls(self, members: Sequence[rpc_pb2.Member]) -> list[rpc_pb2.Member]:
+        """Return members with their listed URLs, followed by the newer ones that they have announced.
+
+        The election may be waiting for this member, in which case no leader can tell it that the others have moved.
+        """
+        moved = self._peers.moved({one.ID: one.peerURLs for one in members})
+        return [
+            rpc_pb2.Member(ID=one.ID, peerURLs=dict.fromkeys([*one.peerURLs, *moved.get(one.ID, ())]))
+            for one in members
+        ]
 
     def _later_start(self, known_peers: KnownPeers, *, force: bool) -> OpenData:
         config, data_dir, disk = self._config, self._data_dir, self._host.disk

@@ -1,11 +1,12 @@
 """What a member serves to the other members: with a replica, before it has one, and without an ID."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from raftkv import errors
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import NodeId
 from raftkv.replica.integrity.vote_exchange import PEER_VOTE
 from raftkv.replica.replica import Replica
 from raftkv.replica.requests.member_changes import PEER_MEMBERS
@@ -22,7 +23,8 @@ from raftkv.transport.grpc.framing import decode
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.peer import MESSAGES, SNAPSHOT, PeerAuthenticator
 from raftkv.transport.peer import snapshot as peer_snapshot
-from raftkv.transport.peer.authentication import announcement, claimed_cluster
+from raftkv.transport.peer.addresses import AddressBook, Announcement
+from raftkv.transport.peer.authentication import announcement, claimed_cluster, claimed_sender
 
 PEER_MESSAGE_BYTES = 512 << 20
 """Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
@@ -33,8 +35,8 @@ PEER_INFLIGHT_BYTES = 64 << 20
 """Maximum bytes buffered for incomplete requests on the peer port."""
 PEER_STREAMS = 4096
 """Maximum number of incomplete requests on the peer port; the streams of members do not count."""
-MAX_ANNOUNCED_URLS = 64
-"""Number of URLs after which a member without data ignores those of further callers."""
+MAX_ANNOUNCEMENTS = 64
+"""Number of callers' announcements that are remembered. The one that was repeated longest ago is dropped first."""
 
 
 class PeerPort:
@@ -46,8 +48,20 @@ class PeerPort:
         self._replica: Replica | None = None
         self._network: Network | None = None
         self._record: Remember | None = None
-        self.announced: set[str] = set()
-        """Peer URLs that other members have announced while this one had no replica."""
+        self._announcements: dict[tuple[NodeId, Announcement], None] = {}
+        """Callers and their URLs, in the order of their last streams."""
+
+    @property
+    def announced(self) -> set[str]:
+        """The peer URLs that callers have announced, including callers whose streams were refused.
+
+        They are hints about where to look for the cluster. If all other members have moved, there is no other trace.
+        """
+        return {url for _, announced in self._announcements for url in announced.urls}
+
+    def moved(self, listed: Mapping[NodeId, Sequence[str]]) -> dict[NodeId, tuple[str, ...]]:
+        """Return the URLs of the callers that have announced other ones than those `listed`, by member."""
+        return AddressBook(listed).moved(self._announcements)
 
     def attach(self, replica: Replica, network: Network, record: Remember) -> None:
         """Pass the calls of other members to a replica from now on.
@@ -75,7 +89,7 @@ class PeerPort:
             rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, known_peers)),
             PEER_MEMBERS: Method.unary(partial(self._answer_members, identity)),
             REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
-            MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
+            MESSAGES: Method.client_stream(partial(self._receive, cluster_id), PEER_MESSAGE_BYTES, limited=False),
             PEER_VOTE: Method.client_stream(self._exchange_votes, PEER_MESSAGE_BYTES, limited=False),
             SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
             **peer_methods(cluster_id, member_id, lambda: self._replica.api if self._replica else None),
@@ -107,16 +121,21 @@ class PeerPort:
         await self._listeners.serve(Multiplexer(App(methods, load=load, urgent=methods), pages), load)
 
     def _note_urls(self, context: Context) -> None:
-        if len(self.announced) < MAX_ANNOUNCED_URLS:
-            self.announced.update(announcement(context).urls)
+        caller = claimed_sender(context), announcement(context)
+        self._announcements.pop(caller, None)
+        self._announcements[caller] = None
+        if len(self._announcements) > MAX_ANNOUNCEMENTS:
+            del self._announcements[next(iter(self._announcements))]
 
     def _started(self) -> tuple[Replica, Network]:
         if self._replica is None or self._network is None:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not started yet")
         return self._replica, self._network
 
-    async def _receive(self, batches: Requests, context: Context) -> bytes:
-        if self._replica is None:
+    async def _receive(self, cluster_id: int, batches: Requests, context: Context) -> bytes:
+        # A replica refuses a stream that is meant for its successor, but needs the caller's URLs to find out that it
+        # has been replaced.
+        if self._replica is None or claimed_cluster(context) == cluster_id:
             self._note_urls(context)
         return await self._started()[1].receive(batches, context)
 

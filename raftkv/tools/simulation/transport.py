@@ -203,7 +203,7 @@ class SimulatedTransport:
     async def receive(self, batches: Requests, context: Context) -> bytes:
         """End an incoming message stream at once.
 
-        Simulated messages are delivered one by one. Streams only announce URLs to a process without a replica.
+        Simulated messages are delivered one by one. Streams only announce URLs to a process that refuses them.
         """
         return b""
 
@@ -242,15 +242,14 @@ class SimulatedTransport:
 
     def _connected(self, target: int, peer: NodeId) -> None:
         other = self._peers.transport(target)
-        if self._peers.without_replica(target):
-            self._loop.run_in(self._run, partial(self._announce, target, peer))
         if other is None or other._identity.member_id != peer:
-            return
-        if other._replica.state.membership.is_removed(self._identity.member_id):
+            if other is not None or self._peers.without_replica(target):
+                self._loop.run_in(self._run, partial(self._announce, target, peer))
+        elif other._replica.state.membership.is_removed(self._identity.member_id):
             self._refuse(target)
 
     async def _announce(self, target: int, peer: NodeId) -> None:
-        """Open a stream to a member without a replica, which refuses it but learns this member's URLs."""
+        """Open a stream to a process without a replica, or with another ID. It only learns this member's URLs."""
         identity = self._identity
         metadata = (
             *call_metadata(identity.cluster_id, identity.member_id, peer),

@@ -46,6 +46,11 @@ def claimed_cluster(context: Context) -> int:
     return _hexadecimal(context.metadata.get(CLUSTER_ID))
 
 
+def claimed_sender(context: Context) -> NodeId:
+    """Return the member ID in a caller's metadata; 0 if there is none."""
+    return _hexadecimal(context.metadata.get(FROM))
+
+
 class PeerAuthenticator:
     """Admits calls from members of the same cluster that are meant for this member."""
 

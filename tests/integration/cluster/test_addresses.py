@@ -113,6 +113,40 @@ def test_a_moved_member_gets_a_snapshot_although_no_survivor_knows_that_the_move
         assert "continues from a snapshot" in moved.log()
 
 
+def move_and_restart(*members: Process) -> None:
+    for member in members:
+        move(member, member)
+        member.start()
+        assert_serve(member)
+
+
+def test_an_initial_member_starts_for_the_first_time_after_the_others_have_moved(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3, *FAST) as running:
+        *early, late = running.members
+        for member in early:
+            member.start()
+        assert_serve(*early)
+        move_and_restart(*early)
+        late.start()
+        assert_serve(late)
+
+
+def test_a_replaced_member_finds_out_although_the_others_have_moved(tmp_path: Path) -> None:
+    """Its own addresses reach nobody, and the others call it only under the ID of its successor."""
+    with cluster(tmp_path, 3, *FAST, "--auto-rejoin") as running:
+        replaced, *others = running.members
+        replaced.kill()
+        old = Path(shutil.move(replaced.data, tmp_path / "old"))
+        replaced.start()
+        assert_serve(replaced)
+        replaced.kill()
+        move_and_restart(*others)
+        shutil.rmtree(replaced.data)
+        old.rename(replaced.data)
+        replaced.start()
+        assert_serve(replaced)
+
+
 def test_a_forwarded_change_goes_to_the_url_at_which_the_leader_responds(three: Cluster) -> None:
     leader = three.leader()
     follower = next(member for member in three.members if member is not leader)
