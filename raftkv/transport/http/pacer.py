@@ -1,0 +1,61 @@
+"""Spreads work that thousands of clients cause at the same moment over many event-loop iterations."""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+MIN_SLICE_SECONDS: Final = 0.004
+MAX_SLICE_SECONDS: Final = 0.02
+"""Bounds of the time that a pacer's jobs may use in one iteration."""
+SHARE: Final = 1 / 3
+"""Fraction of the previous iteration that the jobs may use, within these bounds (docs/decisions/0017)."""
+STREAM_SECONDS: Final = 0.00025
+"""Estimated cost of starting or ending a streaming call. It cannot be measured, because the call's tasks run later."""
+
+Job = Callable[[], float]
+"""Does some work and returns its cost in seconds."""
+
+
+class Pacer:
+    """Runs jobs in order, for a limited time in each iteration. Work that does not use the pacer overtakes them."""
+
+    def __init__(self) -> None:
+        self._jobs: deque[Job] = deque()
+        self._left = MIN_SLICE_SECONDS
+        self._used = False
+        """Whether anything was spent of the current slice."""
+        self._began: float | None = None
+        """Time at which the current slice began; None while the pacer is idle, and no renewal is scheduled."""
+
+    def has_room(self) -> bool:
+        """Return whether a job would run immediately."""
+        return self._left > 0 and not self._jobs
+
+    def run(self, job: Job) -> None:
+        """Run a job now if there is room, and otherwise in a later iteration."""
+        if self.has_room():
+            self.spend(job())
+        else:
+            self._jobs.append(job)
+
+    def spend(self, seconds: float) -> None:
+        """Count work that the caller has done itself."""
+        self._left -= seconds
+        self._used = True
+        if self._began is None:
+            self._began = time.perf_counter()
+            asyncio.get_running_loop().call_soon(self._renew)
+
+    def _renew(self) -> None:
+        began, now = self._began, time.perf_counter()
+        if began is None or not (self._used or self._jobs):
+            self._began, self._left = None, MIN_SLICE_SECONDS
+            return
+        self._began, self._used = now, False
+        self._left = min(max((now - began) * SHARE, MIN_SLICE_SECONDS), MAX_SLICE_SECONDS)
+        # Schedule first, so that a job that raises an exception does not strand the others.
+        asyncio.get_running_loop().call_soon(self._renew)
+        while self._jobs and self._left > 0:
+            self.spend(self._jobs.popleft()())

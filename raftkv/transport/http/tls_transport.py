@@ -1,0 +1,184 @@
+"""The TLS layer of an accepted connection, between the socket's transport and HTTP.
+
+The event loops have their own, but it runs a handshake as soon as its data arrives, and keeps buffers of several
+hundred KiB for each connection. docs/explanations/transport.md has the measurements.
+"""
+
+import asyncio
+import contextlib
+import logging
+import ssl
+from typing import Any, Final
+
+from raftkv.transport.http.limits import LingeringClose
+
+logger = logging.getLogger(__name__)
+
+RECORD_BYTES: Final = 16 << 10
+"""Maximum plaintext of a TLS record (RFC 8446, section 5.1)."""
+SMALL_RECORD_BYTES: Final = 4 << 10
+SMALL_RECORDS_UNTIL_BYTES: Final = 128 << 10
+"""Bytes that a connection sends in small records, as in Go. OpenSSL's output buffer never shrinks, so a client that
+reads one list and then only events would otherwise keep the memory of a full record."""
+
+
+class TlsTransport(asyncio.Protocol):
+    """The protocol of a socket's transport, and the transport of the protocol above it.
+
+    It has the methods of `asyncio.Transport` that this package uses. All that arrives is decrypted and passed on at
+    once, and all that is written is encrypted at once, so buffering and flow control are those of the socket.
+    """
+
+    def __init__(self, socket: asyncio.Transport, context: ssl.SSLContext) -> None:
+        """Prepare the server's side of a handshake. Call `handshake` until it is complete, and then `start`."""
+        self._socket = socket
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._protocol: asyncio.Protocol | None = None
+        self._small_bytes_left = SMALL_RECORDS_UNTIL_BYTES
+        self._closing = False
+        self._lingering_close: LingeringClose | None = None
+
+    def handshake(self, data: bytes) -> bool:
+        """Continue the handshake with received data, and return whether it is complete.
+
+        Raises:
+            ssl.SSLError: the handshake has failed. The alert for the client is written.
+        """
+        self._incoming.write(data)
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        finally:
+            self._flush()
+        return True
+
+    def start(self, protocol: asyncio.Protocol) -> None:
+        """Take over the socket, and give `protocol` the data that arrived with the end of the handshake."""
+        self._protocol = protocol
+        self._socket.set_protocol(self)
+        transport: Any = self
+        protocol.connection_made(transport)
+        self.data_received(b"")
+
+    def _flush(self) -> None:
+        if self._outgoing.pending:
+            self._socket.write(self._outgoing.read())
+
+    # Called by the socket's transport
+
+    def data_received(self, data: bytes) -> None:
+        """Decrypt the complete records, and pass them on together."""
+        if self._closing:
+            return
+        incoming = self._incoming
+        incoming.write(data)
+        records: list[bytes] = []
+        ended = False
+        try:
+            # OpenSSL takes one record at a time. Asking for another one in vain would cost an exception.
+            while incoming.pending and not ended:
+                record = self._tls.read(RECORD_BYTES)
+                records.append(record)
+                ended = not record
+        except ssl.SSLWantReadError:
+            self._flush()
+        except ssl.SSLError as error:
+            logger.debug("closing a TLS connection: %s", error)
+            self._flush()
+            self.abort()
+            return
+        plaintext = b"".join(records)
+        if plaintext and self._protocol is not None:
+            self._protocol.data_received(plaintext)
+        if ended:
+            self._send_close_notify()
+            self._socket.close()
+
+    def eof_received(self) -> None:
+        """Let the socket close: a client that closes its half has disconnected."""
+        self._closing = True
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._closing = True
+        if self._lingering_close is not None:
+            self._lingering_close.closed()
+        # The protocol refers to this transport, and the cycle would wait for the garbage collector.
+        protocol, self._protocol = self._protocol, None
+        if protocol is not None:
+            protocol.connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        if self._protocol is not None:
+            self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        if self._protocol is not None:
+            self._protocol.resume_writing()
+
+    # Called by the protocol
+
+    def write(self, data: bytes) -> None:
+        """Encrypt and send data. It is discarded if the connection is closing."""
+        if self._closing:
+            return
+        size, step = len(data), RECORD_BYTES
+        if self._small_bytes_left > 0:
+            self._small_bytes_left -= size
+            step = SMALL_RECORD_BYTES
+        if size <= step:
+            self._tls.write(data)
+            self._socket.write(self._outgoing.read())
+            return
+        view, encrypt, take = memoryview(data), self._tls.write, self._outgoing.read
+        records: list[bytes] = []
+        for start in range(0, size, step):
+            encrypt(view[start : start + step])
+            records.append(take())
+        self._socket.write(b"".join(records))
+
+    def close(self) -> None:
+        """Send close_notify after all that was written, and close the socket once the client has had time to read."""
+        if not self.is_closing():
+            self._send_close_notify()
+            self._lingering_close = LingeringClose(self._socket)
+
+    def _send_close_notify(self) -> None:
+        if not self._closing:
+            self._closing = True
+            # This raises an error unless the client's close_notify has arrived, which we do not need.
+            with contextlib.suppress(ssl.SSLError):
+                self._tls.unwrap()
+            self._flush()
+
+    def abort(self) -> None:
+        self._closing = True
+        self._socket.abort()
+
+    def is_closing(self) -> bool:
+        return self._closing or self._socket.is_closing()
+
+    def can_write_eof(self) -> bool:
+        return False
+
+    def set_protocol(self, protocol: asyncio.Protocol) -> None:
+        self._protocol = protocol
+
+    def get_extra_info(self, name: str) -> Any:
+        return self._tls if name == "ssl_object" else self._socket.get_extra_info(name)
+
+    def pause_reading(self) -> None:
+        if not self._closing:
+            self._socket.pause_reading()
+
+    def resume_reading(self) -> None:
+        if not self._closing:
+            self._socket.resume_reading()
+
+    def get_write_buffer_size(self) -> int:
+        return self._socket.get_write_buffer_size()
+
+    def set_write_buffer_limits(self, high: int) -> None:
+        self._socket.set_write_buffer_limits(high=high)
