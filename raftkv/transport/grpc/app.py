@@ -12,6 +12,7 @@ does. Most handlers finish before that, and a proposal cannot be withdrawn.
 import asyncio
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Deadlines, Disconnected, TaskCancelScope, deadline_of
@@ -49,6 +50,7 @@ from raftkv.transport.http.asgi import (
     respond,
 )
 from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.pacer import STREAM_SECONDS
 from raftkv.transport.http.stream import Stream
 
 _GRPC_TYPE = re.compile(rb"application/grpc(?![^+; ])", re.IGNORECASE)
@@ -99,7 +101,7 @@ class App:
         """
         self._stopping = True
         for cancel in tuple(self._streams):
-            cancel(_stopping())
+            self._load.stream_pacer.run(partial(_end_stream, cancel, _stopping))
 
     def end_streams(self, paths: Collection[str], error: Callable[[], StatusError]) -> None:
         """End the current calls of these streaming methods, except for those that came through the JSON gateway."""
@@ -111,7 +113,7 @@ class App:
     def _end_streams(self, methods: list[Method], error: Callable[[], StatusError]) -> None:
         for cancel, method in tuple(self._streams.items()):
             if method in methods:
-                cancel(error())
+                self._load.stream_pacer.run(partial(_end_stream, cancel, error))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":
@@ -368,6 +370,12 @@ def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:
         if messages:
             raise StatusError(Code.INTERNAL, "grpc: a unary call has one request message, but this one has several")
         messages.append(message)
+
+
+def _end_stream(cancel: TaskCancelScope, error: Callable[[], StatusError]) -> float:
+    """End a streaming call, as a job of a pacer."""
+    cancel(error())
+    return STREAM_SECONDS
 
 
 def _stopping() -> StatusError:

@@ -19,6 +19,7 @@ from raftkv.transport.http.drain import DrainPolicy
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.transport.http.limits import BATCH_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
+from raftkv.transport.http.pacer import STREAM_SECONDS
 from raftkv.transport.http.requests import SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
 from raftkv.transport.http.stream import Stream
 from raftkv.transport.http.unread_responses import UnreadResponses
@@ -36,6 +37,8 @@ unit, and one more per 64 bytes. The remaining data is processed later by the `F
 FIRST_READ_WORK = 16
 """Work units for the first data of a connection. They are fewer than `ITERATION_WORK`, because a flooding client could
 get a new budget by opening a new connection."""
+MAX_PACED_REQUESTS = 8
+"""Maximum streaming requests of a connection that wait for the pacer. More start at once, within the work budget."""
 GRPC_GO_BDP_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
 BDP_PING_SECONDS = 0.05
@@ -45,6 +48,14 @@ A client receives at most one window per iteration. grpc-go enlarges its window 
 than ever before. Without the delay, an idle member would set a record that a busy one cannot beat, and the window would
 stay too small under load.
 """
+BDP_SAMPLE_BYTES = 32 << 10
+"""Data that must be sent between two responses to BDP pings before `BDP_PING_SECONDS` begin.
+
+grpc-go follows every message with a ping, unless one is unanswered. That triples the system calls of a lease renewal or
+an event. The response is of no use until the client has received two thirds of its window, which has at least 64 KiB.
+"""
+IDLE_BDP_PING_SECONDS = 60.0
+"""Delay of the response to a BDP ping if less data is sent."""
 
 
 class Connection(Drainable):
@@ -101,6 +112,12 @@ class Connection(Drainable):
         """`_complete_reads` and `_block_stream` when the timer was started."""
         self._pings = PingLimiter(ping_seconds)
         self._bdp_timer: asyncio.TimerHandle | None = None
+        self._bdp_sample_start = 0
+        """Bytes of data that were sent before the last response to a BDP ping."""
+        self._bdp_sample_small = False
+        """Whether a BDP ping waits for `BDP_SAMPLE_BYTES`."""
+        self._paced = False
+        """Whether `new_requests` wait for the pacer."""
         self._header_reader = HeaderReader(connection_scope(transport, user))
         self._last_started = 0
         """Last stream that the application may have seen, for GOAWAY."""
@@ -137,8 +154,17 @@ class Connection(Drainable):
         """Let the transport close: a client that closes its half has disconnected."""
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.closed = self._lost = True
+        """Cancel the requests. If thousands of clients disconnect at once, that happens in a later iteration."""
+        self.closed = True
         self._received = b""
+        if self._streams:
+            self.load.stream_pacer.run(self._release)
+        else:
+            self._release()
+
+    def _release(self) -> float:
+        cost = STREAM_SECONDS * len(self._streams)
+        self._lost = True
         if self._lingering_close is not None:
             self._lingering_close.closed()
         for timer in (self._frame_timer, self._bdp_timer):
@@ -155,6 +181,7 @@ class Connection(Drainable):
         self._cancel_all()
         if not self._running:
             self._on_close(self)
+        return cost
 
     # Received frames
 
@@ -175,7 +202,8 @@ class Connection(Drainable):
             self._fail(error)
         drain = self._drain
         if drain is None:
-            self.start_requests()
+            if self.new_requests:
+                self._start_or_pace()
         else:
             drain.after_read(self._last_stream > 0, self._output_bytes)
         if drain is None or not drain.delays_output():
@@ -328,15 +356,29 @@ class Connection(Drainable):
 
     def _receive_ping(self, flags: int, payload: bytes) -> None:
         if not flags & frames.ACK:
-            if self._pings.too_many(self._loop.time(), (self._last_started, self._total_window - self._window)):
+            if self._pings.too_many(self._loop.time(), (self._last_started, self._sent_bytes())):
                 raise ProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
             if payload == GRPC_GO_BDP_PING and self._bdp_timer is None:
-                self._bdp_timer = self._loop.call_later(BDP_PING_SECONDS, self._answer_bdp_ping)
+                self._delay_bdp_ping()
             else:
                 self.write_frames(frames.frame(frames.PING, frames.ACK, 0, payload))
 
+    def _sent_bytes(self) -> int:
+        return self._total_window - self._window
+
+    def _delay_bdp_ping(self) -> None:
+        self._bdp_sample_small = self._sent_bytes() - self._bdp_sample_start < BDP_SAMPLE_BYTES
+        seconds = IDLE_BDP_PING_SECONDS if self._bdp_sample_small else BDP_PING_SECONDS
+        self._bdp_timer = self._loop.call_later(seconds, self._answer_bdp_ping)
+
+    def _output_written(self) -> None:
+        if self._bdp_sample_small and self._sent_bytes() - self._bdp_sample_start >= BDP_SAMPLE_BYTES:
+            assert self._bdp_timer is not None
+            self._bdp_timer.cancel()
+            self._delay_bdp_ping()
+
     def _answer_bdp_ping(self) -> None:
-        self._bdp_timer = None
+        self._bdp_timer, self._bdp_sample_small, self._bdp_sample_start = None, False, self._sent_bytes()
         self.write_frames(frames.frame(frames.PING, frames.ACK, 0, GRPC_GO_BDP_PING))
 
     def _receive_goaway(self, last_stream: int) -> None:
@@ -346,6 +388,30 @@ class Connection(Drainable):
             self._drain.end_grace_period()
 
     # Requests
+
+    def _start_or_pace(self) -> None:
+        """Start the new requests, unless all are streams and many other connections are opening streams as well.
+
+        After a member has failed, thousands of clients open their watches again at once. Unary calls, and messages on
+        open streams such as lease renewals, overtake them.
+        """
+        new = self.new_requests
+        if len(new) > MAX_PACED_REQUESTS or any(stream.request_ended for stream in new):
+            self.start_requests()
+        elif not self._paced:
+            self._paced = True
+            self.load.stream_pacer.run(self._start_paced)
+
+    def _start_paced(self) -> float:
+        self._paced = False
+        cost = STREAM_SECONDS * sum(not stream.closed for stream in self.new_requests)
+        if self.closed:
+            self.new_requests = []
+        elif self._drain is None:
+            self.start_requests()
+        else:
+            self._drain.after_read(True, self._output_bytes)
+        return cost
 
     def start_requests(self) -> None:
         """Run the application for new requests, except for those that the client has already reset."""

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from raftkv.system import resources, sockets
+from raftkv.transport.http.pacer import Pacer
 
 UNLIMITED = 1 << 62
 RESERVED_FILES = 128
@@ -131,6 +132,10 @@ class ServerLoad:
     refused_calls: int = 0
     refused_connections: int = 0
     scheduler: FairScheduler = field(default_factory=FairScheduler)
+    connection_pacer: Pacer = field(default_factory=Pacer)
+    """Paces accepts and TLS handshakes."""
+    stream_pacer: Pacer = field(default_factory=Pacer)
+    """Paces the start and the end of streaming calls."""
 
 
 @dataclass(slots=True)
@@ -208,6 +213,11 @@ def peer_closed(transport: asyncio.BaseTransport) -> bool:
     """
     connection = transport.get_extra_info("socket")
     return connection is not None and sockets.peer_has_closed(connection)
+
+
+def is_logged(count: int) -> bool:
+    """Return True for the 1st, 2nd, 3rd, 5th, 9th, … event, so that a flood of them does not flood the log."""
+    return not count & (count - 1)
 
 
 def connections_allowed() -> int:

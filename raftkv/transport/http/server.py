@@ -6,7 +6,6 @@ import errno
 import logging
 import os
 import socket
-import ssl
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias, cast
@@ -16,20 +15,23 @@ from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.http.connection import MAX_STREAMS, Connection
 from raftkv.transport.http.drain import DrainPolicy
 from raftkv.transport.http.frames import PREFACE
+from raftkv.transport.http.handshakes import Handshake, Handshakes
 from raftkv.transport.http.http1 import Http1
-from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.limits import ServerLoad, is_logged
 from raftkv.transport.http.requests import address_of
-from raftkv.transport.http.tls import CertificateRefused, ListenerTls, Tls, untrusted
+from raftkv.transport.http.tls import CertificateRefused, ListenerTls, Tls
 from raftkv.transport.http.websocket import WebSocket
 
 logger = logging.getLogger(__name__)
 
 FIRST_BYTES_SECONDS = 10.0
-"""Maximum duration of a TLS handshake, and then of the wait for the first bytes."""
-MAX_HANDSHAKES = 512
-"""Maximum concurrent handshakes of a listener; they need up to 130 MiB of buffers."""
+"""Maximum wait for each part of a client's TLS handshake, and then for its first bytes."""
+ACCEPT_SECONDS = 0.001
+"""Cost of an accept for the pacer. It includes the connection's first read, which follows in a later iteration."""
 RETRY_SECONDS = 1.0
 """Pause after a failed accept, usually for lack of file descriptors."""
+_FULL_SECONDS = 0.02
+"""Pause of accepts while incomplete handshakes leave no room."""
 _WRITE_BUFFER_BYTES = 256 << 10
 _DEAD_PEER_SECONDS = 60
 _BACKLOG = 65_535
@@ -44,10 +46,8 @@ them."""
 class HttpServer:
     """Serves an ASGI application on one address.
 
-    It accepts one connection per event-loop iteration; asyncio's own servers accept all pending ones, which delays all
-    other work. A TLS handshake needs buffers before the client has proved anything. When `MAX_HANDSHAKES` or the limit
-    on connections is reached, the oldest handshake is therefore dropped for the next one: a real client needs only two
-    round trips, so connections that merely occupy a slot are the oldest.
+    It accepts connections only as fast as their handshakes can run beside other work. The others wait in the kernel's
+    backlog. asyncio's own servers accept all pending ones, which delays everything else.
     """
 
     def __init__(
@@ -90,9 +90,12 @@ class HttpServer:
         self._started = self._stopping = False
         self._drain_policy: DrainPolicy | None = None
         self._retry: asyncio.TimerHandle | None = None
-        self._handshakes: dict[_NewConnection, asyncio.Task[None]] = {}
-        """Tasks of the connections that are being established, oldest first."""
-        self._dropped = self._untrusted = 0
+        self._handshakes: Handshakes | None = None
+        if self._tls is not None:
+            pacer = self.load.connection_pacer
+            self._handshakes = Handshakes(self._tls, pacer, self.address, lambda: FIRST_BYTES_SECONDS)
+        self._connecting: set[asyncio.Task[None]] = set()
+        """Tasks that create the transports of accepted sockets."""
         self._connections: set[ServerConnection] = set()
         self._no_connections = asyncio.Event()
 
@@ -154,69 +157,62 @@ class HttpServer:
     def _listen(self) -> None:
         asyncio.get_running_loop().add_reader(self._listener, self._accept)
 
+    def _pause(self, seconds: float) -> None:
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(self._listener)
+        self._retry = loop.call_later(seconds, self._listen)
+
     def _accept(self) -> None:
-        loop, load = asyncio.get_running_loop(), self.load
+        """Accept connections while the pacer has room. If more are waiting, the next iteration calls this again."""
+        load, handshakes = self.load, self._handshakes
+        if not load.connection_pacer.has_room():
+            return
+        # Make room only for the first connection, because it is not known whether another one is waiting.
+        if handshakes and not handshakes.make_room(self._at_limit()):
+            self._pause(_FULL_SECONDS)
+            return
+        while self._accept_one():
+            load.connection_pacer.spend(ACCEPT_SECONDS)
+            if self._at_limit() or not load.connection_pacer.has_room() or (handshakes and not handshakes.has_room()):
+                return
+
+    def _at_limit(self) -> bool:
+        return self.load.connections >= self.load.max_connections
+
+    def _accept_one(self) -> bool:
+        """Accept or refuse a connection. Return False if there was none."""
         try:
             accepted, _ = self._listener.accept()
         except (BlockingIOError, InterruptedError, ConnectionError):
-            return
+            return False
         except OSError as error:
             logger.error("cannot accept connections: %s; retrying in %.0f s", error, RETRY_SECONDS)
-            loop.remove_reader(self._listener)
-            self._retry = loop.call_later(RETRY_SECONDS, self._listen)
-            return
-        accepted.setblocking(False)
-        handshakes = len(self._handshakes)
-        if self._tls and handshakes and (handshakes >= MAX_HANDSHAKES or load.connections >= load.max_connections):
-            if _is_logged(self._dropped):
-                logger.warning("dropping the oldest of %d TLS handshakes for a new connection", handshakes)
-            self._dropped += 1
-            self._drop_oldest_handshake()
-        if load.connections >= load.max_connections:
-            if _is_logged(load.refused_connections):
-                logger.warning("refusing connections: the limit of %d is reached", load.max_connections)
-            load.refused_connections += 1
+            self._pause(RETRY_SECONDS)
+            return False
+        if self._at_limit():
+            if is_logged(self.load.refused_connections):
+                logger.warning("refusing connections: the limit of %d is reached", self.load.max_connections)
+            self.load.refused_connections += 1
             accepted.close()
-            return
+            return True
+        accepted.setblocking(False)
         connection = _NewConnection(self)
         self.add(connection)
-        self._handshakes[connection] = loop.create_task(self._connect(accepted, connection))
-
-    async def _connect(self, accepted: socket.socket, connection: "_NewConnection") -> None:
-        try:
-            await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: connection,
-                accepted,
-                ssl=self._tls.context if self._tls else None,
-                ssl_handshake_timeout=FIRST_BYTES_SECONDS if self._tls else None,
-            )
-        except ssl.SSLCertVerificationError as error:
-            if _is_logged(self._untrusted):
-                logger.warning("rejected the certificate of a connection at %s: %s", self.address, untrusted(error))
-            self._untrusted += 1
-        except OSError as error:
-            logger.debug("a new connection or its TLS handshake failed: %s", error)
-        finally:
-            if self._handshakes.pop(connection, None) is not None:
-                self.remove(connection)
-
-    def _drop_oldest_handshake(self) -> None:
-        oldest = next(iter(self._handshakes))
-        self._handshakes.pop(oldest).cancel()
-        self.remove(oldest)
+        protocol = connection if self._handshakes is None else Handshake(self._handshakes, connection)
+        task = asyncio.get_running_loop().create_task(_connect(accepted, protocol))
+        self._connecting.add(task)
+        task.add_done_callback(self._connecting.discard)
+        return True
 
     def _drop_new_connections(self) -> None:
-        while self._handshakes:
-            self._drop_oldest_handshake()
+        if self._handshakes is not None:
+            self._handshakes.drop_all()
         for connection in tuple(self._connections):
             if isinstance(connection, _NewConnection) or (isinstance(connection, Http1) and connection.awaits_request):
                 connection.abort()
 
-    def authenticate(self, connection: "_NewConnection", transport: asyncio.Transport) -> str | None:
+    def authenticate(self, transport: asyncio.Transport) -> str | None:
         """Return the user named by the client's certificate, or an empty string; None to reject the connection."""
-        if self._handshakes.pop(connection, None) is None:
-            # The connection was dropped just as its handshake finished.
-            return None
         if self._tls is None:
             return ""
         try:
@@ -261,9 +257,13 @@ class HttpServer:
             self._no_connections.set()
 
 
-def _is_logged(count: int) -> bool:
-    """Return True for the 1st, 2nd, 3rd, 5th, 9th, … event, so that a flood of them does not flood the log."""
-    return not count & (count - 1)
+async def _connect(accepted: socket.socket, protocol: asyncio.Protocol) -> None:
+    try:
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, accepted)
+    except OSError as error:
+        logger.debug("a new connection failed: %s", error)
+        accepted.close()
+        protocol.connection_lost(None)
 
 
 class _NewConnection(asyncio.Protocol):
@@ -280,7 +280,7 @@ class _NewConnection(asyncio.Protocol):
         """Authenticate the client, then wait for the first bytes."""
         # Not every event loop's transports inherit from asyncio's.
         self._transport = cast(asyncio.Transport, transport)
-        user = self._server.authenticate(self, self._transport)
+        user = self._server.authenticate(self._transport)
         if user is None:
             self._transport.abort()
             return
@@ -310,6 +310,8 @@ class _NewConnection(asyncio.Protocol):
     def abort(self) -> None:
         if self._transport is not None:
             self._transport.abort()
+            # uvloop does not report the loss of a transport that is aborted while the connection is being made.
+            self.connection_lost(None)
 
     def shutdown(self) -> None:
         """Keep waiting for the first bytes. The server then shuts down the protocol that they select."""

@@ -110,6 +110,8 @@ class Tls(_Versions):
         # Disable session tickets, because a resumed session would bypass the checks of the certificate.
         context.options |= ssl.OP_NO_TICKET
         context.num_tickets = 0
+        # As in Go. A second handshake would bypass these checks too, and the limits on handshakes.
+        context.options |= ssl.OP_NO_RENEGOTIATION
         if self.requires_certificate:
             if self.client_ca is None:
                 context.load_default_certs(ssl.Purpose.CLIENT_AUTH)
@@ -209,13 +211,11 @@ class ListenerTls:
         self._stamps = list(map(_stamp, self._files))
         self._failure: object = None
         """The stamps and the error of a failed reload, which is logged only once."""
-        self.context = self._current = tls.context()
-        """Context of the listener; each handshake switches to one with the current files."""
+        self._current = tls.context()
         self._revocations = None if tls.revoked is None else Revocations(tls.revoked)
-        # mypy's stubs only know the callback's type for sockets.
-        self.context.sni_callback = self._reload
 
-    def _reload(self, connection: Any, name: str | None, context: ssl.SSLContext) -> None:
+    def current_context(self) -> ssl.SSLContext:
+        """Return the context for a new handshake, after loading the files again if they have changed."""
         found = list(map(_stamp, self._files))
         if found != self._stamps:
             try:
@@ -229,7 +229,7 @@ class ListenerTls:
             else:
                 self._stamps, self._failure = found, None
                 logger.info("reloaded the TLS files %s", ", ".join(map(str, self._files)))
-        connection.context = self._current
+        return self._current
 
     def authenticate(self, connection: ssl.SSLObject) -> str:
         """Return the user named by the client's certificate, or an empty string. Call it after the handshake.

@@ -12,6 +12,8 @@ import pytest
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen
 from raftkv.transport.http.http2 import FRAMES_PER_WORK
 from raftkv.transport.http.limits import BATCH_WORK
+from raftkv.transport.http.pacer import MAX_SLICE_SECONDS
+from raftkv.transport.http.server import ACCEPT_SECONDS
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
 
@@ -141,7 +143,7 @@ def test_requests_of_a_disconnected_client_do_not_start(reset: bool) -> None:
     run(scenario)
 
 
-def test_one_connection_is_accepted_per_iteration() -> None:
+def test_few_connections_are_accepted_per_iteration() -> None:
     async def scenario() -> None:
         async with serving(App()) as server, contextlib.AsyncExitStack() as stack:
             before = 0
@@ -149,7 +151,7 @@ def test_one_connection_is_accepted_per_iteration() -> None:
             async with asyncio.timeout(WAIT_SECONDS):
                 while before < len(dials):
                     await run_iterations(1)
-                    assert server.load.connections <= before + 1
+                    assert server.load.connections <= before + MAX_SLICE_SECONDS / ACCEPT_SECONDS
                     before = server.load.connections
 
     run(scenario)

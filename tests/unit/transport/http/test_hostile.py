@@ -3,17 +3,20 @@
 import asyncio
 import contextlib
 import gc
+import itertools
 import os
+import select
 import socket
 import ssl
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from raftkv.transport.http import HttpServer, ServerLoad, Tls, frames, listen
+from raftkv.transport.http import HttpServer, ServerLoad, Tls, frames, handshakes, listen
 from raftkv.transport.http import server as module
 from tests.support.certificates import Authority, trusting
 from tests.support.paths import ROOT
@@ -163,17 +166,19 @@ def test_ghsa_6vch_q96h_7gc3_a_thousand_incomplete_handshakes_delay_no_other(
 ) -> None:
     """They never time out here, so a request that waited for them would not complete. Memory use is limited."""
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
+    monkeypatch.setattr(handshakes, "SILENT_SECONDS", 3600.0)
+    monkeypatch.setattr(handshakes, "MAX_HANDSHAKES", 20)
 
     async def scenario() -> None:
         context = secure(tls)
         async with serving(App(), tls) as server:
             assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
             async with contextlib.AsyncExitStack() as stack:
-                with bounded(200):
+                with bounded(20):
                     await half_open(server, stack, 1000)
                     for _ in range(5):
                         assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
-                assert server.load.connections >= module.MAX_HANDSHAKES - 5
+                assert server.load.connections >= 1000
             await counted(server.load, 0)
             assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
 
@@ -195,9 +200,10 @@ async def counted(load: ServerLoad, connections: int) -> None:
 def test_the_number_of_handshakes_is_limited(
     tls: Tls, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The oldest handshake is dropped, so an attacker that occupies all slots cannot keep others out."""
+    """The longest silent handshake is dropped, so an attacker that occupies all places cannot keep others out."""
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
-    monkeypatch.setattr(module, "MAX_HANDSHAKES", 20)
+    monkeypatch.setattr(handshakes, "MAX_INCOMPLETE", 20)
+    monkeypatch.setattr(handshakes, "SILENT_SECONDS", 0.1)
 
     async def scenario() -> None:
         context = secure(tls)
@@ -224,12 +230,74 @@ def test_the_number_of_handshakes_is_limited(
         assert server.load.connections == 0
 
     run(scenario)
-    told = [record for record in caplog.records if "dropping the oldest" in record.message]
+    told = [record for record in caplog.records if "dropping a silent" in record.message]
     assert len(told) == 5, "of 11, the 1st, 2nd, 3rd, 5th and 9th are logged"
 
 
-def test_handshakes_count_as_connections(tls: Tls) -> None:
+def client_hello(context: ssl.SSLContext) -> bytes:
+    outgoing = ssl.MemoryBIO()
+    with contextlib.suppress(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
+    return outgoing.read()
+
+
+def test_clients_that_fall_silent_in_their_slots_cannot_keep_others_out(
+    tls: Tls, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
+    monkeypatch.setattr(handshakes, "MAX_HANDSHAKES", 5)
+    monkeypatch.setattr(handshakes, "SILENT_SECONDS", 0.1)
+
+    async def scenario() -> None:
+        context = secure(tls)
+        async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
+            for _ in range(15):
+                await send_all(await stack.enter_async_context(connect(server)), client_hello(context))
+            await counted(server.load, 5)
+            assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("limit", ["MAX_HANDSHAKES", "MAX_INCOMPLETE"])
+def test_real_clients_wait_and_never_displace_each_other(tls: Tls, monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+    monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
+    monkeypatch.setattr(handshakes, "SILENT_SECONDS", 3600.0)
+    monkeypatch.setattr(handshakes, limit, 2)
+
+    async def scenario() -> None:
+        context = secure(tls)
+        async with serving(App(), tls) as server:
+            for answer in await asyncio.gather(*[ask_securely(server, context) for _ in range(50)]):
+                assert answer.endswith(b"ok\r\n0\r\n\r\n")
+
+    run(scenario)
+
+
+def test_handshakes_that_arrive_together_are_spread_over_iterations(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
+    # Every step uses up a slice, on any machine.
+    monkeypatch.setattr(handshakes, "time", SimpleNamespace(perf_counter=itertools.count().__next__))
+
+    async def scenario() -> None:
+        hello = client_hello(secure(tls))
+        async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
+            dials = [await stack.enter_async_context(connect(server)) for _ in range(30)]
+            await counted(server.load, len(dials))
+            for dial in dials:
+                dial.send(hello)
+            answered = 0
+            while answered < len(dials):
+                await asyncio.sleep(0)
+                before, answered = answered, len(select.select(dials, [], [], 0)[0])
+                assert answered - before <= 3
+
+    run(scenario)
+
+
+def test_handshakes_count_as_connections(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise, they would use up the file descriptors that the member needs itself."""
+    monkeypatch.setattr(handshakes, "SILENT_SECONDS", 0.1)
 
     async def scenario() -> None:
         context, load = secure(tls), ServerLoad(max_connections=3)

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.asgi import Receive, Scope, Send
-from raftkv.transport.http.connection import BDP_PING_SECONDS, GRPC_GO_BDP_PING
+from raftkv.transport.http.connection import BDP_PING_SECONDS, BDP_SAMPLE_BYTES, GRPC_GO_BDP_PING, IDLE_BDP_PING_SECONDS
 from raftkv.transport.http.http2 import _WRITE_BYTES
 from raftkv.transport.http.stream import ITERATION_BYTES
 from tests.support import virtual
@@ -85,12 +85,37 @@ def test_grpc_go_measures_the_round_trip_of_a_busy_member() -> None:
     """Other pings are answered immediately."""
 
     async def scenario() -> None:
-        client = Client(App())
-        for _ in range(2):
+        client = client_of(bytes(BDP_SAMPLE_BYTES), 1 << 20)
+        for stream in (1, 3):
+            client.send(client.headers(stream, GET))
+            await run_iterations()
             client.send(*(frames.frame(frames.PING, 0, 0, payload) for payload in (GRPC_GO_BDP_PING, bytes(8))))
             await asyncio.sleep(BDP_PING_SECONDS * 0.9)
             assert [frame.payload for frame in client.received() if frame.kind == frames.PING] == [bytes(8)]
             await asyncio.sleep(BDP_PING_SECONDS * 0.2)
             assert [(frame.flags, frame.payload) for frame in client.received()] == [(frames.ACK, GRPC_GO_BDP_PING)]
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize("more_data", [False, True])
+def test_a_bandwidth_ping_waits_while_there_is_little_to_measure(more_data: bool) -> None:
+    """Until it is answered, grpc-go sends no other one, so a small message costs no ping."""
+
+    def answered(client: Client) -> bool:
+        return any(frame.kind == frames.PING for frame in client.received())
+
+    async def scenario() -> None:
+        client = client_of(bytes(BDP_SAMPLE_BYTES // 2), 1 << 20)
+        client.send(client.headers(1, GET), frames.frame(frames.PING, 0, 0, GRPC_GO_BDP_PING))
+        await asyncio.sleep(IDLE_BDP_PING_SECONDS / 2)
+        assert not answered(client)
+        if more_data:
+            client.send(client.headers(3, GET))
+        delay = BDP_PING_SECONDS if more_data else IDLE_BDP_PING_SECONDS / 2
+        await asyncio.sleep(delay * 0.9)
+        assert not answered(client)
+        await asyncio.sleep(delay * 0.2)
+        assert answered(client)
 
     virtual.run(scenario())

@@ -1,0 +1,254 @@
+"""The TLS handshakes of a listener: when they run, how many are in progress, and which ones are dropped.
+
+A handshake takes milliseconds of CPU time and up to 200 KiB before the client has proved anything. Real clients arrive
+in thousands after a member has failed, and they must not displace each other. So a handshake passes three stages:
+
+1. Until the client's first record is complete, it has no TLS state, and needs little more than a file descriptor.
+2. It waits for one of `MAX_HANDSHAKES` slots. Meanwhile the listener leaves new connections in the kernel's backlog.
+3. It has a slot, and a `Pacer` runs each of its steps.
+
+A handshake is dropped only if its client is silent. The time that a client waits for the server does not count.
+"""
+
+import asyncio
+import logging
+import ssl
+import time
+from collections.abc import Callable
+from typing import cast
+
+from raftkv.system import resources
+from raftkv.transport.http.limits import is_logged, peer_closed
+from raftkv.transport.http.pacer import Pacer
+from raftkv.transport.http.tls import ListenerTls, untrusted
+from raftkv.transport.http.tls_transport import RECORD_BYTES, TlsTransport
+
+logger = logging.getLogger(__name__)
+
+MAX_HANDSHAKES = 1024
+"""Maximum handshakes of a listener that have TLS state."""
+MAX_INCOMPLETE = 8192
+"""Maximum handshakes of a listener in all stages. It is lowered to a quarter of the limit on open files."""
+SILENT_SECONDS = 4.0
+"""Time for which a client must have kept the server waiting before its handshake is dropped in favour of another."""
+_RECORD_HEADER_BYTES = 5
+_HANDSHAKE_RECORD = 22
+_CHECK_SECONDS = 0.1
+
+
+class Handshakes:
+    """The incomplete handshakes of a listener.
+
+    Invariants:
+    1. `_silent` holds the handshakes that wait for their client, longest first. `_silent_in_slot` holds those of them
+       that have a slot.
+    2. `_ready` is empty unless all slots are taken.
+    """
+
+    def __init__(self, tls: ListenerTls, pacer: Pacer, address: str, timeout_seconds: Callable[[], float]) -> None:
+        """Begin without handshakes.
+
+        Args:
+            tls: provides the context of each handshake.
+            pacer: runs the steps.
+            address: the listener's address, for the log.
+            timeout_seconds: returns the time for which a client may keep the server waiting.
+        """
+        self.tls = tls
+        self.pacer = pacer
+        self._address = address
+        self._timeout_seconds = timeout_seconds
+        self._max_incomplete = min(MAX_INCOMPLETE, resources.file_limit() // 4)
+        self._all: set[Handshake] = set()
+        self._ready: dict[Handshake, None] = {}
+        self._slots: set[Handshake] = set()
+        self._silent: dict[Handshake, float] = {}
+        """Loop time since which each client is silent."""
+        self._silent_in_slot: dict[Handshake, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._dropped = self._untrusted = 0
+
+    def __len__(self) -> int:
+        return len(self._all)
+
+    def make_room(self, at_connection_limit: bool) -> bool:
+        """Return whether a connection may be accepted. If necessary and possible, drop a silent handshake for it."""
+        if self.has_room() and not at_connection_limit:
+            return True
+        return not self._ready and self._drop_first(self._silent)
+
+    def has_room(self) -> bool:
+        """Return whether another handshake may begin without any being dropped."""
+        return not self._ready and len(self._all) < self._max_incomplete
+
+    def drop_all(self) -> None:
+        """Close the connections of all handshakes."""
+        self._ready.clear()
+        for handshake in tuple(self._all):
+            handshake.abort()
+
+    # Called by a handshake
+
+    def add(self, handshake: "Handshake") -> None:
+        """Track the handshake of a connection that was just accepted."""
+        self._all.add(handshake)
+        self.await_client(handshake)
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(_CHECK_SECONDS, self._check)
+
+    def await_client(self, handshake: "Handshake") -> None:
+        """Note that it is the client's turn. If it already was, the time continues: single bytes gain nothing."""
+        since = self._silent.setdefault(handshake, asyncio.get_running_loop().time())
+        if handshake in self._slots:
+            self._silent_in_slot.setdefault(handshake, since)
+
+    def client_responded(self, handshake: "Handshake") -> None:
+        """Note that the client has sent all that the server was waiting for."""
+        self._silent.pop(handshake, None)
+        self._silent_in_slot.pop(handshake, None)
+
+    def schedule(self, handshake: "Handshake") -> None:
+        """Run the next step of a handshake once it has a slot, and the pacer has room."""
+        if handshake in self._slots:
+            self.pacer.run(handshake.step)
+        else:
+            self.client_responded(handshake)
+            self._ready[handshake] = None
+            self._fill_slots()
+
+    def remove(self, handshake: "Handshake") -> None:
+        """Forget a handshake that has ended. Safe to call twice."""
+        self._all.discard(handshake)
+        self._ready.pop(handshake, None)
+        self._slots.discard(handshake)
+        self.client_responded(handshake)
+        if self._ready:
+            asyncio.get_running_loop().call_soon(self._fill_slots)
+        if not self._all and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def log_failure(self, error: ssl.SSLError) -> None:
+        """Log why a handshake has failed."""
+        if isinstance(error, ssl.SSLCertVerificationError):
+            if is_logged(self._untrusted):
+                logger.warning("rejected the certificate of a connection at %s: %s", self._address, untrusted(error))
+            self._untrusted += 1
+        else:
+            logger.debug("a TLS handshake failed: %s", error)
+
+    def _fill_slots(self) -> None:
+        while self._ready and (len(self._slots) < MAX_HANDSHAKES or self._drop_first(self._silent_in_slot)):
+            handshake = next(iter(self._ready))
+            del self._ready[handshake]
+            self._slots.add(handshake)
+            self.pacer.run(handshake.step)
+
+    def _drop_first(self, silent: "dict[Handshake, float]") -> bool:
+        handshake = _first_silent_for(SILENT_SECONDS, silent)
+        if handshake is None:
+            return False
+        if is_logged(self._dropped):
+            logger.warning("dropping a silent one of %d TLS handshakes for a new connection", len(self._all))
+        self._dropped += 1
+        handshake.abort()
+        return True
+
+    def _check(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(_CHECK_SECONDS, self._check)
+        while (handshake := _first_silent_for(self._timeout_seconds(), self._silent)) is not None:
+            handshake.abort()
+        self._fill_slots()
+
+
+def _first_silent_for(seconds: float, silent: "dict[Handshake, float]") -> "Handshake | None":
+    """Return the first handshake that has been silent for so long, unless its data only waits for the pacer."""
+    latest = asyncio.get_running_loop().time() - seconds
+    for handshake, since in silent.items():
+        if since > latest:
+            break
+        if not handshake.scheduled:
+            return handshake
+    return None
+
+
+class Handshake(asyncio.Protocol):
+    """The protocol of a socket until its handshake is complete."""
+
+    def __init__(self, handshakes: Handshakes, protocol: asyncio.Protocol) -> None:
+        """`protocol` gets the connection after the handshake. If that fails, only its `connection_lost` is called."""
+        self._handshakes = handshakes
+        self._protocol: asyncio.Protocol | None = protocol
+        self._socket: asyncio.Transport | None = None
+        self._tls: TlsTransport | None = None
+        self._received = bytearray()
+        self.scheduled = False
+        """Whether received data waits for a slot or for the pacer."""
+        handshakes.add(self)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # Not every event loop's transports inherit from asyncio's.
+        self._socket = cast(asyncio.Transport, transport)
+        if self._protocol is None:
+            self._socket.abort()
+
+    def data_received(self, data: bytes) -> None:
+        """Schedule the next step, and read nothing more until it has run."""
+        self._received += data
+        if self._socket is None or self.scheduled or (self._tls is None and _is_partial_record(self._received)):
+            return
+        self.scheduled = True
+        self._handshakes.schedule(self)
+        if self.scheduled:
+            self._socket.pause_reading()
+
+    def step(self) -> float:
+        """Process the received data, and return how many seconds that took."""
+        began = time.perf_counter()
+        self.scheduled = False
+        if self._socket is None or self._protocol is None or self._socket.is_closing():
+            self.abort()
+        elif self._tls is None and peer_closed(self._socket):
+            # The client gave up while it waited. Serving such clients would keep the others waiting until they do too.
+            self.abort()
+        else:
+            self._socket.resume_reading()
+            self._continue(self._socket, self._protocol)
+        return time.perf_counter() - began
+
+    def _continue(self, socket: asyncio.Transport, protocol: asyncio.Protocol) -> None:
+        data, self._received = bytes(self._received), bytearray()
+        try:
+            self._tls = tls = self._tls or TlsTransport(socket, self._handshakes.tls.current_context())
+            complete = tls.handshake(data)
+        except ssl.SSLError as error:
+            self._handshakes.log_failure(error)
+            socket.close()
+            self.connection_lost(None)
+            return
+        if complete:
+            self._protocol = None
+            self._handshakes.remove(self)
+            tls.start(protocol)
+        else:
+            self._handshakes.await_client(self)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._handshakes.remove(self)
+        protocol, self._protocol = self._protocol, None
+        if protocol is not None:
+            protocol.connection_lost(exc)
+
+    def abort(self) -> None:
+        """Close the connection, unless the handshake has ended."""
+        if self._protocol is not None and self._socket is not None:
+            self._socket.abort()
+        self.connection_lost(None)
+
+
+def _is_partial_record(data: bytearray) -> bool:
+    """Return whether data is the beginning of a handshake record. OpenSSL judges everything else."""
+    if len(data) < _RECORD_HEADER_BYTES:
+        return True
+    size = int.from_bytes(data[3:_RECORD_HEADER_BYTES], "big")
+    return data[0] == _HANDSHAKE_RECORD and len(data) - _RECORD_HEADER_BYTES < size <= RECORD_BYTES
