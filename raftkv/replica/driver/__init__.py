@@ -9,6 +9,7 @@ The path of a write, in order:
     responder           turns their results into responses
     headers             encodes the header of a response
     watches             notifies watchers, in turns with the applier
+    fan_out             paces the delivery to large groups of watchers
 
 The other inputs of Raft:
     inbox               messages from other members

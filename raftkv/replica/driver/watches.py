@@ -18,6 +18,7 @@ import asyncio
 import enum
 from collections.abc import Callable
 
+from raftkv.replica.driver.fan_out import FanOut
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.wakeup import Wakeup
@@ -74,6 +75,7 @@ class Watches:
         self._run_job = run_job
         self._fail_stop = fail_stop
         self._budget = budget
+        self._fan_out = FanOut(hub, fail_stop, budget)
         self._turn = _Turn.IDLE
         self._task: Task[None] | None = None
         """The task that has the turn. Callbacks check it, because their own task may have been parked or abandoned."""
@@ -144,6 +146,7 @@ class Watches:
 
     def _advance_notify(self, task: Task[None]) -> None:
         left, job = advance(task, self._budget)
+        self._fan_out.start()
         if job is not None:
             self._run_job(job, lambda: self._fail_stop.run(self._continue, task))
         elif left is None:

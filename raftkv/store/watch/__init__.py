@@ -7,6 +7,7 @@ Modules, in reading order:
 - `hub`: `WatchHub`, its streams and their watchers.
 - `index`: finds the watchers of a key.
 - `event`: encodes responses.
+- `backlog`: the recent events of a large group of watchers.
 - `history`: batches of past changes, for watchers that are catching up.
 - `queue`: the response queue of a stream, and the memory limits.
 """

@@ -71,6 +71,18 @@ class EventBatch:
         return _PREFIX.pack(0, len(fields) + len(self.chunks[chunk])) + fields
 
 
+def merge(batches: list[EventBatch]) -> EventBatch:
+    """Return consecutive batches as one. Together, they must fit into a fragment."""
+    if len(batches) == 1:
+        return batches[0]
+    merged = EventBatch()
+    merged.first, merged.last, merged.header = batches[0].first, batches[-1].last, batches[-1].header
+    merged.count = sum(batch.count for batch in batches)
+    merged.chunks.append(b"".join([batch.chunks[0] for batch in batches]))
+    merged.size = len(merged.chunks[0])
+    return merged
+
+
 def next_batch(
     events: Events, changes: Sequence[int], start: int, options: int, fragment_bytes: int
 ) -> Task[EventBatch]:

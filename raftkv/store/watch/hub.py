@@ -5,6 +5,9 @@ applied. A watcher that starts in the past, or whose stream has a full queue, is
 history until it has caught up with the store. Watchers change between the two states only between two changes of the
 store, so no event is lost or repeated.
 
+Synced watchers of the same interval and options form a group. A small group receives a change during `notify`. For a
+large one, `notify` only adds it to the group's `Backlog`, which `fan_out` delivers at any later time.
+
 `notify` and `sync` are cooperative tasks, because a revision may be large and values may be on a cold disk. While
 `notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of `sync`, the
 store may change and `notify` may run. Clients come and go between any two steps.
@@ -28,11 +31,12 @@ from typing import NamedTuple
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import GO_NAMES, Code, StatusError
-from raftkv.store.cooperative import OPERATION_COST, Task
+from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, Task, batches
 from raftkv.store.mvcc import Events, Store
 from raftkv.store.mvcc.interval import EVERYTHING, Interval, interval
 from raftkv.store.watch import event as wire
-from raftkv.store.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch, next_batch
+from raftkv.store.watch.backlog import Backlog
+from raftkv.store.watch.event import MAX_HEAD_BYTES, NO_DELETE, NO_PUT, PREV_KV, EventBatch, next_batch
 from raftkv.store.watch.history import BATCH_SECONDS, CatchUpShare, HistoryBatch
 from raftkv.store.watch.index import WatcherGroup, WatcherIndex
 from raftkv.store.watch.queue import ResponseQueue, WatchMemory
@@ -41,8 +45,12 @@ BATCH_WATCHERS = 500
 """Maximum number of watchers per batch of history."""
 CLOSEST_BATCHES = 8
 """Maximum batches of history that one `sync` sends to the least lagging watchers, before it serves the most lagging."""
-FAN_OUT = 5000
-"""Maximum number of watchers notified while changes are applied. All others become unsynced."""
+SMALL_GROUP = 64
+"""Maximum number of watchers in a group that has no backlog."""
+BACKLOG_BYTES = 64 << 10
+"""Maximum size of a backlog. Merging more would hardly save work, so `notify` then delivers the events itself."""
+WRITE_COST = 25
+"""Cost of sending a queue to its client."""
 MATCH_COST = 1024
 """Cost after which a step of finding the watchers of changes ends. A key may have thousands of groups."""
 WATCHER_BYTES = 1 << 10
@@ -70,6 +78,7 @@ class Watcher:
 
     __slots__ = (
         "fragment",
+        "group",
         "id",
         "next_revision",
         "options",
@@ -87,6 +96,7 @@ class Watcher:
         self.options = PREV_KV if request.prev_kv else 0
         for unwanted in request.filters:
             self.options |= _FILTERS.get(unwanted, 0)
+        self.group = (self.span, self.options)
         self.fragment = request.fragment
         self.progress_notify = request.progress_notify
         self.quiet = True
@@ -215,6 +225,9 @@ class WatchStream:
             self.queue.add(batch.chunks[0], batch.head(watcher.id))
             for chunk in batch.chunks[1:]:
                 self.queue.extend(chunk)
+
+    def make_room(self) -> None:
+        """Send what the client accepts if the queue is filling up. Within `take`, this would reorder the data."""
         if self._send_now is not None and not self.queue.has_room:
             self._send_now()
 
@@ -241,10 +254,11 @@ class WatchHub:
     """All watchers of one member.
 
     Invariants:
-    1. The queue of a synced watcher has received all events up to `revision` that the watcher wants.
+    1. Each event up to `revision` that a synced watcher wants has entered its queue, or is in its group's backlog.
     2. The queue of an unsynced watcher has received all events below its `next_revision`.
-    3. `_resumable` holds the streams with unsynced watchers whose queue has room.
+    3. `_resumable` holds all streams with unsynced watchers whose queue has room.
     4. `_unsynced` is the number of unsynced watchers.
+    5. A group with a backlog has watchers.
     """
 
     def __init__(
@@ -284,8 +298,9 @@ class WatchHub:
         """Number of events sent to streams that are closed."""
         self.rejected = 0
         """Number of watchers rejected because of `max_bytes`."""
-        self._fan_out = FAN_OUT
         self._index: WatcherIndex[Watcher] = WatcherIndex(rng)
+        self._backlogs: dict[tuple[Interval, int], Backlog[Watcher]] = {}
+        """Backlogs by interval and options, in the order of their turns."""
         self._streams: dict[WatchStream, None] = {}
         self._resumable: dict[WatchStream, None] = {}
         self._progress_requests: dict[WatchStream, None] = {}
@@ -347,12 +362,18 @@ class WatchHub:
         """Stop a watcher."""
         unsynced = watcher.stream.unsynced
         if watcher not in unsynced:
-            self._index.remove(watcher.span, watcher.options, watcher)
+            self._leave_group(watcher)
             return
         del unsynced[watcher]
         self._unsynced -= 1
         if not unsynced:
             self._resumable.pop(watcher.stream, None)
+
+    def _leave_group(self, watcher: Watcher) -> None:
+        self._index.remove(watcher.span, watcher.options, watcher)
+        backlog = self._backlogs.get(watcher.group)
+        if backlog is not None and not backlog.watchers:
+            self._backlogs.pop(watcher.group).close()
 
     def store_replaced(self) -> None:
         """Continue after a snapshot has replaced the store. Tasks that were in progress must have been closed.
@@ -361,8 +382,9 @@ class WatchHub:
         canceled, as after any compaction.
         """
         for watcher in self._index.all_watchers():
-            self._index.remove(watcher.span, watcher.options, watcher)
-            self._unsync(watcher, max(watcher.next_revision, self.revision + 1))
+            if self._send_backlog(watcher):
+                self._leave_group(watcher)
+                self._unsync(watcher, max(watcher.next_revision, self.revision + 1))
         self.revision, self._position = self._store.revision, self._store.position
 
     # Synced watchers
@@ -397,7 +419,6 @@ class WatchHub:
                 if cost >= MATCH_COST:
                     break
             yield cost
-        self._fan_out = FAN_OUT
         for group, changes in by_group.items():
             for options in tuple(group.watchers):
                 start = 0
@@ -409,10 +430,31 @@ class WatchHub:
                         self._failed(tuple(group.watchers.get(options, ())), revision, error)
                         break
                     start = batch.used
-                    if batch.count:
+                    if batch.count and options in group.watchers:
                         batch.header = self._header(batch.last)
-                        for watcher in tuple(group.watchers.get(options, ())):
-                            self._send(watcher, batch)
+                        yield from self._publish(group.watchers[options], batch)
+
+    def _publish(self, watchers: dict[Watcher, None], batch: EventBatch) -> Task[None]:
+        """Add a batch to the backlog of a group if that is worthwhile, and otherwise queue it for each watcher."""
+        group = next(iter(watchers)).group
+        backlog = self._backlogs.get(group)
+        if len(watchers) > SMALL_GROUP and not self.memory.queues_full:
+            size = batch.size + (0 if backlog is None else backlog.size)
+            if size <= min(BACKLOG_BYTES, self.fragment_bytes - MAX_HEAD_BYTES):
+                if backlog is None:
+                    backlog = self._backlogs[group] = Backlog(watchers, self.memory)
+                backlog.add(batch)
+                return
+        for some in batches(list(watchers)):
+            for watcher in some:
+                if watcher in watchers and (backlog is None or self._send_backlog(watcher)):
+                    self._send(watcher, batch)
+                    watcher.stream.make_room()
+            if len(some) > OPERATION_COST:
+                # The cost of the batch covers a few watchers.
+                yield len(some)
+        if group in self._backlogs:
+            self._backlogs.pop(group).close()
 
     def _failed(self, watchers: Iterable[Watcher], revision: int, error: StatusError) -> None:
         """Cancel the watchers that need a response, beginning at `revision`, that could not be built.
@@ -420,29 +462,69 @@ class WatchHub:
         Watchers that start at a later revision may not need the failed events, so they become unsynced instead.
         """
         for watcher in watchers:
+            if not self._send_backlog(watcher):
+                continue
             if watcher.next_revision <= revision:
                 _cancel(watcher, error)
             else:
-                self._index.remove(watcher.span, watcher.options, watcher)
+                self._leave_group(watcher)
                 self._unsync(watcher, watcher.next_revision)
 
-    def _send(self, watcher: Watcher, batch: EventBatch) -> None:
+    def _send(self, watcher: Watcher, batch: EventBatch) -> bool:
+        """Queue the next batch of a synced watcher. Return False if the watcher becomes unsynced instead."""
         if batch.last < watcher.next_revision:
             # The watcher starts at a future revision.
-            return
-        self._fan_out -= 1
-        if watcher.stream.queue.full or self._fan_out < 0 or batch.first < watcher.next_revision:
-            self._index.remove(watcher.span, watcher.options, watcher)
+            return True
+        if watcher.stream.queue.full or batch.first < watcher.next_revision:
+            self._leave_group(watcher)
             self._unsync(watcher, max(batch.first, watcher.next_revision))
-        else:
-            # Record the progress now, so that these events are not repeated if a snapshot interrupts `notify`.
-            watcher.next_revision = batch.last + 1
-            watcher.stream.send(watcher, batch)
+            return False
+        # Record the progress now, so that these events are not repeated if a snapshot interrupts `notify`.
+        watcher.next_revision = batch.last + 1
+        watcher.stream.send(watcher, batch)
+        return True
 
     def is_synced(self, watcher: Watcher) -> bool:
         """Return whether the watcher has started and its queue has received all its events."""
-        started = watcher.start_revision <= self.revision
-        return started and not self._notifying and watcher not in watcher.stream.unsynced
+        if watcher.start_revision > self.revision or self._notifying or watcher in watcher.stream.unsynced:
+            return False
+        return self._backlog_of(watcher) is None
+
+    # Backlogs
+
+    @property
+    def can_fan_out(self) -> bool:
+        """Whether `fan_out` has work."""
+        return bool(self._backlogs)
+
+    def fan_out(self, budget: int) -> int:
+        """Deliver backlogs, which take turns, until the budget is spent. Return the cost, including the writes."""
+        cost = 0
+        while self._backlogs and cost < budget:
+            group = next(iter(self._backlogs))
+            backlog = self._backlogs[group] = self._backlogs.pop(group)
+            while cost < budget and backlog.watchers:
+                watcher = backlog.next_watcher()
+                if watcher is None:
+                    del self._backlogs[group]
+                    break
+                cost += 1
+                batch = backlog.since(watcher.next_revision)
+                if batch is not None and watcher in backlog.watchers:
+                    cost += batch.size // BYTES_PER_UNIT + (0 if watcher.stream.queue.size else WRITE_COST)
+                    self._send(watcher, batch)
+                    watcher.stream.make_room()
+        return cost
+
+    def _backlog_of(self, watcher: Watcher) -> EventBatch | None:
+        """Return the events that a synced watcher has yet to receive from the backlog of its group."""
+        backlog = self._backlogs.get(watcher.group)
+        return None if backlog is None else backlog.since(watcher.next_revision)
+
+    def _send_backlog(self, watcher: Watcher) -> bool:
+        """Queue the backlog of a synced watcher ahead of its turn. Return whether it is still synced."""
+        batch = self._backlog_of(watcher)
+        return batch is None or self._send(watcher, batch)
 
     # Progress requests
 
@@ -456,6 +538,10 @@ class WatchHub:
         if stream not in self._progress_requests:
             return
         if stream.watchers:
+            # Under sustained load, a backlog is never empty, so the request cannot wait for that.
+            if self._backlogs and not stream.unsynced and not stream.queue.full:
+                for watcher in stream.watchers.values():
+                    self._send_backlog(watcher)
             if stream.queue.full or not all(map(self.is_synced, stream.watchers.values())):
                 return
             stream.queue.add(wire.encode_response(self.header(), wire.NO_ID))
@@ -547,8 +633,10 @@ class WatchHub:
                         break
             finally:
                 history.close()
-        for stream in [stream for stream in self._resumable if not stream.unsynced or not stream.queue.has_room]:
-            del self._resumable[stream]
+        # Examine no more streams than `_waiting` does, so that the cost of a batch does not grow with their number.
+        for stream in list(islice(self._resumable, 8 * BATCH_WATCHERS)):
+            if not stream.unsynced or not stream.queue.has_room:
+                del self._resumable[stream]
         return served
 
     def _cancel_compacted(self, stream: WatchStream) -> None:
@@ -588,6 +676,7 @@ class WatchHub:
                 return
             if batch.count:
                 stream.send(watcher, batch)
+                stream.make_room()
             if not more:
                 self._history_batch_done(watcher, history)
                 return

@@ -430,21 +430,6 @@ def test_the_hub_counts_streams_watchers_and_events(world: World) -> None:
     assert world.hub.count().unsynced == 3
 
 
-def test_many_watchers_of_one_key_are_notified_in_batches(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One change notifies a limited number of watchers immediately, and the others soon after."""
-    monkeypatch.setattr(watch_hub, "FAN_OUT", 30)
-    monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 40)
-    clients = [world.client() for _ in range(10)]
-    for client in clients:
-        for _ in range(10):
-            client.create(watching(b"k"))
-    for value in (b"1", b"2"):
-        world.put(b"k", value)
-        assert world.hub.count().events == 30 + 100 * (value == b"2")
-        world.settle()
-    assert world.hub.count() == (10, 100, 0, 200)
-
-
 def test_progress_does_not_overtake_events_that_are_sent_while_the_queue_fills(world: World) -> None:
     client = world.client(prompt=True)
     for _ in range(2):

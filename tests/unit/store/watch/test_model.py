@@ -174,7 +174,8 @@ class Watching(RuleBasedStateMachine):
             chunks = [chunk for stream in streams for chunk in held(stream)]
             small = sum(len(chunk) for chunk in chunks if len(chunk) < watch_queue.SHARED_BYTES)
             shared = {id(chunk): len(chunk) for chunk in chunks if len(chunk) >= watch_queue.SHARED_BYTES}
-            assert self.world.hub.memory.queued_bytes == small + sum(shared.values())
+            backlogs = sum(backlog.size for backlog in self.world.hub._backlogs.values())
+            assert self.world.hub.memory.queued_bytes == small + sum(shared.values()) + backlogs
 
 
 @pytest.fixture(autouse=True)
@@ -189,7 +190,8 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_history, "EVENT_BYTES", 10)
     monkeypatch.setattr(watch_history, "SAVED_BYTES", 400)
     monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 2)
-    monkeypatch.setattr(watch_hub, "FAN_OUT", 3)
+    monkeypatch.setattr(watch_hub, "SMALL_GROUP", 1)
+    monkeypatch.setattr(watch_hub, "BACKLOG_BYTES", 150)
 
 
 Watching.TestCase.settings = settings(

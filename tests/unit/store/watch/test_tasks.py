@@ -89,6 +89,8 @@ class Chaos:
             world.store.compaction_step(3)
         elif action == 9 and rng.random() < 0.3:
             reclaim(world.backend)
+        elif action == 10:
+            world.hub.fan_out(1)
         elif action >= 20:
             client.take()
 
@@ -135,7 +137,7 @@ def test_clients_and_snapshots_between_steps_lose_nothing(
     monkeypatch.setattr(watch_queue, "RESUME_BYTES", 300)
     monkeypatch.setattr(watch_event, "MERGE_BYTES", 150)
     monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 3)
-    monkeypatch.setattr(watch_hub, "FAN_OUT", 8)
+    monkeypatch.setattr(watch_hub, "SMALL_GROUP", seed % 2)
     chaos = Chaos(tmp_path, seed)
     world, rng = chaos.world, chaos.rng
     for _ in range(30):

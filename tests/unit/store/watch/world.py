@@ -15,6 +15,7 @@ from raftkv.store.engine import Flush
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import contains, interval
 from raftkv.store.watch import WatchHub
+from raftkv.store.watch.hub import WRITE_COST
 from raftkv.system.disk import Disk
 from tests.support.store_steps import apply_delete, apply_put, open_backend
 
@@ -276,16 +277,17 @@ class World:
         self.end_flush()
 
     def catch_up(self) -> bool:
-        """Send one batch of history, if the hub asked for it, and return whether there is more."""
+        """Deliver a part of the backlogs and one batch of history, if there are any. Return whether there is more."""
+        self.hub.fan_out(2 * WRITE_COST)
         if self.catching_up:
             self.run(self.hub.sync())
             self.catching_up = self.hub.can_sync
-        return self.catching_up
+        return self.catching_up or self.hub.can_fan_out
 
     def settle(self) -> None:
         """Sync all watchers and let all clients read everything."""
         while True:
-            worked = self.catching_up
+            worked = self.catching_up or self.hub.can_fan_out
             self.catch_up()
             if not any([worked, *[client.take() for client in self.clients]]):
                 break

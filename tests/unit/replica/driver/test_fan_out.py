@@ -1,0 +1,53 @@
+"""Delivery to a large group of watchers is paced, and holds up no entry."""
+
+import asyncio
+from pathlib import Path
+
+from raftkv.pb import rpc_pb2
+from raftkv.replica.driver.fan_out import BURST_SECONDS, COST_PER_SECOND
+from raftkv.replica.driver.watches import WATCH_BUDGET
+from raftkv.store.watch import WatchStream
+from raftkv.store.watch.hub import WRITE_COST
+from tests.support.replica.alone import in_virtual_time
+from tests.support.replica.controlled import ALL, Follower, follower, iterations, put
+
+STREAMS = 3000
+
+
+def prompt_stream(member: Follower) -> WatchStream:
+    loop = asyncio.get_running_loop()
+
+    def on_ready() -> None:
+        loop.call_soon(stream.take)
+
+    stream = member.api.hub.open(on_ready)
+    stream.create(rpc_pb2.WatchCreateRequest(**ALL))  # type: ignore[arg-type]
+    return stream
+
+
+@in_virtual_time
+async def test_an_occasional_change_is_delivered_in_steps_without_a_pause(tmp_path: Path) -> None:
+    async with follower(tmp_path) as member:
+        streams = [prompt_stream(member) for _ in range(STREAMS)]
+        await member.apply(put(b"k"))
+        assert not member.components.watches.busy
+        sent = member.api.hub.count().events
+        assert sent < len(streams)
+        for _ in range(20):
+            await iterations(1)
+            before, sent = sent, member.api.hub.count().events
+            assert sent - before <= WATCH_BUDGET // WRITE_COST
+        assert sent == len(streams)
+
+
+@in_virtual_time
+async def test_sustained_changes_share_responses(tmp_path: Path) -> None:
+    async with follower(tmp_path) as member:
+        streams = [prompt_stream(member) for _ in range(STREAMS)]
+        for _ in range(50):
+            await member.apply(put(b"k"))
+            await asyncio.sleep(0.02)
+        await asyncio.sleep(0.2)
+        assert member.api.hub.count() == (STREAMS, STREAMS, 0, 50 * STREAMS)
+        responses = sum(stream.queue.responses - 1 for stream in streams)
+        assert responses * WRITE_COST <= (1.2 + BURST_SECONDS) * COST_PER_SECOND
