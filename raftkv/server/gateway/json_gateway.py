@@ -16,14 +16,14 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.gateway import websocket
-from raftkv.server.gateway.json_events import encode_watch_response
+from raftkv.server.gateway.json_events import WatchLines, result_line
 from raftkv.server.gateway.json_messages import decode, transcode
 from raftkv.server.gateway.json_paths import Route, json_routes
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps
-from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout
+from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout, single_message
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
-from raftkv.transport.http.asgi import BODY_COMPLETE, ASGIApp, Receive, Scope, Send, respond
-from raftkv.transport.http.limits import IterationBudget, ServerLoad
+from raftkv.transport.http.asgi import BODY_COMPLETE, DIRECT, TRY_SEND, ASGIApp, Receive, Scope, Send, respond
+from raftkv.transport.http.limits import ServerLoad
 
 _STATUS = {
     Code.OK: 200,
@@ -48,10 +48,6 @@ _GRPC_RESPONSE = (b"grpc-metadata-content-type", b"application/grpc")
 _GRPC_REQUEST = [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
 _METADATA = b"grpc-metadata-"
 _LARGE_BYTES = 4 << 10
-_INLINE_WATCH_BYTES = 6 << 20
-"""Size of the watch responses that all streams together convert in one event loop iteration; about 35 ms."""
-_EVENT_BYTES = 2 << 10
-"""Number of bytes whose conversion takes as long as that of a small event."""
 _MAX_FRAME_BYTES = (1 << 32) - 1
 
 T = TypeVar("T")
@@ -85,7 +81,7 @@ class Gateway:
         self._grpc = grpc
         self._drain_error = drain_error
         self._routes = json_routes()
-        self._budget = IterationBudget(_INLINE_WATCH_BYTES)
+        self._watch_lines = WatchLines()
         # JSON is longer than the encoded message, because of base64, field names and decimal numbers.
         self._max_body_bytes = 4 * max_receive_bytes
 
@@ -120,12 +116,14 @@ class Gateway:
         except StatusError as error:
             await _send_error(send, error.code, error.message)
             return
-        responses = _Responses(route, send, self._budget)
+        responses = _Responses(route, send, self._watch_lines)
         if refusal := self._drain_error(route.call, headers, first):
             await responses.end(refusal.code, refusal.message)
             return
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}
         call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
+        if route.response is rpc_pb2.WatchResponse and (try_send := _try_send_of(scope)) is not None:
+            call["extensions"][TRY_SEND] = partial(responses.try_send_watch, try_send)
         await self._grpc(call, requests.receive, responses.handle)
 
 
@@ -213,9 +211,9 @@ class _Requests:
 class _Responses:
     """Translates the ASGI events of a gRPC call into an HTTP response."""
 
-    def __init__(self, route: Route, send: Send, budget: IterationBudget) -> None:
+    def __init__(self, route: Route, send: Send, watch_lines: WatchLines) -> None:
         self._route = route
-        self._budget = budget
+        self._watch_lines = watch_lines
         self._send = send
         self._frames = Deframer(b"", _MAX_FRAME_BYTES)
         self._chunks: list[bytes] = []
@@ -228,7 +226,7 @@ class _Responses:
             self._chunks.append(event["body"])
         elif event["type"] == "http.response.body":
             for message in self._frames.feed(event["body"]):
-                await self._send_line(200, b'{"result":' + await self._encode(message) + b"}\n", more=True)
+                await self._send_line(200, await self._line(message), more=True)
         elif event["type"] == "http.response.trailers":
             trailers = dict(event["headers"])
             await self.end(Code(int(trailers[b"grpc-status"])), unquote(trailers.get(b"grpc-message", b"").decode()))
@@ -243,20 +241,19 @@ class _Responses:
         else:
             await _send_error(self._send, code, text)
 
-    async def _encode(self, message: bytes) -> bytes:
-        """Convert a response to JSON.
+    def try_send_watch(self, try_send: Callable[[bytes], bool], body: bytes) -> bool:
+        """Send a body that is exactly one watch response now, or return False if it must go through `handle`."""
+        if not self._started or self._frames.waiting_bytes:
+            return False
+        message = single_message(body, _MAX_FRAME_BYTES)
+        line = None if message is None else self._watch_lines.try_convert(message)
+        return line is not None and try_send(line)
 
-        A thread returns its result two event loop iterations later. On a busy member, watch responses arrive faster
-        than that, so they are converted here, except for very large ones.
-        """
+    async def _line(self, message: bytes) -> bytes:
         kind = self._route.response
-        if kind is rpc_pb2.WatchResponse and len(message) <= _INLINE_WATCH_BYTES:
-            response = rpc_pb2.WatchResponse.FromString(message)
-            work = len(message) + len(response.events) * _EVENT_BYTES
-            if work <= _INLINE_WATCH_BYTES:
-                await self._budget.reserve(work)
-                return encode_watch_response(response)
-        return await _convert(len(message), partial(transcode, kind, message))
+        if kind is rpc_pb2.WatchResponse:
+            return await self._watch_lines.convert(message)
+        return result_line(await _convert(len(message), partial(transcode, kind, message)))
 
     def _to_json(self) -> bytes:
         # Copy with `join`, which releases the interpreter lock for large data, unlike most other ways to copy.
@@ -282,6 +279,13 @@ class _Responses:
             headers = [_JSON, _GRPC_RESPONSE] if status == 200 else [_JSON]
             await self._send({"type": "http.response.start", "status": status, "headers": headers})
         await self._send({"type": "http.response.body", "body": line, "more_body": more})
+
+
+def _try_send_of(scope: Scope) -> Callable[[bytes], bool] | None:
+    """Return the function that sends a chunk of the response without a task, if the server has one."""
+    extensions = scope.get("extensions", {})
+    try_send: Callable[[bytes], bool] | None = extensions.get(TRY_SEND)
+    return extensions[DIRECT].try_send if DIRECT in extensions else try_send
 
 
 async def _convert(size: int, conversion: Callable[[], T]) -> T:

@@ -9,6 +9,7 @@ In reading order:
     app, multiplexer            the dispatch of calls, and a port shared with other HTTP requests
     unary_call, responses       unary calls, and the sending of responses and statuses
     requests, stream_responses  the two directions of a streaming call
+    waiter                      wakes the task of a stream
     cancellation                deadlines and disconnected clients
     inflight, rate_limits       limits on memory and on calls per second
     drain                       which calls are served while clients are drained

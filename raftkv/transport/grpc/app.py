@@ -19,6 +19,7 @@ from raftkv.transport.grpc.cancellation import Deadlines, Disconnected, TaskCanc
 from raftkv.transport.grpc.counters import ClientVersionCounter
 from raftkv.transport.grpc.framing import (
     Deframer,
+    FramedMessages,
     single_message,
 )
 from raftkv.transport.grpc.inflight import (
@@ -42,6 +43,7 @@ from raftkv.transport.http.asgi import (
     COUNTED_STREAM,
     DIRECT,
     TEXT,
+    TRY_SEND,
     ASGIApp,
     Headers,
     Receive,
@@ -220,7 +222,8 @@ class App:
         is_stream = method.limited and not (is_unary and _body_complete(scope))
         counts = is_stream and not scope.get(COUNTED_STREAM)
         load.streams += counts
-        responses = StreamResponses(send, self._max_send_bytes, method.calls, load, direct)
+        try_send = scope["extensions"].get(TRY_SEND)
+        responses = StreamResponses(send, self._max_send_bytes, method.calls, load, direct, try_send)
         code: Code | None = Code.CANCELED
         try:
             with TaskCancelScope() as cancel_scope:
@@ -230,8 +233,10 @@ class App:
                     raise StatusError(Code.UNIMPLEMENTED, text)
                 if is_unary:
                     context = _context(scope, headers)
+                elif direct is not None:
+                    context = _context(scope, headers, cancel_scope, responses)
                 else:
-                    context = _context(scope, headers, cancel_scope, None if direct is None else responses)
+                    context = _context(scope, headers, cancel_scope, None, responses.try_send if try_send else None)
                 if load.bytes >= load.max_bytes and path not in self._urgent:
                     load.refused_calls += 1
                     raise inflight_bytes_exceeded()
@@ -353,6 +358,7 @@ def _context(
     headers: dict[bytes, bytes],
     cancel_scope: TaskCancelScope | None = None,
     push: StreamResponses | None = None,
+    try_send: Callable[[FramedMessages], bool] | None = None,
 ) -> Context:
     """Return the context of a call.
 
@@ -361,7 +367,8 @@ def _context(
     """
     timeout = headers.get(b"grpc-timeout")
     deadline = None if timeout is None else deadline_of(timeout)
-    return Context(scope["headers"], scope.get("client"), deadline, scope.get(CERTIFICATE_USER, ""), cancel_scope, push)
+    user = scope.get(CERTIFICATE_USER, "")
+    return Context(scope["headers"], scope.get("client"), deadline, user, cancel_scope, push, try_send)
 
 
 def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:

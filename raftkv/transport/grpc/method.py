@@ -37,6 +37,7 @@ class Context:
         certificate_user: str = "",
         cancel_scope: TaskCancelScope | None = None,
         push: StreamResponses | None = None,
+        try_send: Callable[[FramedMessages], bool] | None = None,
     ) -> None:
         """Describe a call that has just arrived.
 
@@ -47,6 +48,7 @@ class Context:
             certificate_user: the user named by the client's certificate, or an empty string.
             cancel_scope: ends a streaming call from outside its handler.
             push: sends responses of a streaming call from outside its handler, if the server supports that.
+            try_send: `StreamResponses.try_send`, if the server supports only that.
         """
         self._headers = headers
         self._peer = peer
@@ -60,6 +62,8 @@ class Context:
         self._on_request: Callable[[Any, Code], None] | None = None
         self.push = push
         """Sends responses of a streaming call immediately, if the server supports it."""
+        self.try_send = try_send
+        """Offers responses to a server that has no `push`, and returns whether it has sent them."""
         self.cancel_scope = cancel_scope
         """Ends a streaming call from outside; None for unary calls."""
 

@@ -1,6 +1,5 @@
 """The request messages of a streaming call, read ahead by a separate task unless all have arrived."""
 
-import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, MutableMapping
 from dataclasses import dataclass, field
@@ -11,6 +10,7 @@ from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, in_time
+from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream
@@ -59,8 +59,8 @@ class Requests:
     _message_deadline: float = 0.0
     """Loop time by which the current message must be complete; 0: none has started."""
     _error: Exception | None = None
-    _arrived: asyncio.Event = field(default_factory=asyncio.Event)
-    _taken: asyncio.Event = field(default_factory=asyncio.Event)
+    _arrived: Waiter = field(default_factory=Waiter)
+    _taken: Waiter = field(default_factory=Waiter)
 
     async def read_all_now(self) -> None:
         """Read a request stream that has arrived completely and is not compressed, without waiting.
@@ -83,7 +83,6 @@ class Requests:
                     if self._waiting_bytes > UNCOUNTED_BYTES:
                         self._update_reservation()
                     while self._waiting_bytes >= READ_AHEAD_BYTES or len(self._waiting) >= READ_AHEAD_MESSAGES:
-                        self._taken.clear()
                         await self._taken.wait()
                 if self._reservation.bytes or self._waiting or self._deframer.waiting_bytes:
                     self._update_reservation()
@@ -93,7 +92,7 @@ class Requests:
                     self._direct.on_body(self._take_all)
         except Exception as error:
             self._error = error
-            self._arrived.set()
+            self._arrived.wake()
         else:
             self._cancel(Disconnected())
         finally:
@@ -120,7 +119,7 @@ class Requests:
                 self._end()
         except Exception as error:
             self._error = error
-            self._arrived.set()
+            self._arrived.wake()
 
     def _take(self, message: bytes) -> None:
         self._calls.received += 1
@@ -130,7 +129,7 @@ class Requests:
             return
         self._waiting.append(message)
         self._waiting_bytes += len(message)
-        self._arrived.set()
+        self._arrived.wake()
 
     def _update_reservation(self) -> None:
         self._reservation.resize(self._waiting_bytes + self._deframer.waiting_bytes)
@@ -138,7 +137,7 @@ class Requests:
     def _end(self) -> None:
         self._deframer.finish()
         self._ended = True
-        self._arrived.set()
+        self._arrived.wake()
 
     def available(self) -> bool:
         return bool(self._waiting)
@@ -152,13 +151,12 @@ class Requests:
                 self._raise_error()
             if self._ended:
                 raise StopAsyncIteration
-            self._arrived.clear()
             await self._arrived.wait()
         message = self._waiting.popleft()
         self._waiting_bytes -= len(message)
         if self._reservation.bytes:
             self._update_reservation()
-        self._taken.set()
+        self._taken.wake()
         return message
 
     async def for_each(self, callback: Callable[[bytes], None]) -> None:
@@ -171,9 +169,8 @@ class Requests:
         for message in waiting:
             callback(message)
         self._callback = callback
-        self._taken.set()
+        self._taken.wake()
         while not self._ended and self._error is None:
-            self._arrived.clear()
             await self._arrived.wait()
         if self._error is not None:
             self._raise_error()

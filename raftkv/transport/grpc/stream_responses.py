@@ -1,5 +1,6 @@
 """The sending side of a streaming call."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftkv.transport.grpc.cancellation import Disconnected
@@ -33,6 +34,8 @@ class StreamResponses:
     _calls: MethodCounters
     _load: ServerLoad
     _direct: Stream | None
+    _try_send: Callable[[bytes], bool] | None = None
+    """The extension `TRY_SEND`, if the server has it."""
     started: bool = False
     _busy: bool = False
     """Whether a message is partly sent, so that nothing else may be sent."""
@@ -80,6 +83,13 @@ class StreamResponses:
         finally:
             self._busy = False
         self._count(size, count)
+
+    def try_send(self, messages: FramedMessages) -> bool:
+        """Send messages now through the extension `TRY_SEND`. Return False if they must go through `send`."""
+        if self._busy or self._try_send is None or not self._try_send(messages.data):
+            return False
+        self._count(len(messages.data), messages.count)
+        return True
 
     def _count(self, size: int, count: int) -> None:
         self._calls.sent += count

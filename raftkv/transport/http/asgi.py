@@ -19,6 +19,10 @@ received it. It is faster than ASGI's `receive` and `send`."""
 BODY_COMPLETE = "raftkv.body_complete"
 """Key in the extensions of a scope without `DIRECT`: a function that returns whether the whole body has arrived."""
 
+TRY_SEND = "raftkv.try_send"
+"""Key in the extensions of a scope without `DIRECT`: a function that sends a chunk of a started response's body at once
+and returns True, or returns False if the chunk must go through `send`."""
+
 COUNTED_STREAM = "raftkv.counted_stream"
 """Key in a scope: set if the request already counts towards the limit on open streams."""
 

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import h11
 import wsproto.utilities
 
-from raftkv.transport.http.asgi import BODY_COMPLETE, ASGIApp, Scope
+from raftkv.transport.http.asgi import BODY_COMPLETE, TRY_SEND, ASGIApp, Scope
 from raftkv.transport.http.connection import STREAM_WINDOW_BYTES
 from raftkv.transport.http.limits import LingeringClose
 from raftkv.transport.http.requests import MAX_HEADER_BYTES, connection_scope, request_scope
@@ -152,7 +152,7 @@ class Http1(asyncio.Protocol):
         if (b"upgrade", b"websocket") in [(name, value.lower()) for name, value in headers]:
             self._upgrade({**scope, "scheme": "ws"})
             return
-        scope["extensions"] = {BODY_COMPLETE: lambda: self._body_ended}
+        scope["extensions"] = {BODY_COMPLETE: lambda: self._body_ended, TRY_SEND: self._try_send}
         self._task = self._loop.create_task(self._app(scope, self._receive, self._send))
         self._task.add_done_callback(self._task_done)
 
@@ -263,6 +263,14 @@ class Http1(asyncio.Protocol):
             raise ConnectionResetError("the client disconnected")
         else:
             raise RuntimeError(f"unexpected ASGI event {kind}")
+
+    def _try_send(self, body: bytes) -> bool:
+        if self._closed or self._transport.is_closing() or not self._writable.is_set():
+            return False
+        if self._h11.our_state is not h11.SEND_BODY or self._bodiless:
+            return False
+        self._write(h11.Data(data=body))
+        return True
 
     def _write(self, event: Any) -> None:
         if self._closed or self._transport.is_closing():

@@ -257,6 +257,13 @@ class Stream(SendQueue):
         if not self.closed:
             self._connection.send(self, body)
 
+    def try_send(self, body: bytes) -> bool:
+        """Send a chunk of the body of a started response, or return False if the window does not allow all of it."""
+        if len(body) > self.available_window():
+            return False
+        self._connection.send(self, body)
+        return True
+
     def try_respond(self, headers: bytes, body: bytes, trailers: bytes) -> bool:
         """Send a complete response. Return False if flow control does not allow it; then use `send`.
 

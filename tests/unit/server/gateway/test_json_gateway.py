@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.server.gateway import Gateway
+from raftkv.server.gateway import Gateway, json_events
 from raftkv.server.gateway import json_gateway as app_module
 from raftkv.transport.grpc import App, Method
 from tests.unit.server.gateway.service import LIMIT, Service
@@ -264,8 +264,8 @@ def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.MonkeyPatc
 
         return recorded
 
-    for name in ("decode", "encode_watch_response", "transcode"):
-        monkeypatch.setattr(app_module, name, recording(getattr(app_module, name)))
+    for module, name in ((app_module, "decode"), (app_module, "transcode"), (json_events, "encode_watch_response")):
+        monkeypatch.setattr(module, name, recording(getattr(module, name)))
     monkeypatch.setattr(Service, "limit", 1 << 20)
 
     async def scenario(service: Service, ask: Ask, app: App) -> None:
