@@ -23,6 +23,7 @@ from typing import Any
 from raftkv import errors
 from raftkv.client._results import Header, Item
 from raftkv.protocol.drain import DRAIN_MESSAGE
+from raftkv.protocol.overload import LOGIN_SUFFIX, OVERLOAD_PREFIX
 from raftkv.protocol.status import Code
 
 
@@ -144,7 +145,7 @@ _DEFINITE_CODES = frozenset(
         Code.UNAUTHENTICATED,
     }
 )
-# Other codes are also returned after a write was carried out: RESOURCE_EXHAUSTED if its response is too large to send,
+# Other codes are also returned after a write was carried out: UNAVAILABLE if there is no room for its response,
 # for example. The beginning of the message tells the cases apart.
 _NO_LEADER = (
     errors.NoLeader.TEXT,
@@ -157,8 +158,7 @@ _REFUSED_BY_MEMBER = (
     errors.NotLeader.TEXT,
     errors.NotSupportedForLearner.TEXT,
     errors.RequestTooManyRequests.TEXT,
-    "raftkv: too many streams are open",
-    "raftkv: too many bytes of requests and responses are in flight",
+    OVERLOAD_PREFIX,
     "raftkv: the audit log cannot be written",
     # Only reads fail like this. A member that needs a damaged value for a write stops instead.
     "raftkv: the store is damaged",
@@ -205,7 +205,7 @@ def _combined(bases: tuple[type[ClientError], type[errors.EtcdError]]) -> type[C
 
 def typed(kind: type[ClientError], code: Code, message: str) -> ClientError:
     """Create an error of class `kind`. An error of etcd is also an instance of its own class."""
-    etcd = _by_text().get(message)
+    etcd = _by_text().get(message.removesuffix(LOGIN_SUFFIX))
     return (kind if etcd is None else _combined((kind, etcd)))(code, message)
 
 

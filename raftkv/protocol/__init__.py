@@ -8,4 +8,5 @@
 - `duration`: durations in Go's notation.
 - `times`: points in time, as flags accept them.
 - `drain`: how a member sends raftkv's client to another member.
+- `overload`: how a member refuses requests at its limits.
 """

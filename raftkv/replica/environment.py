@@ -51,6 +51,8 @@ class Environment:
     """Read values that are not cached."""
     auth_threads: Blocking
     """Check passwords."""
+    auth_thread_count: int = 1
+    """Number of jobs that `auth_threads` runs at a time."""
     rng: random.Random
     clock: Callable[[], float]
     """Seconds, on the event loop's time scale. Unlike `loop.time()`, which uvloop caches, it advances within one

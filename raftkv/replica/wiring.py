@@ -53,6 +53,7 @@ from raftkv.replica.requests.availability import Availability
 from raftkv.replica.requests.key_reader import KeyReader
 from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.requests.password_checker import PasswordChecker
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
@@ -328,8 +329,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         core.tokens,
         propose=core.consensus.propose,
         linearizable=core.consensus.linearizable,
-        threads=environment.auth_threads,
-        bcrypt_cost=options.bcrypt_cost,
+        passwords=PasswordChecker(environment.auth_threads, environment.auth_thread_count, options.bcrypt_cost),
     )
     leases = LeaseManager(
         node,

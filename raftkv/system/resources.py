@@ -1,4 +1,4 @@
-"""The limits of this process on open files and memory, and its open file descriptors."""
+"""The limits of this process on open files, memory and cores, and its open file descriptors."""
 
 import contextlib
 import os
@@ -41,6 +41,14 @@ def address_space_limit() -> int | None:
     else:
         soft, _ = resource.getrlimit(resource.RLIMIT_AS)
         return None if soft == resource.RLIM_INFINITY else soft
+
+
+def usable_cores() -> int:
+    """Return the number of cores on which this process may run."""
+    if sys.platform == "linux":
+        return len(os.sched_getaffinity(0))
+    else:
+        return os.cpu_count() or 1
 
 
 def descriptors() -> list[int]:

@@ -2,7 +2,8 @@
 
 Requests:
     key_reader          ranges and read-only transactions
-    authentication      checks passwords and tokens
+    authentication      logs users in, and identifies callers by their tokens
+    password_checker    runs bcrypt for clients in turn, and remembers successes
     leases              routes renewals to the leader, and expires leases there
     member_changes      checks and proposes membership changes
     replacement         the leader's rules for replacing a member that has lost its data

@@ -2,28 +2,36 @@
 
 A login goes through the log only to make a simple token known to all members. If users have changed by the time it is
 applied, no token is created, and the password is checked again.
+
+Logins wait for as long as their callers do. Only a few at a time are given a token, so that a storm of them adds little
+to each log entry and to each iteration of the event loop.
 """
 
+import asyncio
 import logging
-from collections.abc import Callable, Mapping
-from functools import partial
-from typing import TypeVar
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 from raftkv import errors
 from raftkv.pb import log_pb2
+from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.replica.runtime.background import Blocking, Done, Work, in_thread
+from raftkv.replica.requests.password_checker import Origin, PasswordChecker
 from raftkv.replica.runtime.protocols import Linearizable, Proposer
-from raftkv.store.auth import AuthStore, Caller, passwords
+from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
-
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
-MAX_CHECKS = 100
-"""Maximum number of password checks that wait; further callers must try again later. A check takes a tenth of a
-second."""
+MAX_WAITING = 32_768
+"""Maximum number of waiting calls that carry a password."""
+RESERVED_PER_HOST = 16
+"""Number of waiting calls that a host may have once half of `MAX_WAITING` is in use. One host cannot take all of it."""
+MAX_PROPOSED_LOGINS = 64
+"""Maximum number of logins on their way through the log, and therefore ahead of another client's write."""
+SIGNATURES_PER_ITERATION = 8
+"""Maximum number of JSON web tokens issued per event loop iteration. An RSA signature takes about a millisecond."""
 
 
 class Authenticator:
@@ -36,8 +44,7 @@ class Authenticator:
         *,
         propose: Proposer,
         linearizable: Linearizable,
-        threads: Blocking,
-        bcrypt_cost: int,
+        passwords: PasswordChecker,
     ) -> None:
         """Create the authenticator of one replica.
 
@@ -46,16 +53,18 @@ class Authenticator:
             tokens: issues and checks tokens.
             propose: replicates an operation through the log.
             linearizable: waits until a read of the local state is linearizable.
-            threads: hash and compare passwords.
-            bcrypt_cost: the cost factor of new password hashes.
+            passwords: checks and hashes passwords.
         """
         self._store = store
         self._tokens = tokens
         self._propose = propose
         self._linearizable = linearizable
-        self._threads = threads
-        self._bcrypt_cost = bcrypt_cost
-        self._checks = 0
+        self._passwords = passwords
+        self._issuing = asyncio.Semaphore(
+            SIGNATURES_PER_ITERATION if isinstance(tokens, JwtTokens) else MAX_PROPOSED_LOGINS
+        )
+        self._waiting = 0
+        self._waiting_by_host: Counter[str] = Counter()
 
     # Callers
 
@@ -97,62 +106,73 @@ class Authenticator:
 
     # Passwords
 
-    async def log_in(self, name: str, password: str) -> str:
+    async def log_in(self, name: str, password: str, origin: Origin) -> str:
         """Check a password and return a token.
 
         Raises:
             AuthNotEnabled: authentication is disabled.
             AuthFailed: the user does not exist, or the password is wrong.
             NoPasswordUser: the user can only authenticate with a certificate.
-            RequestTooManyRequests: too many checks are waiting.
+            Overloaded: too many logins are waiting.
         """
-        await self._linearizable()
-        while True:
-            if not self._store.enabled:
-                raise errors.AuthNotEnabled
-            revision = self._store.revision
-            await self._check(name, password)
-            tokens = self._tokens
-            if isinstance(tokens, JwtTokens):
-                if not tokens.can_sign:
-                    raise StatusError(Code.UNKNOWN, "auth: token signing attempted with verify-only key")
-                return await self._blocking(partial(tokens.sign, name, revision))
-            request = log_pb2.LogIn(name=name, token_prefix=tokens.new_prefix(), revision=revision)
-            try:
-                _, token = await self._propose("log_in", request.SerializeToString())
-            except errors.AuthOldRevision:
-                continue
-            return token.decode()
+        with self._admitted(origin.host):
+            await self._linearizable()
+            while True:
+                hashed = self._password_hash(name)
+                if not await self._passwords.matches(name, password, hashed, origin):
+                    if hashed:
+                        logger.warning("refused a login of user %r: wrong password", name)
+                    else:
+                        logger.warning("refused a login: unknown user, or no password set")
+                    raise errors.AuthFailed
+                async with self._issuing:
+                    # The password may have changed while this login waited.
+                    if self._password_hash(name) == hashed and (token := await self._issue(name)):
+                        return token
 
-    async def _check(self, name: str, password: str) -> None:
-        hashed = self._store.password_hash(name)
-        if not hashed:
-            # Take as long as for an existing user, so that timing does not reveal user names.
-            await self._blocking(lambda: passwords.matches(password, passwords.decoy_hash(self._bcrypt_cost)))
-            logger.warning("refused a login: unknown user, or no password set")
-            raise errors.AuthFailed
-        if not await self._blocking(lambda: passwords.matches(password, hashed)):
-            logger.warning("refused a login of user %r: wrong password", name)
-            raise errors.AuthFailed
+    def _password_hash(self, name: str) -> bytes | None:
+        if not self._store.enabled:
+            raise errors.AuthNotEnabled
+        return self._store.password_hash(name)
 
-    async def hash_password(self, password: str) -> str:
+    async def _issue(self, name: str) -> str | None:
+        """Return a token for the current auth revision, or None if users or roles have changed in the meantime."""
+        tokens, revision = self._tokens, self._store.revision
+        if isinstance(tokens, JwtTokens):
+            if not tokens.can_sign:
+                raise StatusError(Code.UNKNOWN, "auth: token signing attempted with verify-only key")
+            # Keep the semaphore until the next iteration.
+            await asyncio.sleep(0)
+            return tokens.sign(name, revision) if revision == self._store.revision else None
+        request = log_pb2.LogIn(name=name, token_prefix=tokens.new_prefix(), revision=revision)
+        try:
+            _, token = await self._propose("log_in", request.SerializeToString())
+        except errors.AuthOldRevision:
+            return None
+        return token.decode()
+
+    async def hash_password(self, password: str, origin: Origin) -> str:
         """Return the hash that goes through the log instead of a password.
 
         Raises:
-            RequestTooManyRequests: too many checks are waiting.
+            Overloaded: too many logins are waiting.
             StatusError: the password is too long.
         """
-        return await self._blocking(lambda: passwords.hash_password(password, self._bcrypt_cost))
+        with self._admitted(origin.host):
+            return await self._passwords.hash(password, origin)
 
-    async def _blocking(self, work: Callable[[], T]) -> T:
-        if self._checks >= MAX_CHECKS:
-            raise errors.RequestTooManyRequests
-        return await in_thread(self._run_counted, work)
-
-    def _run_counted(self, work: Work, done: Done) -> None:
-        def ended(error: BaseException | None) -> None:
-            self._checks -= 1
-            done(error)
-
-        self._checks += 1
-        self._threads(work, ended)
+    @contextmanager
+    def _admitted(self, host: str) -> Iterator[None]:
+        """Count a call as waiting, or raise `Overloaded`."""
+        by_host = self._waiting_by_host
+        if self._waiting >= (MAX_WAITING if by_host[host] < RESERVED_PER_HOST else MAX_WAITING // 2):
+            raise Overloaded("logins are waiting")
+        self._waiting += 1
+        by_host[host] += 1
+        try:
+            yield
+        finally:
+            self._waiting -= 1
+            by_host[host] -= 1
+            if not by_host[host]:
+                del by_host[host]

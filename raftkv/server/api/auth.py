@@ -4,8 +4,12 @@ from collections.abc import Awaitable, Callable
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.overload import LOGIN_SUFFIX
+from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
+from raftkv.replica.requests.password_checker import Origin
 from raftkv.server.api.access import authenticate, caller
+from raftkv.server.api.call_checks import requires_leader
 from raftkv.server.api.messages import RequestLimits, decode, encode
 from raftkv.transport.grpc import Context
 
@@ -17,6 +21,11 @@ def _change(operation: str) -> Callable[["AuthService", bytes, Context], Awaitab
         return service.propose(operation, request, context)
 
     return change
+
+
+def _origin(context: Context) -> Origin:
+    host, _, port = context.peer.rpartition(":")
+    return Origin(host, port)
 
 
 class AuthService:
@@ -48,9 +57,21 @@ class AuthService:
     role_revoke_permission = _change("role_revoke_permission")
 
     async def authenticate(self, request: bytes, context: Context) -> list[bytes]:
-        """Log in: return a token for a user name and password."""
+        """Log in: return a token for a user name and password.
+
+        etcd's Go client logs in before it opens a stream. It gives up its watches if that fails with any of etcd's own
+        errors, whose codes it then no longer sees. So temporary errors get a suffix, and a login that requires a leader
+        waits for one as a stream does.
+        """
         wanted = decode(rpc_pb2.AuthenticateRequest, request)
-        token = await self._replica.authenticator.log_in(wanted.name, wanted.password)
+        try:
+            if not self._replica.status.leader and requires_leader(context):
+                await self._replica.leadership.wait(indefinitely=False)
+            token = await self._replica.authenticator.log_in(wanted.name, wanted.password, _origin(context))
+        except errors.EtcdError as error:
+            if error.code is not Code.UNAVAILABLE or isinstance(error, errors.NoLeader):
+                raise
+            raise StatusError(Code.UNAVAILABLE, error.message + LOGIN_SUFFIX) from None
         return encode(self._replica, rpc_pb2.AuthenticateResponse(token=token))
 
     async def user_add(self, request: bytes, context: Context) -> list[bytes]:
@@ -59,7 +80,7 @@ class AuthService:
         await self._check_root_early(context)
         wanted.hashedPassword = ""
         if not wanted.options.no_password:
-            wanted.hashedPassword = await self._replica.authenticator.hash_password(wanted.password)
+            wanted.hashedPassword = await self._replica.authenticator.hash_password(wanted.password, _origin(context))
         wanted.password = ""
         return await self.propose("user_add", wanted.SerializeToString(), context)
 
@@ -67,7 +88,7 @@ class AuthService:
         """Change a user's password."""
         wanted = decode(rpc_pb2.AuthUserChangePasswordRequest, request)
         await self._check_root_early(context)
-        wanted.hashedPassword = await self._replica.authenticator.hash_password(wanted.password)
+        wanted.hashedPassword = await self._replica.authenticator.hash_password(wanted.password, _origin(context))
         wanted.password = ""
         return await self.propose("user_change_password", wanted.SerializeToString(), context)
 

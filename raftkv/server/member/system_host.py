@@ -35,6 +35,7 @@ from raftkv.store.wal import Wal, WalContents
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram
+from raftkv.system.resources import usable_cores
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.resolver import look_up
 from raftkv.transport.peer.unary import ConnectionPool
@@ -162,6 +163,9 @@ class SystemHost:
         self._network = None
 
     def _environment(self, network: PeerNetwork) -> Environment:
+        # Leave half of the cores to the event loop and the log. A lower priority would not do: a thread that is
+        # preempted while it holds the interpreter's lock stops the event loop, and a busy machine would starve logins.
+        password_threads = max(1, min(PASSWORD_THREADS, usable_cores() // 2))
         return Environment(
             send=network.transport.send,
             call_peer=network.client.call,
@@ -171,7 +175,8 @@ class SystemHost:
             background_thread=self._thread("background"),
             reclaim_thread=self._thread("reclaim"),
             read_threads=self._threads("read", READ_THREADS),
-            auth_threads=self._threads("auth", min(PASSWORD_THREADS, os.cpu_count() or 1)),
+            auth_threads=self._threads("auth", password_threads),
+            auth_thread_count=password_threads,
             rng=self._rng,
             clock=self._clock,
             volume=self.volume,

@@ -37,9 +37,11 @@ def decoy_hash(cost: int) -> bytes:
     return bcrypt.gensalt(cost) + b"." * _DIGEST_CHARACTERS
 
 
+def is_possible(password: str) -> bool:
+    """Return whether any user can have this password. Does not block."""
+    return len(password.encode()) <= MAX_BYTES and "\0" not in password
+
+
 def matches(password: str, hashed: bytes) -> bool:
     """Return whether a password matches a stored hash. Blocks."""
-    encoded = password.encode()
-    if len(encoded) > MAX_BYTES or b"\0" in encoded:
-        return False
-    return bcrypt.checkpw(encoded, hashed)
+    return is_possible(password) and bcrypt.checkpw(password.encode(), hashed)

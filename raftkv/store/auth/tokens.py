@@ -8,7 +8,9 @@ first use, because importing them would make up a seventh of a member's start ti
 import logging
 import secrets
 import string
+from collections import OrderedDict
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 
 from raftkv.protocol.duration import parse_duration
@@ -21,6 +23,10 @@ Key = Any
 """A key object of `cryptography`, or the secret (bytes) of an HS method."""
 
 PREFIX_LETTERS = 16
+MAX_SIMPLE_TOKENS = 500_000
+"""Maximum number of simple tokens. Beyond it, the one that has been unused for longest expires early."""
+JWT_CACHE_SIZE = 16_384
+"""Number of JSON web tokens whose signatures are remembered after they were made, and likewise after a check."""
 DEFAULT_JWT_TTL_SECONDS = 300.0
 METHODS = (
     *("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
@@ -51,7 +57,8 @@ class SimpleTokens:
         """Tokens expire after `ttl_seconds` without use."""
         self._ttl = ttl_seconds
         self._clock = clock
-        self._tokens: dict[str, tuple[str, float]] = {}
+        # A plain dict would search past all deleted entries for its first one.
+        self._tokens: OrderedDict[str, tuple[str, float]] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._tokens)
@@ -59,7 +66,10 @@ class SimpleTokens:
     @staticmethod
     def new_prefix() -> str:
         """Return random letters for a new token."""
-        return "".join(secrets.choice(string.ascii_letters) for _ in range(PREFIX_LETTERS))
+        # Draw one number for all letters, because each draw is a system call.
+        base = len(string.ascii_letters)
+        number = secrets.randbelow(base**PREFIX_LETTERS)
+        return "".join(string.ascii_letters[number // base**place % base] for place in range(PREFIX_LETTERS))
 
     @staticmethod
     def token(prefix: str, index: int) -> str:
@@ -76,6 +86,8 @@ class SimpleTokens:
         """Add a new token."""
         self._forget_expired()
         self._tokens[token] = user, self._clock() + self._ttl
+        if len(self._tokens) > MAX_SIMPLE_TOKENS:
+            self._tokens.popitem(last=False)
 
     def user(self, token: str) -> str | None:
         """Return the user of a token and extend its lifetime, or return None if the token is unknown or expired."""
@@ -91,7 +103,8 @@ class SimpleTokens:
         if user is None:
             self._tokens.clear()
         else:
-            self._tokens = {token: one for token, one in self._tokens.items() if one[0] != user}
+            for token in [token for token, (owner, _) in self._tokens.items() if owner == user]:
+                del self._tokens[token]
 
     def _forget_expired(self) -> None:
         now = self._clock()
@@ -120,6 +133,8 @@ class JwtTokens:
         self._public = public
         self._ttl = ttl_seconds
         self._now = now
+        self._encode = lru_cache(JWT_CACHE_SIZE)(self._encode_uncached)
+        self._decode = lru_cache(JWT_CACHE_SIZE)(self._decode_uncached)
 
     @property
     def can_sign(self) -> bool:
@@ -127,11 +142,14 @@ class JwtTokens:
         return self._private is not None
 
     def sign(self, user: str, revision: int) -> str:
-        """Return a new token. Blocks for about a millisecond."""
+        """Return a token. Blocks for about a millisecond, unless the user has logged in within the same second."""
+        return self._encode(user, revision, int(self._now() + self._ttl))
+
+    def _encode_uncached(self, user: str, revision: int, expiry: int) -> str:
         import jwt
 
         assert self._private is not None, "check can_sign first"
-        claims = {"username": user, "revision": revision, "exp": int(self._now() + self._ttl)}
+        claims = {"username": user, "revision": revision, "exp": expiry}
         return jwt.encode(claims, self._private, algorithm=self._method)
 
     def caller(self, token: str) -> Caller | None:
@@ -139,7 +157,7 @@ class JwtTokens:
         import jwt
 
         try:
-            claims = jwt.decode(token, self._public, algorithms=[self._method], options=_SIGNATURE_ALONE)
+            claims = self._decode(token)
         except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
             return None
         if not self._is_current(claims):
@@ -152,6 +170,12 @@ class JwtTokens:
         if not isinstance(revision, int) or not 0 < revision < 1 << 64:
             return None
         return Caller(user, revision)
+
+    def _decode_uncached(self, token: str) -> dict[str, Any]:
+        """Verify the signature, and return the claims. An invalid token raises an error, and so is never cached."""
+        import jwt
+
+        return jwt.decode(token, self._public, algorithms=[self._method], options=_SIGNATURE_ALONE)
 
     def _is_current(self, claims: dict[str, Any]) -> bool:
         """Return whether the claims `exp` and `nbf` allow the current time. Both are optional."""

@@ -10,30 +10,35 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import log_pb2
+from raftkv.protocol.overload import Overloaded
 from raftkv.replica.requests import authentication as module
 from raftkv.replica.requests.authentication import Authenticator
+from raftkv.replica.requests.password_checker import Origin, PasswordChecker
 from raftkv.replica.state.state_machine import apply_login
 from raftkv.store.auth import AuthStore, Caller, passwords
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
+from tests.support.replica.alone import in_virtual_time
 
 KEY = b"a secret of at least sixty-four bytes, the minimum length for HS512"
 COST = 5
 
 
 class World:
-    """A store at revision 7 in which only ann has a password. Work for threads waits until the test runs it."""
+    """A store at revision 7 in which ann and bob have a password. Work for threads waits until the test runs it."""
 
-    def __init__(self, tokens: SimpleTokens | JwtTokens) -> None:
+    def __init__(self, tokens: SimpleTokens | JwtTokens, threads: int = 1) -> None:
         hashed = passwords.decode_hash(passwords.hash_password("right", COST))
-        self.store = SimpleNamespace(enabled=True, revision=7, password_hash={"ann": hashed, "unset": b""}.get)
+        self.hashes = {"ann": hashed, "bob": hashed, "unset": b""}
+        self.store = SimpleNamespace(enabled=True, revision=7, password_hash=self.hashes.get)
+        self.proposals: list[tuple[log_pb2.LogIn, asyncio.Future[list[bytes]]]] = []
+        self.bcrypts = 0
         self.work: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
         self.authenticator = Authenticator(
             cast(AuthStore, self.store),
             tokens,
             propose=self.propose,
             linearizable=self.linearizable,
-            threads=lambda work, done: self.work.append((work, done)),
-            bcrypt_cost=COST,
+            passwords=PasswordChecker(lambda work, done: self.work.append((work, done)), threads, COST),
         )
 
     def linearizable(self) -> "asyncio.Future[None]":
@@ -41,21 +46,48 @@ class World:
         done.set_result(None)
         return done
 
-    def propose(self, *arguments: object) -> "asyncio.Future[tuple[int, bytes]]":
-        raise AssertionError("no proposal is expected")
+    def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
+        self.proposals.append((log_pb2.LogIn.FromString(request), asyncio.get_running_loop().create_future()))
+        return self.proposals[-1][1]
 
-    async def checks(self, name: str) -> int:
-        """Return the number of passwords that are hashed or compared before a login is refused."""
-        login, done = asyncio.create_task(self.authenticator.log_in(name, "wrong")), 0
-        while not login.done():
-            await asyncio.sleep(0)
-            while self.work:
-                work, report = self.work.pop(0)
-                work()
-                report(None)
-                done += 1
-        assert isinstance(login.exception(), errors.AuthFailed)
-        return done
+    def log_in(self, name: str, password: str, host: str = "", port: str = "") -> "asyncio.Task[str]":
+        return asyncio.create_task(self.authenticator.log_in(name, password, Origin(host, port)))
+
+    async def run_bcrypt(self) -> None:
+        """Finish the oldest job of the threads, if there is one."""
+        await settle()
+        if self.work:
+            work, report = self.work.pop(0)
+            work()
+            self.bcrypts += 1
+            report(None)
+        await settle()
+
+    def apply(self) -> None:
+        proposals, self.proposals = self.proposals, []
+        for request, future in proposals:
+            try:
+                future.set_result([b"", apply_login(cast(AuthStore, self.store), None, request, 1).encode()])
+            except errors.AuthOldRevision as error:
+                future.set_exception(error)
+
+    async def outcomes(self, logins: "list[asyncio.Task[str]]") -> list[bool]:
+        """Work until these logins have ended, and return which have succeeded."""
+        for _ in range(1000):
+            await settle()
+            if all(login.done() for login in logins):
+                break
+            if self.proposals:
+                self.apply()
+            else:
+                await self.run_bcrypt()
+        assert all(isinstance(login.exception(), errors.AuthFailed | None) for login in logins)
+        return [login.exception() is None for login in logins]
+
+
+async def settle() -> None:
+    for _ in range(5):
+        await asyncio.sleep(0)
 
 
 def simple() -> SimpleTokens:
@@ -73,25 +105,135 @@ def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(name: str, mon
         return check(password, hashed)
 
     monkeypatch.setattr(bcrypt, "checkpw", record)
-    assert asyncio.run(world.checks(name)) == 1
+
+    async def scenario() -> None:
+        assert await world.outcomes([world.log_in(name, "wrong")]) == [False]
+
+    asyncio.run(scenario())
+    assert world.bcrypts == 1
     assert checked == [b"$2b$%02d$" % COST]
 
 
-def test_the_number_of_waiting_password_checks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_CHECKS", 2)
+@pytest.mark.parametrize("threads", [1, 4])
+@in_virtual_time
+async def test_a_storm_with_one_password_costs_one_bcrypt(threads: int) -> None:
+    world = World(simple(), threads)
+    for _ in range(2):
+        assert all(await world.outcomes([world.log_in("ann", "right", f"host {n}") for n in range(1000)]))
+    assert world.bcrypts == 1
 
-    async def scenario() -> None:
-        world = World(simple())
-        waiting = [asyncio.create_task(world.authenticator.log_in("ann", "wrong")) for _ in range(2)]
+
+@in_virtual_time
+async def test_only_the_same_user_password_and_hash_are_remembered() -> None:
+    world = World(simple())
+    attempts = [("ann", "right"), ("ann", "wrong"), ("ann", "wrong"), ("bob", "right"), ("an", "nright")]
+    assert [await world.outcomes([world.log_in(*one)]) for one in attempts] == [
+        [True],
+        [False],
+        [False],
+        [True],
+        [False],
+    ]
+    assert world.bcrypts == len(attempts)
+    world.hashes["ann"] = passwords.decode_hash(passwords.hash_password("new", COST))
+    del world.hashes["bob"]
+    assert await world.outcomes([world.log_in("ann", "right"), world.log_in("bob", "right")]) == [False, False]
+
+
+@pytest.mark.parametrize("stage", ["bcrypt", "log"])
+@pytest.mark.parametrize("password_changes", [False, True])
+@in_virtual_time
+async def test_a_login_is_checked_again_if_users_change_meanwhile(stage: str, password_changes: bool) -> None:
+    world = World(simple())
+    login = world.log_in("ann", "right")
+    await (settle() if stage == "bcrypt" else world.run_bcrypt())
+    world.store.revision += 1
+    if password_changes:
+        world.hashes["ann"] = passwords.decode_hash(passwords.hash_password("new", COST))
+    assert await world.outcomes([login]) == [not password_changes]
+    assert world.bcrypts == 1 + password_changes
+
+
+@pytest.mark.parametrize(
+    "flood",
+    [
+        lambda n: (f"user {n}", "wrong", "other host", str(n)),
+        lambda n: ("bob", f"wrong {n}", "host", str(n)),
+        lambda n: ("ann", f"wrong {n}", "host", "other port"),
+    ],
+    ids=["host", "user", "connection"],
+)
+@in_virtual_time
+async def test_wrong_passwords_do_not_starve_other_logins(flood: Callable[[int], tuple[str, str, str, str]]) -> None:
+    world = World(simple())
+    wrong = [world.log_in(*flood(n)) for n in range(100)]
+    assert all(await world.outcomes([world.log_in("ann", "right", "host", str(n)) for n in range(100)]))
+    assert sum(not login.cancel() and login.exception() is not None for login in wrong) <= 3
+
+
+@in_virtual_time
+async def test_a_remembered_password_needs_no_turn() -> None:
+    world = World(simple())
+    assert await world.outcomes([world.log_in("ann", "right")]) == [True]
+    world.log_in("bob", "wrong")
+    assert await world.outcomes([world.log_in("ann", "right")]) == [True]
+    assert world.bcrypts == 1
+
+
+@in_virtual_time
+async def test_abandoned_logins_cost_no_bcrypt() -> None:
+    world = World(simple())
+    logins = [world.log_in("ann", f"wrong {n}") for n in range(100)]
+    await settle()
+    for login in logins:
+        login.cancel()
+    assert await world.outcomes([world.log_in("ann", "right")]) == [True]
+    assert world.bcrypts == 2, "only the first one had started"
+
+
+@in_virtual_time
+async def test_guesses_at_a_remembered_password_are_not_answered_without_bcrypt() -> None:
+    world = World(simple())
+    assert await world.outcomes([world.log_in("ann", "right")]) == [True]
+    guesses = [world.log_in("ann", guess) for guess in ("wrong 1", "too long" * 10, "wrong 2", "right")]
+    await settle()
+    assert isinstance(guesses.pop(1).exception(), errors.AuthFailed)
+    assert not world.proposals
+    assert await world.outcomes(guesses) == [False, False, True]
+    assert world.bcrypts == 3
+
+
+@in_virtual_time
+async def test_few_logins_of_a_storm_are_ahead_of_a_write() -> None:
+    world = World(simple())
+    logins = [world.log_in("ann", "right") for _ in range(1000)]
+    await world.run_bcrypt()
+    assert len(world.proposals) == module.MAX_PROPOSED_LOGINS
+    assert all(await world.outcomes(logins))
+
+
+@in_virtual_time
+async def test_few_tokens_are_signed_in_one_iteration() -> None:
+    world = World(JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0))
+    logins = [world.log_in("ann", "right") for _ in range(200)]
+    await world.run_bcrypt()
+    while (before := sum(login.done() for login in logins)) < len(logins):
         await asyncio.sleep(0)
-        with pytest.raises(errors.RequestTooManyRequests):
-            await asyncio.wait_for(world.authenticator.log_in("ann", "wrong"), 90)
-        for work, report in world.work:
-            work()
-            report(None)
-        assert all(isinstance(one, errors.AuthFailed) for one in await asyncio.gather(*waiting, return_exceptions=True))
+        assert sum(login.done() for login in logins) - before <= module.SIGNATURES_PER_ITERATION
+    assert await world.authenticator.identify({"token": logins[-1].result()}) == Caller("ann", 7)
 
-    asyncio.run(scenario())
+
+@in_virtual_time
+async def test_waiting_logins_are_limited_and_one_host_cannot_take_all_places(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_WAITING", 6)
+    monkeypatch.setattr(module, "RESERVED_PER_HOST", 2)
+    world = World(simple())
+    for _ in range(2):
+        logins = [world.log_in("ann", "wrong", host) for host in "aaaabbbcc"]
+        await settle()
+        assert [login.done() for login in logins] == [False, False, False, True, False, False, True, False, True]
+        assert all(isinstance(login.exception(), Overloaded) for login in logins if login.done())
+        assert not any(await world.outcomes([login for login in logins if not login.done()]))
 
 
 def test_a_login_fails_if_users_changed_before_it_is_applied() -> None:

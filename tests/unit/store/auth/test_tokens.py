@@ -45,6 +45,25 @@ def test_an_unused_simple_token_expires() -> None:
     assert not len(tokens)
 
 
+def test_the_least_recently_used_token_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.store.auth.tokens.MAX_SIMPLE_TOKENS", 2)
+    tokens = SimpleTokens(300.0, Clock())
+    for number in range(3):
+        tokens.assign(f"x.{number}", "a")
+        tokens.user("x.0")
+    assert [tokens.user(f"x.{number}") for number in range(3)] == ["a", None, "a"]
+
+
+def test_a_remembered_signature_does_not_outlive_its_token() -> None:
+    clock, key = Clock(), bytes(64)
+    tokens = JwtTokens(method="HS256", private=key, public=key, ttl_seconds=300, now=clock)
+    token = tokens.sign("a", 1)
+    assert tokens.caller(token) == Caller("a", 1)
+    clock.now = 300.0
+    assert tokens.caller(token) is None
+    assert tokens.caller(tokens.sign("a", 1)) == Caller("a", 1)
+
+
 def test_revoking_the_tokens_of_one_user_or_of_all() -> None:
     tokens = SimpleTokens(300.0, Clock())
     for number, user in enumerate("aab"):

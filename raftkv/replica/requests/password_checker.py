@@ -1,0 +1,154 @@
+"""Password checks, which take turns in a few threads and are not repeated after a success.
+
+etcd's Go client logs in for every stream, so a fleet sends the same password thousands of times after a restart. Only
+the first of these logins needs bcrypt. Later ones are recognized by a keyed hash of user, password and stored hash.
+
+Such a cache must not speed up guessing. If every login could consult it on arrival, an attacker would abandon each
+guess that is not answered at once, and never pay for bcrypt. After a miss, the logins of that user therefore consult
+the cache only in their turn, where another miss starts bcrypt. This allows at most two guesses per bcrypt.
+"""
+
+import asyncio
+import hmac
+import secrets
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
+
+from raftkv.replica.runtime.background import Blocking
+from raftkv.replica.runtime.fair_queue import FairQueue
+from raftkv.store.auth import passwords
+
+T = TypeVar("T")
+
+MAX_REMEMBERED_USERS = 100_000
+"""Maximum number of users whose last valid password is remembered, in about 200 bytes each."""
+
+
+class Origin(NamedTuple):
+    """The address of a client's connection; empty if it is unknown."""
+
+    host: str = ""
+    port: str = ""
+
+
+@dataclass(eq=False, slots=True)
+class _Job:
+    work: Callable[[], Any]
+    result: "asyncio.Future[Any]"
+    user: str | None
+    """The user whose password is checked; None if a new password is hashed."""
+    digest: bytes
+    """Equal for jobs that can share a result."""
+
+
+class PasswordChecker:
+    """Checks and hashes passwords. Client hosts take turns, then the users of a host, then the connections of a user.
+
+    Invariants:
+    1. Jobs wait only while all threads are busy.
+    2. `_missed` holds only users that are in `_valid`.
+    """
+
+    def __init__(self, threads: Blocking, thread_count: int, bcrypt_cost: int) -> None:
+        """`threads` runs `thread_count` jobs at a time. `bcrypt_cost` is the cost factor of new hashes."""
+        self._threads = threads
+        self._thread_count = thread_count
+        self._bcrypt_cost = bcrypt_cost
+        self._key = secrets.token_bytes(32)
+        self._decoy = passwords.decoy_hash(bcrypt_cost)
+        self._valid: OrderedDict[str, bytes] = OrderedDict()
+        """The digest of each user's last successful check, oldest first."""
+        self._missed: set[str] = set()
+        """The users for which a login has missed the cache since bcrypt last ran for them."""
+        self._waiting: FairQueue[_Job] = FairQueue()
+        self._running: dict[bytes, list[_Job]] = {}
+
+    async def matches(self, user: str, password: str, hashed: bytes | None, origin: Origin) -> bool:
+        """Return whether a password matches the stored hash of a user. A call cancelled before its turn costs nothing.
+
+        Args:
+            user: the name of the user.
+            password: the password to check.
+            hashed: the stored hash. Without one, the check fails but takes as long, so as not to reveal user names.
+            origin: the client, whose turn the check uses.
+        """
+        if not passwords.is_possible(password):
+            # Its check would need no bcrypt, and so must not earn another guess at the cache.
+            return False
+        stored = hashed or self._decoy
+        digest = self._digest(user.encode(), password.encode(), stored)
+        if user in self._valid and user not in self._missed:
+            if self._is_valid(user, digest):
+                return True
+            self._missed.add(user)
+        return await self._run(lambda: passwords.matches(password, stored) and bool(hashed), origin, user, digest)
+
+    async def hash(self, password: str, origin: Origin) -> str:
+        """Return the hash that goes through the log instead of a password.
+
+        Raises:
+            StatusError: the password is too long, or contains a NUL.
+        """
+        work = partial(passwords.hash_password, password, self._bcrypt_cost)
+        # Each hash needs a salt of its own, so no two jobs are equal.
+        return await self._run(work, origin, None, secrets.token_bytes(16))
+
+    def _digest(self, *parts: bytes) -> bytes:
+        return hmac.digest(self._key, b"".join(len(part).to_bytes(8) + part for part in parts), "sha256")
+
+    def _is_valid(self, user: str | None, digest: bytes) -> bool:
+        return user is not None and hmac.compare_digest(self._valid.get(user, b""), digest)
+
+    async def _run(self, work: Callable[[], T], origin: Origin, user: str | None, digest: bytes) -> T:
+        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        job = _Job(work, result, user, digest)
+        self._waiting.add(job, (origin.host, user, origin.port))
+        try:
+            self._dispatch()
+            return await result
+        finally:
+            self._waiting.discard(job)
+
+    def _dispatch(self) -> None:
+        """Serve waiting jobs until all threads are busy. Only a job that needs a thread ends its client's turn."""
+        while self._waiting and len(self._running) < self._thread_count:
+            job = self._waiting.first()
+            if job.result.cancelled():
+                pass
+            elif self._is_valid(job.user, job.digest):
+                job.result.set_result(True)
+            elif job.digest in self._running:
+                self._running[job.digest].append(job)
+            else:
+                self._waiting.end_turn()
+                self._start(job)
+            self._waiting.discard(job)
+
+    def _start(self, job: _Job) -> None:
+        results: list[Any] = []
+        self._running[job.digest] = [job]
+        self._threads(lambda: results.append(job.work()), partial(self._finished, job, results))
+
+    def _finished(self, job: _Job, results: list[Any], error: BaseException | None) -> None:
+        if error is None and job.user is not None:
+            self._missed.discard(job.user)
+            if results[0]:
+                self._remember(job.user, job.digest)
+        for equal in self._running.pop(job.digest):
+            if equal.result.cancelled():
+                continue
+            if error is None:
+                equal.result.set_result(results[0])
+            else:
+                equal.result.set_exception(error)
+        self._dispatch()
+
+    def _remember(self, user: str, digest: bytes) -> None:
+        self._valid[user] = digest
+        self._valid.move_to_end(user)
+        if len(self._valid) > MAX_REMEMBERED_USERS:
+            oldest, _ = self._valid.popitem(last=False)
+            self._missed.discard(oldest)

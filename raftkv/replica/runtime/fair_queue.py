@@ -1,0 +1,72 @@
+"""A queue with hierarchical round-robin scheduling."""
+
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Any, Generic, TypeVar
+
+T = TypeVar("T", bound=Hashable)
+
+_Group = OrderedDict[Any, Any]
+"""The subgroups of a group by their names, or at the last level its items, in the order of their turns."""
+
+
+class FairQueue(Generic[T]):
+    """Items in nested groups that take turns. A group gains nothing by having more items or subgroups.
+
+    >>> queue = FairQueue()
+    >>> for item in ("a1", "a2", "b1"):
+    ...     queue.add(item, (item[0],))
+    >>> queue.first()
+    'a1'
+    >>> queue.end_turn()
+    >>> queue.first()
+    'b1'
+
+    Invariants:
+    1. No group other than the root is empty.
+    """
+
+    def __init__(self) -> None:
+        self._root: _Group = OrderedDict()
+        self._paths: dict[T, tuple[Hashable, ...]] = {}
+
+    def __len__(self) -> int:
+        return len(self._paths)
+
+    def add(self, item: T, path: tuple[Hashable, ...]) -> None:
+        """Append an item to a group. `path` names the groups from the outermost one; all paths have the same length."""
+        self._paths[item] = path
+        group = self._root
+        for name in path:
+            group = group.setdefault(name, OrderedDict())
+        group[item] = None
+
+    def first(self) -> T:
+        """Return the oldest item of the group whose turn it is. The queue must not be empty."""
+        group = self._root
+        while True:
+            key, below = next(iter(group.items()))
+            if below is None:
+                item: T = key
+                return item
+            group = below
+
+    def end_turn(self) -> None:
+        """Move each group that contains the first item behind its siblings. The queue must not be empty."""
+        group = self._root
+        for name in self._paths[self.first()]:
+            group.move_to_end(name)
+            group = group[name]
+
+    def discard(self, item: T) -> None:
+        """Remove an item, if it is in the queue."""
+        path = self._paths.pop(item, None)
+        if path is None:
+            return
+        groups = [self._root]
+        for name in path:
+            groups.append(groups[-1][name])
+        for group, key in zip(reversed(groups), (item, *reversed(path)), strict=True):
+            del group[key]
+            if group:
+                break
