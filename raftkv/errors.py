@@ -207,7 +207,7 @@ class RequestTooLarge(EtcdError):
 
 
 class RequestTooManyRequests(EtcdError):
-    """The member is overloaded, or the caller is over its rate limit. The request had no effect."""
+    """The member is overloaded, and the request had no effect. Only etcd returns this error."""
 
     CODE = Code.RESOURCE_EXHAUSTED
     TEXT = "etcdserver: too many requests"

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv import errors
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.overload import OVERLOAD_PREFIX
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.tools.simulation.members import Operator
 from raftkv.tools.simulation.options import Options
@@ -85,7 +85,7 @@ def test_members_reject_requests_beyond_their_limits(simulation: Simulation) -> 
     simulation.cluster.run_for(10.0)
     puts = [operation for operation in simulation.history.operations if operation.kind == "put"]
     assert any(put.ok for put in puts)
-    assert any(put.error is not None and put.error.message == errors.RequestTooManyRequests.TEXT for put in puts)
+    assert any(put.error is not None and put.error.message.startswith(OVERLOAD_PREFIX) for put in puts)
 
 
 def test_a_dead_loop_closes_the_coroutine_of_a_new_task() -> None:

@@ -54,7 +54,7 @@ class Consensus:
         `Timeout` or a subclass if the outcome is unknown.
 
         Raises:
-            RequestTooManyRequests: too many bytes of proposals are waiting.
+            Overloaded: too many bytes of proposals are waiting.
             StatusError: the operation needs a higher cluster version than the cluster has.
             Stopped: this member has failed or is closed.
         """

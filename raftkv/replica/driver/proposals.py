@@ -14,8 +14,8 @@ import random
 from collections import deque
 from collections.abc import Callable
 
-from raftkv import errors
 from raftkv.pb import log_pb2
+from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
 from raftkv.raft import ProposalDropped
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
@@ -109,11 +109,11 @@ class Proposals:
         """Queue a prepared proposal. The future returns the chunks of the encoded response once it is applied.
 
         Raises:
-            RequestTooManyRequests: `max_pending_bytes` are waiting already.
+            Overloaded: `max_pending_bytes` are waiting already.
         """
         pending_bytes = self.pending_bytes + len(proposal.framed)
         if pending_bytes > self.max_pending_bytes:
-            raise errors.RequestTooManyRequests
+            raise Overloaded("bytes of proposals are waiting")
         self.pending_bytes = pending_bytes
         future: asyncio.Future[list[bytes]] = self._loop.create_future()
         call = self._waiting[proposal.id] = _Call(proposal, future, self._loop.time() + self.timeout_seconds)

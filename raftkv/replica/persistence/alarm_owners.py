@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 
-from raftkv import errors
+from raftkv.protocol.overload import Overloaded
 from raftkv.raft import NodeId, RaftNode
 from raftkv.raft.progress import Progress
 from raftkv.replica.runtime.protocols import Proposer
@@ -57,7 +57,7 @@ class AlarmOwners:
         for member, progress in self._node.followers().items():
             if self._alarms.is_automatic(member) and (reason := self._obstacle(member, progress)):
                 # Refused while too many proposals are waiting: the next tick tries again.
-                with contextlib.suppress(errors.RequestTooManyRequests):
+                with contextlib.suppress(Overloaded):
                     self._clearing = clear_alarm(self._propose, member, reason)
                     self._clearing.add_done_callback(lambda done: done.cancelled() or done.exception())
                 return

@@ -8,6 +8,7 @@ import contextlib
 from collections.abc import Callable
 
 from raftkv import errors
+from raftkv.protocol.overload import Overloaded
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import Proposer, RaftView, Volume
@@ -175,7 +176,7 @@ class Quota:
         """Call `propose` if there is a leader and the previous proposal has ended."""
         if self._node.leader and (self._alarm is None or self._alarm.done()):
             # Refused while too many proposals are waiting: the next put or tick tries again.
-            with contextlib.suppress(errors.RequestTooManyRequests):
+            with contextlib.suppress(Overloaded):
                 self._alarm = propose()
                 # Retrieve any error, so that asyncio does not log it.
                 self._alarm.add_done_callback(lambda alarm: alarm.cancelled() or alarm.exception())

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import GO_NAMES, Code
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import authenticate
@@ -20,6 +21,8 @@ from raftkv.transport.grpc import Context, FramedMessages, Incoming
 
 PROGRESS_SLOTS = 50
 """Number of moments per interval at which progress notifications are sent, so that streams share a wakeup."""
+MEMORY_WAIT_SECONDS = 1.0
+"""Time for which a new watcher waits for memory. It also spaces out the attempts of a client that resumes at once."""
 _GOLDEN_RATIO = 0.618034
 
 
@@ -125,6 +128,7 @@ class _Stream:
             if kind == "create_request":
                 refusal = await self._refusal(request.create_request) if self._replica.state.auth.enabled else None
                 if refusal is None:
+                    await self._wait_for_memory(request)
                     code = self._watches.create(request.create_request)
                     if request.create_request.progress_notify and self._timer is None:
                         self._start_timer()
@@ -139,11 +143,31 @@ class _Stream:
                 self._watches.request_progress()
         self._outlet.half_close()
 
+    async def _wait_for_memory(self, request: rpc_pb2.WatchRequest) -> None:
+        """Wait briefly while the watchers of other streams leave no memory for a new one.
+
+        etcd's clients give up a rejected watcher, but resume a stream that has ended, perhaps on another member. That
+        would not help a stream that holds most of the memory itself, so its watcher is left to be rejected.
+
+        Raises:
+            Overloaded: there is still no memory.
+        """
+        hub = self._replica.hub
+        if hub.memory.watchers_full and 2 * self._watches.watcher_bytes < hub.memory.watcher_bytes:
+            await asyncio.sleep(MEMORY_WAIT_SECONDS)
+            if not hub.admit_watcher():
+                self._record(request, Code.UNAVAILABLE)
+                raise Overloaded("watchers exist: they use all the memory that --max-watch-bytes allows")
+
     def _record(self, request: rpc_pb2.WatchRequest, code: Code) -> None:
         self._context.report_request(request, code)
 
     async def _refusal(self, request: rpc_pb2.WatchCreateRequest) -> errors.EtcdError | None:
-        """Return why the caller may not watch this range, or None if it may."""
+        """Return why the caller may not watch this range, or None if it may.
+
+        Raises:
+            EtcdError: UNAVAILABLE if the member cannot tell yet. This ends the stream, which clients resume.
+        """
         try:
             try:
                 await self._check(request)
@@ -153,6 +177,8 @@ class _Stream:
                 await self._replica.consensus.linearizable()
                 await self._check(request)
         except errors.EtcdError as error:
+            if error.code is Code.UNAVAILABLE:
+                raise
             return error
         return None
 

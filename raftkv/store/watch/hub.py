@@ -119,7 +119,7 @@ class WatchStream:
     1. A watcher is either in `unsynced` or in the hub's index.
     """
 
-    __slots__ = ("_hub", "_ids", "_send_now", "events_sent", "queue", "unsynced", "watchers")
+    __slots__ = ("_hub", "_ids", "_send_now", "events_sent", "queue", "unsynced", "watcher_bytes", "watchers")
 
     def __init__(
         self, hub: "WatchHub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
@@ -139,6 +139,8 @@ class WatchStream:
         self.watchers: dict[int, Watcher] = {}
         self.unsynced: dict[Watcher, None] = {}
         self.events_sent = 0
+        self.watcher_bytes = 0
+        """Memory of this stream's watchers."""
 
     # Requests of the client
 
@@ -155,6 +157,7 @@ class WatchStream:
         watcher = Watcher(self, watch_id, request)
         self.watchers[watcher.id] = watcher
         self._hub.memory.add_watcher(watcher.held_bytes)
+        self.watcher_bytes += watcher.held_bytes
         self.queue.add(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
         self._hub.join(watcher, request.start_revision)
         return Code.OK
@@ -210,6 +213,7 @@ class WatchStream:
     def _remove(self, watcher: Watcher) -> None:
         del self.watchers[watcher.id]
         self._hub.memory.remove_watcher(watcher.held_bytes)
+        self.watcher_bytes -= watcher.held_bytes
         self._hub.leave(watcher)
 
     # Responses

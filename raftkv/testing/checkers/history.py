@@ -7,6 +7,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.overload import OVERLOAD_PREFIX
 from raftkv.protocol.status import Code, StatusError
 
 _MARK_TAG = b"\xc1\x3e"
@@ -15,7 +16,7 @@ defines this field, so protobuf preserves it as an unknown field, and it reaches
 MARK_BYTES = 10
 
 UNKNOWN_CODES = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.UNKNOWN, Code.ABORTED})
-"""Errors after which an operation may have taken effect, or may still do so."""
+"""Errors after which an operation may have taken effect, or may still do so. `Overloaded` is the exception."""
 
 
 def marked(request: Message, number: int) -> bytes:
@@ -60,7 +61,8 @@ class ClientOperation:
     @property
     def refused(self) -> bool:
         """Whether the operation failed without any effect."""
-        return self.error is not None and self.error.code not in UNKNOWN_CODES
+        error = self.error
+        return error is not None and (error.code not in UNKNOWN_CODES or error.message.startswith(OVERLOAD_PREFIX))
 
 
 @dataclass(slots=True)

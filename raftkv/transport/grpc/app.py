@@ -204,7 +204,7 @@ class App:
                 self._check_streams(scope["path"])
         except StatusError:
             # Send no body, because it could wait for the client's flow-control window.
-            await respond(send, 429, b"", TEXT)
+            await respond(send, 503, b"", TEXT)
         else:
             await http({**scope, COUNTED_STREAM: True}, receive, send)
         finally:
@@ -266,7 +266,7 @@ class App:
                 method.calls.handled[code] += 1
 
     def _check_streams(self, path: str) -> None:
-        """Raise RESOURCE_EXHAUSTED if too many streams are open."""
+        """Raise `Overloaded` if too many streams are open."""
         load = self._load
         if load.streams > load.max_streams + (max(1, load.max_streams >> 3) if path in self._urgent else 0):
             load.refused_calls += 1

@@ -6,9 +6,12 @@ from collections.abc import Awaitable
 from dataclasses import dataclass
 from typing import TypeVar
 
+from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.stream import Stream
+from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES
 
 BODY_SECONDS = 60.0
 """Maximum time from the first to the last byte of a message."""
@@ -28,7 +31,7 @@ class ByteReservation:
         """Change the reservation to `size` bytes; 0 releases it.
 
         Raises:
-            StatusError: RESOURCE_EXHAUSTED if the limit is exceeded.
+            Overloaded: the limit is exceeded.
         """
         more = size - self.bytes
         self.bytes = size
@@ -39,24 +42,35 @@ class ByteReservation:
 
 
 def check_response_fits(load: ServerLoad, size: int) -> None:
-    """Raise RESOURCE_EXHAUSTED if a large response would exceed the limit. Any size is allowed while less than an
+    """Raise UNAVAILABLE if a large response would exceed the limit. Any size is allowed while less than an
     eighth of the limit is in flight."""
     if load.bytes + size > load.max_bytes and load.bytes > load.max_bytes >> 3:
-        load.refused_calls += 1
-        raise StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: the response would exceed the limit of bytes in flight")
+        raise _no_room(load)
+
+
+def check_response_may_wait(load: ServerLoad, size: int, stream: Stream) -> None:
+    """Raise UNAVAILABLE if a response is not small and would have to wait for its client. Call it at the limit.
+
+    Otherwise the connection might reset the stream, which gRPC clients report as RESOURCE_EXHAUSTED.
+    """
+    if size > UNREAD_STREAM_BYTES and size > stream.available_window():
+        raise _no_room(load)
+
+
+def _no_room(load: ServerLoad) -> StatusError:
+    """Count a refused response, and return its status. It is not `Overloaded`: a write has taken effect by now."""
+    load.refused_calls += 1
+    return StatusError(Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
 
 
 def inflight_bytes_exceeded() -> StatusError:
-    """Return the status for a call that is refused at the limit on bytes in flight.
-
-    No handler has seen the request. Clients recognize the text, and conclude that they may safely repeat a write.
-    """
-    return StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: too many bytes of requests and responses are in flight")
+    """Return the status for a call that is refused at the limit on bytes in flight."""
+    return Overloaded("bytes of requests and responses are in flight")
 
 
 def too_many_streams() -> StatusError:
     """Return the status for a call that is refused at the limit on open streams."""
-    return StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: too many streams are open")
+    return Overloaded("streams are open")
 
 
 def body_deadline() -> float:

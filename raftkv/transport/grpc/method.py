@@ -139,7 +139,8 @@ class Method:
         """Frame the response of a unary call, and count it in the metrics.
 
         Raises:
-            StatusError: RESOURCE_EXHAUSTED if the response exceeds `max_bytes` or the limit on bytes in flight.
+            StatusError: RESOURCE_EXHAUSTED if the response exceeds `max_bytes`, or UNAVAILABLE if it exceeds the limit
+                on bytes in flight.
         """
         body = frame_response(response, max_bytes)
         size = len(body)

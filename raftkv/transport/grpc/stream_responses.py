@@ -60,7 +60,8 @@ class StreamResponses:
 
         Raises:
             Disconnected: the client disconnects or stops reading.
-            StatusError: RESOURCE_EXHAUSTED if the message exceeds its size limit or the limit on bytes in flight.
+            StatusError: RESOURCE_EXHAUSTED if the message exceeds its size limit, or UNAVAILABLE if it exceeds the
+                limit on bytes in flight.
         """
         body: bytes | ChunkedMessage
         if isinstance(message, FramedMessages):

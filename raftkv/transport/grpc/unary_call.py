@@ -11,6 +11,7 @@ from typing import Any, Final
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected
 from raftkv.transport.grpc.framing import ChunkedMessage, Response
+from raftkv.transport.grpc.inflight import check_response_may_wait
 from raftkv.transport.grpc.method import Context, Method
 from raftkv.transport.grpc.responses import HEADERS, OK, send_response, send_status, to_status
 from raftkv.transport.http.asgi import Send
@@ -153,15 +154,17 @@ class UnaryCall(CancelScope):
                     self._wait(result)
                     return
             response = self._method.encode_response(result, self._max_send_bytes, self._load)
+            if self._load.bytes >= self._load.max_bytes and self._stream is not None:
+                check_response_may_wait(self._load, len(response), self._stream)
         except Exception as error:
             self._fail(error)
             return
-        if isinstance(response, bytes):
-            sent = self._stream is not None and self._stream.try_respond(_HEADERS, response, _TRAILERS)
-            self._end(Code.OK, None if sent else response)
+        stream = self._stream
+        if isinstance(response, bytes) and stream is not None and stream.try_respond(_HEADERS, response, _TRAILERS):
+            self._end(Code.OK, None)
             return
         self._end(Code.OK, response)
-        # Count the large response as in flight until the next iteration, when the task that sends it takes over.
+        # Count the response as in flight until the next iteration, when the task that sends it takes over.
         # Otherwise several responses could pass the limit's check against the same free bytes.
         self._reserved = len(response)
         self._load.bytes += self._reserved

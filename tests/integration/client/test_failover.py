@@ -11,6 +11,7 @@ from h2.errors import ErrorCodes
 
 from raftkv import errors
 from raftkv.client import Client, ClientError, Closed, Get, OutcomeUnknown, Put, Refused, Txn, Unavailable
+from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.audit import AUDIT_LOG_FAILING
 from raftkv.testing import until
@@ -174,6 +175,7 @@ NOT_HERE = [
     StatusError(Code.UNKNOWN, errors.RequestTooManyRequests.TEXT),
     inflight_bytes_exceeded(),
     too_many_streams(),
+    Overloaded("bytes of proposals are waiting"),
     AUDIT_LOG_FAILING,
 ]
 

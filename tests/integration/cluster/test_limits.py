@@ -10,6 +10,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
@@ -157,6 +158,9 @@ def test_flags_limit_open_streams_and_the_memory_of_watchers(tmp_path: Path) -> 
             assert len(reasons) in (7, 8)
             assert "ResourceExhausted" in reasons[-1]
             assert 20000 <= gauge(member, "raftkv_watch_bytes") < 24000
+            # Another stream is not to blame, so it ends with a code after which clients resume it.
+            code, text = call(member.endpoint, "/etcdserverpb.Watch/Watch", "", create)
+            assert (code, "--max-watch-bytes" in text) == (grpc.StatusCode.UNAVAILABLE, True)
             # Streams without requests.
             idle: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
             while gauge(member, "raftkv_client_streams") < 8:
@@ -165,7 +169,7 @@ def test_flags_limit_open_streams_and_the_memory_of_watchers(tmp_path: Path) -> 
                 time.sleep(0.05)
             with pytest.raises(grpc.RpcError) as error:
                 next(watch(iter([create]), timeout=60))
-            assert error.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED  # type: ignore[attr-defined]
+            assert error.value.code() is grpc.StatusCode.UNAVAILABLE  # type: ignore[attr-defined]
             # Some streams for renewals are allowed above the limit, and unary calls are served.
             with Client(member.endpoint) as client:
                 lease = client.lease(1000).id
@@ -174,6 +178,21 @@ def test_flags_limit_open_streams_and_the_memory_of_watchers(tmp_path: Path) -> 
         while gauge(member, "raftkv_client_streams") or gauge(member, "raftkv_watch_bytes"):
             assert time.monotonic() < deadline
             time.sleep(0.05)
+
+
+def test_a_watcher_is_created_as_soon_as_other_clients_free_memory(tmp_path: Path) -> None:
+    with (
+        cluster(tmp_path, 1, "--max-watch-bytes", "1000") as running,
+        running.client() as first,
+        running.client() as second,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        with first.watch("k"):
+            waiting = pool.submit(second.watch, "k", timeout=120)
+            until(lambda: gauge(running.members[0], "raftkv_refused_calls_total"), "the stream has been ended")
+        with waiting.result() as watch:
+            first.put("k", "v")
+            assert watch.wait(60)
 
 
 def test_calls_that_cannot_respond_any_more_do_not_count_as_open(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.protocol.overload import Overloaded
 from raftkv.raft import Entry, EntryKind, Role
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.proposals import Proposals
@@ -76,7 +77,7 @@ class Member:
 
     def propose(self, operation: str, request: bytes) -> "asyncio.Future[list[bytes]]":
         if self.group.refuses:
-            raise errors.RequestTooManyRequests
+            raise Overloaded("bytes of proposals are waiting")
         proposal = self.proposals.prepare(operation, request)
         future = self.proposals.add(proposal)
         self.group.proposed(proposal.framed)

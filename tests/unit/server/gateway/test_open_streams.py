@@ -73,7 +73,7 @@ def test_requests_with_endless_bodies_count_as_streams(method: str, path: str) -
             streams = [await begin(wire, method, path) for _ in range(30)]
             await wire.until(lambda: sum(wire.answers[stream].ended for stream in streams) >= 20)
             answers = [wire.answers[stream] for stream in streams]
-            assert [answer.headers.get(":status") for answer in answers] == [None] * 10 + ["429"] * 20
+            assert [answer.headers.get(":status") for answer in answers] == [None] * 10 + ["503"] * 20
             assert (load.streams, load.refused_calls) == (10, 20)
             await wire.reset(streams[0])
             await until(lambda: load.streams == 9)
@@ -120,7 +120,7 @@ def test_a_json_stream_counts_once_and_complete_requests_are_served() -> None:
                 await send_whole(wire, "/v3/watch", b'{"create_request":{}}'),
                 await wire.end_of(await begin(wire, "POST", "/v3/watch")),
             ):
-                assert refused.headers[":status"] == "429"
+                assert refused.headers[":status"] == "503"
             assert load.streams == 2
             for stream in streams:
                 await wire.reset(stream)
@@ -138,7 +138,7 @@ def test_http1_requests_are_served_at_the_limit_except_watches(separately: bool)
             await until(lambda: load.streams == 1)
             for path, body, status in (
                 ("/v3/kv/range", RANGE, b"200"),
-                ("/v3/watch", b'{"create_request":{}}', b"429"),
+                ("/v3/watch", b'{"create_request":{}}', b"503"),
             ):
                 host, _, port = address.rpartition(":")
                 reader, writer = await asyncio.open_connection(host, int(port))

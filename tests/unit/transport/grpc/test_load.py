@@ -31,9 +31,9 @@ LATER = "/test.Service/Later"
 FIRST = "/test.Service/First"
 TRUSTED = "/test.Service/Trusted"
 SOMETHING = bytes(range(256)) * 4
-TOO_MANY = (Code.RESOURCE_EXHAUSTED, "raftkv: too many streams are open")
-TOO_MUCH = (Code.RESOURCE_EXHAUSTED, "raftkv: too many bytes of requests and responses are in flight")
-NO_ROOM = (Code.RESOURCE_EXHAUSTED, "raftkv: the response would exceed the limit of bytes in flight")
+TOO_MANY = (Code.UNAVAILABLE, "raftkv: too many streams are open")
+TOO_MUCH = (Code.UNAVAILABLE, "raftkv: too many bytes of requests and responses are in flight")
+NO_ROOM = (Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
 
 
 class World:
@@ -111,6 +111,17 @@ async def at_once(wire: Wire, path: str, body: bytes, *extra: tuple[str, str]) -
 
 def run(scenario: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(asyncio.wait_for(scenario(), 60))
+
+
+def test_responses_that_cannot_wait_at_the_limit_end_with_a_status_instead_of_a_reset() -> None:
+    async def scenario() -> None:
+        async with serving(100_000, INITIAL_WINDOW_SIZE=0) as (world, wire):
+            streams = [await wire.open(LATER, body=message(b"50000"), end=True) for _ in range(20)]
+            await until(lambda: world.running == len(streams))
+            world.all.set_result(None)
+            assert (await wire.end_of(streams[-1])).status == NO_ROOM
+
+    run(scenario)
 
 
 def test_calls_are_refused_while_too_many_bytes_are_in_flight() -> None:
