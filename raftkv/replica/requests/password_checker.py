@@ -64,7 +64,10 @@ class PasswordChecker:
         self._missed: set[str] = set()
         """The users for which a login has missed the cache since bcrypt last ran for them."""
         self._waiting: FairQueue[_Job] = FairQueue()
-        self._running: dict[bytes, list[_Job]] = {}
+        self._running: set[bytes] = set()
+        """The digests of the jobs in the threads."""
+        self._equal: dict[bytes, dict[_Job, None]] = {}
+        """The jobs whose callers still wait, by digest."""
 
     async def matches(self, user: str, password: str, hashed: bytes | None, origin: Origin) -> bool:
         """Return whether a password matches the stored hash of a user. A call cancelled before its turn costs nothing.
@@ -106,22 +109,25 @@ class PasswordChecker:
         result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         job = _Job(work, result, user, digest)
         self._waiting.add(job, (origin.host, user, origin.port))
+        equal = self._equal.setdefault(digest, {})
+        equal[job] = None
         try:
             self._dispatch()
             return await result
         finally:
             self._waiting.discard(job)
+            del equal[job]
+            if not equal:
+                del self._equal[digest]
 
     def _dispatch(self) -> None:
         """Serve waiting jobs until all threads are busy. Only a job that needs a thread ends its client's turn."""
         while self._waiting and len(self._running) < self._thread_count:
             job = self._waiting.first()
-            if job.result.cancelled():
+            if job.result.done() or job.digest in self._running:
                 pass
             elif self._is_valid(job.user, job.digest):
                 job.result.set_result(True)
-            elif job.digest in self._running:
-                self._running[job.digest].append(job)
             else:
                 self._waiting.end_turn()
                 self._start(job)
@@ -129,7 +135,7 @@ class PasswordChecker:
 
     def _start(self, job: _Job) -> None:
         results: list[Any] = []
-        self._running[job.digest] = [job]
+        self._running.add(job.digest)
         self._threads(lambda: results.append(job.work()), partial(self._finished, job, results))
 
     def _finished(self, job: _Job, results: list[Any], error: BaseException | None) -> None:
@@ -137,13 +143,16 @@ class PasswordChecker:
             self._missed.discard(job.user)
             if results[0]:
                 self._remember(job.user, job.digest)
-        for equal in self._running.pop(job.digest):
-            if equal.result.cancelled():
+        self._running.remove(job.digest)
+        for equal in self._equal.get(job.digest, ()):
+            if equal.result.done():
                 continue
-            if error is None:
-                equal.result.set_result(results[0])
-            else:
+            if error is not None:
                 equal.result.set_exception(error)
+            elif not (results[0] and equal in self._waiting):
+                # A failure is shared at once, so a fleet with an outdated password is cheap. A success is shared only
+                # in turn, or it would confirm one of any number of waiting guesses.
+                equal.result.set_result(results[0])
         self._dispatch()
 
     def _remember(self, user: str, digest: bytes) -> None:

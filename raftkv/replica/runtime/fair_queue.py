@@ -33,6 +33,9 @@ class FairQueue(Generic[T]):
     def __len__(self) -> int:
         return len(self._paths)
 
+    def __contains__(self, item: T) -> bool:
+        return item in self._paths
+
     def add(self, item: T, path: tuple[Hashable, ...]) -> None:
         """Append an item to a group. `path` names the groups from the outermost one; all paths have the same length."""
         self._paths[item] = path

@@ -124,6 +124,13 @@ async def test_a_storm_with_one_password_costs_one_bcrypt(threads: int) -> None:
 
 
 @in_virtual_time
+async def test_a_storm_with_one_outdated_password_costs_one_bcrypt() -> None:
+    world = World(simple())
+    assert not any(await world.outcomes([world.log_in("ann", "outdated", f"host {n}") for n in range(100)]))
+    assert world.bcrypts == 1
+
+
+@in_virtual_time
 async def test_only_the_same_user_password_and_hash_are_remembered() -> None:
     world = World(simple())
     attempts = [("ann", "right"), ("ann", "wrong"), ("ann", "wrong"), ("bob", "right"), ("an", "nright")]
