@@ -231,7 +231,7 @@ async def _announce_ready(member: "MemberServer") -> None:
 def _tune_interpreter() -> None:
     """Tune garbage collection, thread switching and memory allocation.
 
-    These settings affect the whole process, so a member that is embedded in another program does not change them.
+    These settings affect the whole process, so a member inside a test process does not change them.
 
     A full garbage collection stops the event loop for as long as it visits all objects: with a million of them, for
     longer than an election timeout. So objects that survive one full collection are exempt from later ones, like those

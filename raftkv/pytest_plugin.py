@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from raftkv.testing import Cluster, EmbeddedMember
+    from raftkv.testing import Cluster, InProcessMember
 
 _CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
 _LOG_LINES = 20
@@ -48,11 +48,11 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.fixture
-def raftkv(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[EmbeddedMember]":
+def raftkv(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[InProcessMember]":
     """An empty etcd v3 server in this process. Use `.client()`, `.endpoints` or $ETCD_ENDPOINTS."""
-    from raftkv.testing import EmbeddedMember
+    from raftkv.testing import InProcessMember
 
-    with _start(EmbeddedMember, request, monkeypatch) as member:
+    with _start(InProcessMember, request, monkeypatch) as member:
         yield member
 
 

@@ -9,27 +9,27 @@
 
 In reading order:
 
-    endpoints, embedded          the base class that creates clients, and a member inside the test process
-    program, addresses, process  one member as a process: what it runs, where it listens, how to control it
+    endpoints, in_process        the base class that creates clients, and a member inside the test process
+    addresses, process           one member as a process: where it listens, and how to control it
     group                        several processes that form a cluster
     cluster, faults, damage      a group with faults, the handle of a fault, and damage to files
     links, namespaces, proxies   the interface of a network with faults, and its two implementations
     pipe, tap, messages          how a proxy applies faults to bytes and to single Raft messages
     workload, checkers           clients that record their operations, and checks of what they recorded
-    command, layout, supervisor  the command "raftkv cluster"
+    command, layout              the command "raftkv cluster"
     waiting, loop_thread         waiting for a condition, and an event loop in a thread
 """
 
+from raftkv.supervision.program import Program
 from raftkv.testing.addresses import Ports
 from raftkv.testing.cluster import Cluster
 from raftkv.testing.damage import Damage, copy_files, damage_file
-from raftkv.testing.embedded import EmbeddedMember
 from raftkv.testing.faults import ActiveFault
 from raftkv.testing.group import MemberGroup
+from raftkv.testing.in_process import InProcessMember
 from raftkv.testing.links import CLIENTS, Loopback
 from raftkv.testing.messages import Envelope
 from raftkv.testing.process import MemberExited, MemberProcess
-from raftkv.testing.program import Program
 from raftkv.testing.waiting import until
 
 __all__ = [
@@ -37,8 +37,8 @@ __all__ = [
     "ActiveFault",
     "Cluster",
     "Damage",
-    "EmbeddedMember",
     "Envelope",
+    "InProcessMember",
     "Loopback",
     "MemberExited",
     "MemberGroup",

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from raftkv.client._core.tls import ClientTls
+from raftkv.supervision.program import RAFTKV, Program
 from raftkv.system import failpoints, platforms, signals
 from raftkv.testing.damage import Copy, Damage, damage_file
 from raftkv.testing.faults import ActiveFault
@@ -21,7 +22,6 @@ from raftkv.testing.links import CLIENTS, MEMBERS, Link, Links, Undo
 from raftkv.testing.messages import Envelope, MessageRule, Selector, any_message
 from raftkv.testing.namespaces import Namespaces
 from raftkv.testing.process import MemberProcess
-from raftkv.testing.program import RAFTKV, Program
 from raftkv.testing.proxies import Proxies
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 

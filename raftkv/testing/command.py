@@ -14,13 +14,15 @@ from pathlib import Path
 
 import click
 
+from raftkv.supervision.process import ServerProcess, read_lines
+from raftkv.supervision.supervisor import Supervisor
+from raftkv.system.backoff import Backoff
 from raftkv.system.signals import termination_signals
 from raftkv.system.stdio import StreamError
 from raftkv.testing import layout
 from raftkv.testing.addresses import Address, Ports
 from raftkv.testing.group import MemberGroup
 from raftkv.testing.links import Loopback
-from raftkv.testing.supervisor import Supervisor
 
 _POLL_SECONDS = 0.05
 _OWN_FLAGS = {"--name", "--data-dir", "--initial-cluster", *Address(Ports(0, 0)).flags()[::2]}
@@ -97,35 +99,59 @@ def cluster(members: int | None, data_dir: Path, port: int | None, restart_after
     signals = _receive_signals()
     group = MemberGroup(len(ports), flags=flags, directory=data_dir, network=Loopback(ports), start=False)
     with contextlib.suppress(KeyboardInterrupt), group:
-        supervisors = [Supervisor(member, restart_after, _say) for member in group.members]
+        printers = [_Printer(member) for member in group.members]
         try:
-            _run(group, supervisors, signals, restart_after)
+            _run(group, printers, signals, restart_after)
         finally:
             _say("Stopping all members; Ctrl-C kills them.")
             group.stop()
-            for supervisor in supervisors:
-                supervisor.print_log()
+            for printer in printers:
+                printer.print_log()
 
 
-def _run(group: MemberGroup, supervisors: list[Supervisor], signals: list[int], restart_seconds: float) -> None:
+class _Printer:
+    """Prints the log of one member and reports about it, each line after its name. Create it before the start."""
+
+    def __init__(self, member: ServerProcess) -> None:
+        self.member = member
+        self._printed_bytes = member.log_file.stat().st_size if member.log_file.exists() else 0
+
+    def print_log(self) -> None:
+        """Print the complete lines that the member has logged since the last call."""
+        lines, self._printed_bytes = read_lines(self.member.log_file, self._printed_bytes)
+        for line in lines:
+            _say(f"{self.member.name} | {line}")
+
+    def report(self, text: str) -> None:
+        """Print a line after those that the member has logged so far."""
+        self.print_log()
+        _say(f"{self.member.name} | {text}")
+
+
+def _run(group: MemberGroup, printers: list[_Printer], signals: list[int], restart_seconds: float) -> None:
     """Start and supervise the members until there is a signal.
 
     Raises:
         ClickException: the cluster fails.
     """
-    for member in group.members:
-        member.start()
+    supervisors = [
+        Supervisor(printer.member, Backoff(restart_seconds, restart_seconds), printer.report) for printer in printers
+    ]
+    for supervisor in supervisors:
+        supervisor.start()
     ready = False
     while not signals:
         for supervisor in supervisors:
             supervisor.check()
+        for printer in printers:
+            printer.print_log()
         failed = [supervisor.failed for supervisor in supervisors]
         if all(failed) or (any(failed) and not ready):
             raise click.ClickException("a member has failed: its last lines above give the reason")
         if not ready and all(member.responds("/readyz", seconds=1.0) for member in group.members):
             ready = True
-            for supervisor in supervisors:
-                supervisor.print_log()
+            for printer in printers:
+                printer.print_log()
             _say(_welcome(group, restart_seconds))
         time.sleep(_POLL_SECONDS)
 

@@ -1,4 +1,4 @@
-"""What an embedded member and a cluster have in common."""
+"""What an in-process member and a cluster have in common."""
 
 import contextlib
 from abc import ABC, abstractmethod

@@ -11,13 +11,13 @@ from typing import Any, ClassVar
 from raftkv import errors
 from raftkv.client import Client, Member
 from raftkv.client._core.tls import ClientTls
+from raftkv.supervision.program import RAFTKV, Program
 from raftkv.system import platforms, signals
 from raftkv.system.clocks import real_monotonic
 from raftkv.testing.addresses import Address
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.links import Loopback, NetworkLayout
 from raftkv.testing.process import MemberProcess, reported_leader
-from raftkv.testing.program import RAFTKV, Program
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 
 MemberRef = MemberProcess | str

@@ -3,21 +3,20 @@
 import contextlib
 import http.client
 import socket
-import subprocess
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from signal import Signals
-from typing import IO, Any
+from typing import Any
 
 from raftkv.client import Client, ClientError, Status, rpcs
 from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2
+from raftkv.supervision.process import ServerProcess, responds
+from raftkv.supervision.program import RAFTKV, Program
 from raftkv.system.processes import is_stopped
-from raftkv.system.signals import SIGCONT, SIGSTOP
+from raftkv.system.signals import SIGSTOP
 from raftkv.testing.addresses import Address
-from raftkv.testing.program import RAFTKV, Program, spawn
-from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
+from raftkv.testing.waiting import until
 
 _POLL_SECONDS = 0.01
 """Time between two attempts to reach a member that is starting."""
@@ -27,7 +26,7 @@ class MemberExited(RuntimeError):
     """A member that should be running has exited. The message contains the end of its log."""
 
 
-class MemberProcess:
+class MemberProcess(ServerProcess):
     """A member process that can be killed and restarted with the same data and ports."""
 
     def __init__(
@@ -54,30 +53,22 @@ class MemberProcess:
             tls: if set, the client URL uses https, and `client` uses these settings.
             peer_tls: whether the peer URL uses https.
         """
-        self.name = name
+        arguments = [
+            *("--name", name, "--data-dir", str(directory / name)),
+            *address.flags(client_tls=tls is not None, peer_tls=peer_tls),
+            *flags,
+        ]
+        log_file = directory / f"{name}.log"
+        super().__init__(name, arguments, log_file, program=program, environment=environment, prefix=address.prefix)
         self.directory = directory
         self.endpoint = f"{address.host}:{address.advertised.client}"
         """`host:port` for clients."""
         self.direct_endpoint = f"{address.host}:{address.ports.client}"
         """`host:port` on which the member itself listens. Faults of proxies do not affect it."""
-        self.log_file = directory / f"{name}.log"
-        """The file with the output of all starts."""
         self.id = 0
         """The member ID, or 0 until the member has been ready or has been added to a running cluster."""
-        self.arguments = [
-            *("--name", name, "--data-dir", str(directory / name)),
-            *address.flags(client_tls=tls is not None, peer_tls=peer_tls),
-            *flags,
-        ]
         self._address = address
-        self._program = program
-        self._environment = dict(environment or {})
         self._tls = tls
-        self._paused = False
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def __repr__(self) -> str:
-        return self.name
 
     def set_flag(self, flag: str, value: str) -> None:
         """Set a flag, such as `--snapshot-count`, for all later starts."""
@@ -127,43 +118,6 @@ class MemberProcess:
         with self.client(direct=True, **{"dial_timeout": 2.0} | options) as client:
             return client.admin.status()
 
-    def log(self) -> str:
-        """Return the output of all starts so far."""
-        return self.log_file.read_text(errors="replace") if self.log_file.exists() else ""
-
-    @property
-    def pid(self) -> int:
-        """The process ID, or 0 before the first start."""
-        return self._process.pid if self._process is not None else 0
-
-    @property
-    def exit_status(self) -> int | None:
-        """The exit status, or minus the number of the signal that ended the process. None: it has not ended."""
-        return self._process.poll() if self._process is not None else None
-
-    def running(self) -> bool:
-        """Return whether the process runs."""
-        return self._process is not None and self._process.poll() is None
-
-    def serving(self) -> bool:
-        """Return whether the process runs and is not paused."""
-        return self.running() and not self._paused
-
-    def start(self, program: Program | None = None) -> None:
-        """Start the process without waiting for it. Another `program` applies to this start only."""
-        program = program or self._program
-        self._paused = False
-        if self._process is not None:
-            # Collect the exit status, or the previous process remains as a zombie.
-            self._process.poll()
-        command = [*self._address.prefix, *program.command, *self.arguments]
-        with self.log_file.open("ab") as log:
-            self._process = self._spawn(command, {**program.environment, **self._environment}, log)
-
-    def _spawn(self, command: list[str], variables: dict[str, str], log: IO[bytes]) -> "subprocess.Popen[bytes]":
-        """Create the process. Subclasses may do that in another way."""
-        return spawn(command, variables, log)
-
     def join(self, member_id: int) -> None:
         """Start the process as the member with this ID, which has been added to a running cluster."""
         self.id = member_id
@@ -203,13 +157,7 @@ class MemberProcess:
 
     def responds(self, path: str, seconds: float = 5.0) -> bool:
         """Return whether a page of a member without TLS, such as `/readyz`, has the status 200 within `seconds`."""
-        connection = http.client.HTTPConnection(self.direct_endpoint, timeout=seconds)
-        with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(connection):
-            connection.request("GET", path)
-            with connection.getresponse() as response:
-                response.read()
-                return response.status == http.HTTPStatus.OK
-        return False
+        return responds(http.client.HTTPConnection(self.direct_endpoint, timeout=seconds), path)
 
     def wait_ready(self, **options: Any) -> None:
         """Wait until the member serves linearizable reads.
@@ -232,13 +180,6 @@ class MemberProcess:
         if not self.running():
             raise MemberExited("\n".join([f"{self} is not running. Its log ends with:", *self.log().splitlines()[-5:]]))
 
-    def signal(self, number: Signals) -> None:
-        """Send a signal, unless the process has exited."""
-        assert self._process is not None, "call start() first"
-        self._process.send_signal(number)
-        if number in (SIGSTOP, SIGCONT):
-            self._paused = number == SIGSTOP
-
     def pause(self) -> None:
         """Stop the process with SIGSTOP, and wait until all its threads have stopped.
 
@@ -246,21 +187,6 @@ class MemberProcess:
         """
         self.signal(SIGSTOP)
         until(lambda: not self.running() or is_stopped(self.pid), f"{self} is paused", pause=0.002)
-
-    def wait(self, seconds: float = WAIT_TIMEOUT_SECONDS) -> int:
-        """Wait until the process exits, and return its status.
-
-        Raises:
-            subprocess.TimeoutExpired: the process still runs after `seconds`.
-        """
-        assert self._process is not None, "call start() first"
-        return self._process.wait(seconds)
-
-    def kill(self) -> None:
-        """Kill the process, like a crash, and wait until it has exited."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
 
 
 def reported_leader(members: Iterable[MemberProcess], voters: int, **options: Any) -> MemberProcess | None:

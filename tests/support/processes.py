@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import IO, Any, cast
 
 from raftkv.client import Client
+from raftkv.supervision.program import RAFTKV, member_environment
 from raftkv.system.sockets import reserve_port
 from raftkv.testing import MemberGroup, MemberProcess, until
 from raftkv.testing.addresses import LOOPBACK
 from raftkv.testing.group import MemberRef
-from raftkv.testing.program import RAFTKV, member_environment
 from tests.support import secrets
 from tests.support.zygote import Forked
 

@@ -14,8 +14,8 @@ import pytest
 
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.s3 import S3Bucket
+from raftkv.supervision.program import spawn
 from raftkv.testing import until
-from raftkv.testing.program import spawn
 from tests.support.etcd_build import CACHE
 from tests.support.processes import free_ports
 

@@ -17,7 +17,7 @@ from raftkv.client import Client
 from raftkv.client.rpcs import RANGE
 from raftkv.errors import Compacted
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
-from raftkv.testing import EmbeddedMember
+from raftkv.testing import InProcessMember
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
 
 KEYS = [b"k/%03d" % number for number in range(200)]
@@ -26,8 +26,8 @@ ALL = {"key": b"k/", "range_end": b"k0"}
 
 
 @pytest.fixture(scope="module")
-def member() -> Iterator[EmbeddedMember]:
-    with EmbeddedMember() as member:
+def member() -> Iterator[InProcessMember]:
+    with InProcessMember() as member:
         client = member.client(timeout=60)
         for key in KEYS:
             client.put(key, VALUE)
@@ -35,7 +35,7 @@ def member() -> Iterator[EmbeddedMember]:
 
 
 @pytest.fixture(scope="module")
-def client(member: EmbeddedMember) -> Client:
+def client(member: InProcessMember) -> Client:
     return member.client(timeout=60)
 
 
@@ -50,7 +50,7 @@ def keys(found: ranges.Range) -> list[bytes]:
 
 
 @pytest.mark.parametrize("flag", ["-w=simple", "-w=yaml", "--stream"])
-def test_a_slow_reader_loses_nothing_to_a_compaction(member: EmbeddedMember, client: Client, flag: str) -> None:
+def test_a_slow_reader_loses_nothing_to_a_compaction(member: InProcessMember, client: Client, flag: str) -> None:
     command = [sys.executable, "-m", "raftctl", "--endpoints", member.endpoints, *LONG_TIMEOUTS]
     with subprocess.Popen([*command, "get", "k/", "--prefix", flag], stdout=subprocess.PIPE, env=environment()) as get:
         output = get.stdout.readline()
@@ -70,7 +70,7 @@ def test_a_slow_mirror_loses_nothing_to_a_compaction(client: Client) -> None:
         if "up to revision" in position:
             client.put(KEYS[0], VALUE)
 
-    with EmbeddedMember() as destination:
+    with InProcessMember() as destination:
         sink = destination.client(timeout=60)
         mirror = Mirror(client, sink, b"k/", b"k/", 128)
         with pytest.raises(Finished):

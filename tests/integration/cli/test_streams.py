@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.system.stdio import run_command
-from raftkv.testing import EmbeddedMember, until
+from raftkv.testing import InProcessMember, until
 from tests.support.raftctl import BOUND_SECONDS, environment
 
 VALUE = b"v" * 500_000
@@ -21,7 +21,7 @@ CLOSED = "could not write to standard output: it is closed\n"
 
 @pytest.fixture(scope="module")
 def variables() -> Iterator[dict[str, str]]:
-    with EmbeddedMember() as member:
+    with InProcessMember() as member:
         member.client(timeout=60).put("large", VALUE)
         yield environment(**member.environment, RAFTCTL_COMMAND_TIMEOUT="60s", RAFTCTL_DIAL_TIMEOUT="60s")
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, ClientError, LeadershipLost, Unavailable
+from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Cluster, MemberGroup, MemberProcess, until
-from raftkv.testing.program import RAFTKV
 from tests.integration.client.streams import background, both_clients, compact, queued, values, wait_for_progress
 from tests.support import users
 from tests.support.etcd_programs import ETCD

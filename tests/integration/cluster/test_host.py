@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.testing.program import RAFTKV, Program
+from raftkv.supervision.program import RAFTKV, Program
 from tests.support.processes import CALL_SECONDS, Cluster, free_ports, wait_log
 from tests.support.restoring import raftctl
 

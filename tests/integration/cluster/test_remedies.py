@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.supervision.program import RAFTKV
 from raftkv.testing import until
-from raftkv.testing.program import RAFTKV
 from tests.integration.cluster.store_files import flip_bit, flush
 from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
 from tests.support.remedies import (

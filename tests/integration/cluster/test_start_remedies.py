@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program
-from raftkv.testing.program import RAFTKV
 from tests.support.paths import ROOT
 from tests.support.processes import Cluster, cluster, free_ports, wait_log
 from tests.support.remedies import check_healthy, refusal, restore_all, run, write

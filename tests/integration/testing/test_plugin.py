@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.testing import EmbeddedMember
+from raftkv.testing import InProcessMember
 from tests.support.paths import ROOT
 
 ASYNC_RUNNER = """
@@ -103,7 +103,7 @@ def test_fails(raftkv_cluster):
 
 
 @pytest.mark.parametrize("run", [1, 2])
-def test_each_test_has_an_empty_member_that_other_programs_find(raftkv: EmbeddedMember, run: int) -> None:
+def test_each_test_has_an_empty_member_that_other_programs_find(raftkv: InProcessMember, run: int) -> None:
     client = raftkv.client(timeout=60)
     assert client.range("key").revision == 1
     subprocess.run([sys.executable, "-m", "raftctl", "--command-timeout=60s", "put", "key", "value"], check=True)
@@ -111,9 +111,9 @@ def test_each_test_has_an_empty_member_that_other_programs_find(raftkv: Embedded
     assert client.admin.members()[0].client_urls == [os.environ["ETCD_ENDPOINTS"]]
 
 
-def test_an_embedded_member_leaves_no_thread_behind() -> None:
+def test_an_in_process_member_leaves_no_thread_behind() -> None:
     before = set(threading.enumerate())
-    with EmbeddedMember():
+    with InProcessMember():
         started = set(threading.enumerate()) - before
     assert started
     for thread in started:
@@ -122,11 +122,11 @@ def test_an_embedded_member_leaves_no_thread_behind() -> None:
 
 
 @pytest.mark.soak
-def test_an_embedded_member_accepts_a_write_within_300_ms() -> None:
+def test_an_in_process_member_accepts_a_write_within_300_ms() -> None:
     seconds = []
     for _ in range(20):
         began = time.perf_counter()
-        with EmbeddedMember() as member:
+        with InProcessMember() as member:
             member.client().put("key", "value")
             seconds.append(time.perf_counter() - began)
     print(f"median {statistics.median(seconds):.3f} s, maximum {max(seconds):.3f} s")

@@ -16,8 +16,8 @@ from raftkv.client import Client, ClientError
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import EntryKind
 from raftkv.store.cluster_version import SUPPORTED_VERSION as OLD
+from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program, until
-from raftkv.testing.program import RAFTKV
 from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.http_pages import get

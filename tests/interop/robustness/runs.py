@@ -18,10 +18,10 @@ from pathlib import Path
 
 from raftkv.pb import log_pb2
 from raftkv.raft import EntryKind
+from raftkv.supervision.program import RAFTKV
 from raftkv.system.processes import die_with_parent_prefix
 from raftkv.testing import Cluster, MemberProcess, Program, until
 from raftkv.testing.checkers.violation import Violation
-from raftkv.testing.program import RAFTKV
 from raftkv.testing.workload.verdict import common_log
 from tests.integration.partition.cluster import WHOLE_LOG
 from tests.support.etcd_build import build_program

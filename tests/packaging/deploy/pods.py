@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from raftkv.supervision.program import RAFTKV, spawn
 from raftkv.testing import until
-from raftkv.testing.program import RAFTKV, spawn
 from tests.packaging.deploy.chart import NAMESPACE, render, the
 from tests.support.paths import PYTHONPATH
 from tests.support.processes import START_SECONDS, free_ports

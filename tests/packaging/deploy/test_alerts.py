@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 import yaml
 
+from raftkv.supervision.program import spawn
 from raftkv.testing import until
-from raftkv.testing.program import spawn
 from tests.support.etcd_build import CACHE
 from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports

@@ -16,8 +16,8 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.server.config.flags import parse
+from raftkv.supervision.program import spawn
 from raftkv.testing import until
-from raftkv.testing.program import spawn
 from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
 

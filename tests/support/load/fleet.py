@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.client._core.tls import ClientTls
+from raftkv.supervision.program import RAFTKV
 from raftkv.system.sockets import reserve_port
 from raftkv.testing import MemberGroup, MemberProcess, Program
 from raftkv.testing.addresses import LOOPBACK
-from raftkv.testing.program import RAFTKV
 from tests.support.etcd_build import build_program
 from tests.support.load.cpu_time import process_cpu_seconds
 from tests.support.load.errors import CheckFailed

@@ -14,7 +14,7 @@ from raftkv.testing.loop_thread import LoopThread
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
 
 
-class EmbeddedMember(Endpoints):
+class InProcessMember(Endpoints):
     """An empty cluster of one member. It has its own thread, so it serves synchronous and asynchronous tests alike."""
 
     host = LOOPBACK
