@@ -13,6 +13,8 @@ packages follow in layer order: each imports only packages that are listed befor
 - `backup`: snapshot files in etcd's format, and continuous backup.
 - `client`: the Python client, for threads and for asyncio.
 - `server`: the member around a replica: settings, data directory, etcd API and lifecycle.
+- `supervision`: members as child processes, which are restarted when they end.
+- `embed`: a member that an application carries with it.
 - `testing`: real clusters with injected faults, for tests.
 - `tools`: programs to study or operate a cluster, such as the simulation, the lab and the doctor.
 """

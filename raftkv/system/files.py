@@ -197,6 +197,14 @@ def lock(fd: int, *, shared: bool = False) -> None:
         fcntl.flock(fd, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
 
 
+def unlock(fd: int) -> None:
+    """Release the lock of an open file. Unlike a close, this also releases it for children that inherited it."""
+    if sys.platform == "win32":
+        raise UnsupportedSystem
+    else:
+        fcntl.flock(fd, fcntl.LOCK_UN)
+
+
 def lock_holder(fd: int) -> int | None:
     """Return the ID of the process that has locked an open file. None: unknown, as it always is except on Linux."""
     if sys.platform == "linux":

@@ -5,7 +5,7 @@ import os
 import sys
 from collections.abc import Callable
 
-from raftkv.system.platforms import require_unix
+from raftkv.system.platforms import UnsupportedSystem, require_unix
 
 _DIE_WITH_PARENT = """\
 import ctypes, os, sys
@@ -82,6 +82,18 @@ def wait_for_child(pid: int) -> None:
     if sys.platform == "linux":
         with contextlib.suppress(ChildProcessError):
             os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+
+
+def continue_in_background() -> None:
+    """Fork and end the parent with status 0, so that the process that started this one has no child to wait for.
+
+    Call it before the first thread starts.
+    """
+    if sys.platform == "win32":
+        raise UnsupportedSystem
+    else:
+        if os.fork():
+            os._exit(0)
 
 
 def process_exists(pid: int) -> bool:

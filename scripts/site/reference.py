@@ -19,6 +19,7 @@ _SCRAPE_SECONDS = 60
 _MODULES = (
     "raftkv.client.codecs",
     "raftkv.client.rpcs",
+    "raftkv.embed",
     "raftkv.errors",
     "raftkv.testing",
     "raftkv.testing.workload",

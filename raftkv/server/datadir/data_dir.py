@@ -28,6 +28,8 @@ VERIFICATION = "verification"
 """Name of the directory in which a leader restores its archive to verify it. It never counts as data."""
 PREPARED = "prepared"
 """Name of the directory in which --restore-from rebuilds a store (`raftkv.server.restore.prepared`)."""
+_EMBED = "embed"
+"""Name of the directory beside `member` through which the processes of an application share an embedded member."""
 _FIXTURES = "fixtures"
 _IGNORED = frozenset({"lost+found"})
 """Entries of a newly created file system."""
@@ -74,7 +76,7 @@ class DataDir:
     @property
     def other_files(self) -> list[str]:
         """Names of the entries that other programs have put beside `member`, known once locked."""
-        return sorted(self._beside - {_FIXTURES})
+        return sorted(self._beside - {_FIXTURES, _EMBED})
 
     def warnings(self) -> list[str]:
         """Return what is unusual about the locked directory, one line each."""

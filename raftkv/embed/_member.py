@@ -1,0 +1,140 @@
+"""The context manager that attaches to an embedded member, and gives a client of it."""
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from raftkv.client import AsyncClient, Client
+from raftkv.embed._attachment import Attachment
+from raftkv.embed._settings import PeerTls, plan
+from raftkv.supervision.run_directory import RunDirectory
+from raftkv.system import platforms
+
+
+class EmbeddedMember:
+    """A member that runs beside this process: `with` gives a `Client` of it, and `async with` an `AsyncClient`.
+
+    Entering the block attaches this process to the member of `data_dir`, and starts the member unless it runs already.
+    It is a supervised process, which lives while any process is attached, and for `grace` seconds more. A child that
+    is forked inside the block is attached too. The member's log goes to the logger `raftkv.embed`.
+
+    Entering the block may raise these errors:
+
+    - `EmbedError`: the member cannot start, for example because a port is in use or a certificate cannot be read.
+    - `SettingsConflict`: another process is attached with other settings.
+    - `TimeoutError`: the member is not ready after `timeout` seconds.
+    - `OSError`: the data directory cannot be written.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        data_dir: str | os.PathLike[str],
+        peers: Mapping[str, str] | str | None = None,
+        *,
+        tls: PeerTls | None = None,
+        insecure_peers: bool = False,
+        client_port: int | None = None,
+        flags: Sequence[str] = (),
+        grace: float = 10.0,
+        wait_for_quorum: bool = True,
+        timeout: float = 60.0,
+        client_options: Mapping[str, Any] | None = None,
+    ) -> None:
+        """Check the settings, without starting or writing anything.
+
+        Processes that share a member must agree on all arguments except `insecure_peers` and the last three.
+
+        Args:
+            name: the name of this member in `peers`.
+            data_dir: the directory of its data, on a disk that outlasts the application. It is created if necessary.
+            peers: the `host:port` at which each member listens for the others, including this one: a mapping by
+                name, or text such as `a=host1:2380,b=host2:2380,c=host3:2380`. None: this member is the whole cluster.
+            tls: the certificates with which members authenticate each other. Peers outside loopback need them.
+            insecure_peers: allow peers outside loopback without `tls`. Anyone who reaches them has full access.
+            client_port: also serve clients on this port of 127.0.0.1, which is open to all users of the machine.
+            flags: additional arguments of `raftkv`. `--auto-compaction-retention` is `1h` unless it is given here.
+            grace: the seconds for which the member outlives the last attached process. With 0, that process waits at
+                the end of its block until the member has stopped.
+            wait_for_quorum: False enters the block as soon as the member has started. Calls fail until it has a quorum.
+            timeout: the seconds to wait when entering the block; `math.inf`: no limit.
+            client_options: arguments of the client, such as `timeout`, `user` and `password`.
+
+        Raises:
+            TypeError, ValueError: a setting is not valid, or a peer outside loopback is not protected.
+            OSError: the system is Windows.
+        """
+        platforms.require_unix("an embedded member")
+        if not os.fspath(data_dir):
+            raise ValueError("data_dir is empty: pass the path of a directory")
+        if not timeout > 0:
+            raise ValueError(f"timeout must be more than 0 seconds, not {timeout}; math.inf means no limit")
+        self._data_dir = Path(data_dir).absolute()
+        self._launch = plan(
+            name,
+            self._data_dir,
+            peers,
+            tls=tls,
+            insecure_peers=insecure_peers,
+            client_port=client_port,
+            flags=flags,
+            grace=grace,
+        )
+        self._wait_for_quorum = wait_for_quorum
+        self._timeout = timeout
+        self._client_options = dict(client_options or {})
+        self._in_use = False
+        self._exit = contextlib.ExitStack()
+        self._async_exit = contextlib.AsyncExitStack()
+
+    @property
+    def endpoint(self) -> str:
+        """The member's Unix socket, for `raftctl --endpoints` and other clients that run as the same user."""
+        return f"unix://{RunDirectory.of(self._data_dir).socket}"
+
+    def __enter__(self) -> Client:
+        """Attach to the member, wait until it is ready, and return a client of it."""
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self._using())
+            client = Client(self.endpoint, **self._client_options)
+            attachment = self._attach()
+            stack.callback(attachment.close)
+            stack.enter_context(client)
+            attachment.ready.result()
+            self._exit = stack.pop_all()
+        return client
+
+    def __exit__(self, *_: object) -> None:
+        self._exit.close()
+
+    async def __aenter__(self) -> AsyncClient:
+        """Attach to the member, wait until it is ready without blocking the event loop, and return a client of it."""
+        async with contextlib.AsyncExitStack() as stack:
+            stack.enter_context(self._using())
+            client = AsyncClient(self.endpoint, **self._client_options)
+            attachment = self._attach()
+            stack.push_async_callback(asyncio.to_thread, attachment.close)
+            await stack.enter_async_context(client)
+            await asyncio.wrap_future(attachment.ready)
+            self._async_exit = stack.pop_all()
+        return client
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._async_exit.aclose()
+
+    def _attach(self) -> Attachment:
+        directory = RunDirectory.of(self._data_dir)
+        return Attachment(directory, self._launch, quorum=self._wait_for_quorum, timeout=self._timeout)
+
+    @contextlib.contextmanager
+    def _using(self) -> Iterator[None]:
+        if self._in_use:
+            raise RuntimeError("this EmbeddedMember is in use by another block: create one for each block")
+        self._in_use = True
+        try:
+            yield
+        finally:
+            self._in_use = False

@@ -1,0 +1,191 @@
+"""The arguments of `EmbeddedMember`, checked and turned into the flags of `raftkv`."""
+
+import math
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import ip_address
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from raftkv.server.config import Config, ConfigError, flag_types
+from raftkv.server.config.flags import FLAGS, SETTINGS, HelpRequested, VersionRequested, parse
+from raftkv.server.config.settings import check_first_start
+from raftkv.supervision.run_directory import Launch, RunDirectory
+from raftkv.system.build_info import VERSION
+
+File = str | os.PathLike[str]
+
+_RETENTION = "1h"
+"""History that an embedded member keeps by default."""
+_MAX_SOCKET_BYTES = 103
+"""Longest path of a Unix socket on macOS. Linux allows 107 bytes."""
+_PATH_SETTINGS = ("data-dir", "listen-client-urls", "advertise-client-urls")
+"""Settings that contain the data directory, which processes may reach by different paths."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PeerTls:
+    """The files, in PEM, with which members authenticate each other. Replaced files apply without a restart."""
+
+    ca: File
+    """CA bundle used to verify other members. Everyone with a certificate from it can read and change all data."""
+    certificate: File
+    """This member's certificate, for its host in `peers`. It must allow server and client authentication."""
+    key: File
+    """The key of that certificate, without a password."""
+
+
+def plan(
+    name: str,
+    data_dir: Path,
+    peers: Mapping[str, str] | str | None,
+    *,
+    tls: PeerTls | None,
+    insecure_peers: bool,
+    client_port: int | None,
+    flags: Sequence[str],
+    grace: float,
+) -> Launch:
+    """Check the arguments of `EmbeddedMember`, which describes them and their errors, and return what to run.
+
+    Args:
+        name, data_dir, peers: the member, the absolute path of its data, and its cluster.
+        tls, insecure_peers: the protection of the peer port.
+        client_port, flags, grace: an additional client port, additional flags, and the grace period in seconds.
+    """
+    if isinstance(flags, str):
+        raise ValueError(f"flags={flags!r}: pass a list, such as {flags.split()}")
+    if not isinstance(tls, PeerTls | None):
+        raise TypeError(f"tls must be a PeerTls, not {tls!r}")
+    if not 0 <= grace < math.inf:
+        raise ValueError(f"grace={grace}: pass a finite number of seconds, at least 0")
+    urls = _peer_urls(name, peers, "https" if tls else "http")
+    client_urls = _client_urls(data_dir, client_port)
+    defaults = _words({"auto-compaction-retention": _RETENTION, "listen-peer-urls": _listen_url(urls.get(name))})
+    fixed = {
+        "name": name,
+        "data-dir": str(data_dir),
+        "listen-client-urls": ",".join(client_urls),
+        "advertise-client-urls": ",".join(client_urls),
+        "log-format": "json",
+        "log-outputs": "stderr",
+        "config-file": os.devnull,
+    }
+    if urls:
+        fixed["initial-advertise-peer-urls"] = urls[name]
+        fixed["initial-cluster"] = ",".join(f"{peer}={url}" for peer, url in urls.items())
+    if tls:
+        fixed["peer-client-cert-auth"] = "true"
+        for flag, file in (("trusted-ca", tls.ca), ("cert", tls.certificate), ("key", tls.key)):
+            fixed[f"peer-{flag}-file"] = os.fspath(file)
+    _check_not_overridden(fixed, flags)
+    arguments = [*defaults, *_words(fixed), *flags]
+    # The process that restarts the member may have another working directory.
+    arguments += _words(_absolute_files(_parse(arguments)))
+    config = _parse(arguments)
+    if not insecure_peers:
+        _check_peers_are_protected(config, mutual_tls=tls is not None)
+    settings = {f"--{flag}": _text(config, flag) for flag in SETTINGS if flag not in _PATH_SETTINGS}
+    settings |= {"client_port": str(client_port), "grace": f"{grace:g}"}
+    return Launch(arguments, grace, settings, f"{sys.executable} {VERSION}")
+
+
+def _words(flags: Mapping[str, str]) -> list[str]:
+    return [f"--{flag}={value}" for flag, value in flags.items()]
+
+
+def _parse(arguments: Sequence[str]) -> Config:
+    try:
+        config = parse(arguments, {})
+        check_first_start(config)
+    except ConfigError as error:
+        raise ValueError(str(error)) from None
+    except (HelpRequested, VersionRequested):
+        raise ValueError("flags must be settings of a member: remove --help and --version") from None
+    return config
+
+
+def _text(config: Config, flag: str) -> str:
+    value = getattr(config, SETTINGS[flag].name)
+    return ",".join(f"{name}={urls[0]}" for name, urls in value) if flag == "initial-cluster" else str(value)
+
+
+def _peer_urls(name: str, peers: Mapping[str, str] | str | None, scheme: str) -> dict[str, str]:
+    """Return the peer URL of each member, sorted by name."""
+    if peers is None:
+        return {}
+    if isinstance(peers, str):
+        pairs = [(peer.strip(), rest.strip()) for peer, _, rest in (item.partition("=") for item in peers.split(","))]
+    elif isinstance(peers, Mapping):
+        pairs = list(peers.items())
+    else:
+        raise TypeError(f'peers must map names to addresses, such as {{"a": "127.0.0.1:2380"}}, not {peers!r}')
+    urls: dict[str, str] = {}
+    for peer, address in sorted(pairs):
+        if not peer or not address or peer in urls:
+            raise ValueError(f"peers={peers!r}: list each member once, as NAME=HOST:PORT")
+        urls[peer] = address if "://" in address else f"{scheme}://{address}"
+        if not urls[peer].startswith(f"{scheme}://"):
+            raise ValueError(f"peers has {peer}={address}: write HOST:PORT, because `tls` decides the scheme")
+        try:
+            flag_types.PEER_ADVERTISED_URLS.parse(urls[peer])
+        except ValueError as error:
+            raise ValueError(f"peers has {peer}={address}: {error}") from None
+    if name not in urls:
+        raise ValueError(f"peers has no member {name!r}: add it, or choose one of {list(urls)} as the name")
+    return urls
+
+
+def _listen_url(own_url: str | None) -> str:
+    """Return the URL to bind for other members. A member cannot bind a host name, so that means all addresses."""
+    if own_url is None:
+        return "http://127.0.0.1:0"
+    parts = urlsplit(own_url)
+    try:
+        flag_types.PEER_LISTEN_URLS.parse(own_url)
+    except ValueError:
+        return f"{parts.scheme}://0.0.0.0:{parts.port}"
+    return own_url
+
+
+def _client_urls(data_dir: Path, port: int | None) -> list[str]:
+    socket = RunDirectory.of(data_dir).socket
+    if (excess := len(os.fsencode(socket)) - _MAX_SOCKET_BYTES) > 0 or "," in str(socket):
+        problem = f"is {excess} bytes too long" if excess > 0 else "has a comma"
+        raise ValueError(
+            f"data_dir {data_dir} {problem} for the address of a Unix socket: pass another path, such as that of a "
+            "symbolic link to it"
+        )
+    if port is not None and not 0 < port < 1 << 16:
+        raise ValueError(f"client_port={port}: pass a port from 1 to 65535, or None")
+    return [f"unix://{socket}", *([f"http://127.0.0.1:{port}"] if port else [])]
+
+
+def _check_not_overridden(fixed: Mapping[str, str], flags: Sequence[str]) -> None:
+    reserved = {*fixed, "initial-cluster", "initial-advertise-peer-urls", "listen-client-http-urls"}
+    for word in flags:
+        if word.startswith("-") and word.lstrip("-").partition("=")[0] in reserved:
+            raise ValueError(f"flags has {word}, which EmbeddedMember sets from its other arguments: remove it")
+
+
+def _absolute_files(config: Config) -> dict[str, str]:
+    files = {flag: _text(config, flag) for flag in SETTINGS if FLAGS[flag] is flag_types.FILE}
+    return {flag: os.path.abspath(path) for flag, path in files.items() if path}
+
+
+def _check_peers_are_protected(config: Config, *, mutual_tls: bool) -> None:
+    for url in (*(url for _, urls in config.initial_cluster for url in urls), *config.listen_peer_urls):
+        if not (mutual_tls and url.startswith("https://")) and not _is_loopback(urlsplit(url).hostname or ""):
+            raise ValueError(
+                f"the peer address {url} is outside loopback, where anyone who reaches it could read and change all "
+                "data: pass tls=PeerTls(...), or insecure_peers=True if the network is trusted"
+            )
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,1 @@
+"""Embedded members, with real processes and real web servers."""

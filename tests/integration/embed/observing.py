@@ -1,0 +1,69 @@
+"""Finding the processes of an embedded member, and running applications that embed one."""
+
+import contextlib
+import http.client
+import os
+import re
+import signal
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+from raftkv.supervision.run_directory import RunDirectory
+from raftkv.testing import until
+from tests.support.paths import ROOT
+from tests.support.processes import CALL_SECONDS
+
+_DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def is_supervised(data: Path) -> bool:
+    directory = RunDirectory.of(data)
+    return directory.supervisor.exists() and directory.is_supervised()
+
+
+def supervisor_pid(data: Path) -> int:
+    return int(RunDirectory.of(data).supervisor.read_text())
+
+
+def member_pids(data: Path) -> list[int]:
+    """Return the PID of each start of the member, in order."""
+    return [int(pid) for pid in re.findall(r"with PID (\d+)", RunDirectory.of(data).log.read_text())]
+
+
+def is_alive(pid: int) -> bool:
+    """Return whether a process runs. A zombie does not."""
+    return Path(f"/proc/{pid}/exe").exists()
+
+
+def wait_until_ended(data: Path) -> None:
+    until(lambda: not is_supervised(data) and not any(map(is_alive, member_pids(data))), "the member has ended")
+
+
+@contextlib.contextmanager
+def application(directory: Path, *arguments: str, **variables: str) -> Iterator["subprocess.Popen[bytes]"]:
+    """Run Python in `directory`, in a process group that is killed at the end. Its output goes to pytest."""
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, (os.getenv("PYTHONPATH"), str(ROOT))))}
+    command = [sys.executable, *arguments]
+    with subprocess.Popen(command, cwd=directory, env=environment | variables, process_group=0) as process:
+        try:
+            yield process
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def request(port: int, path: str = "/", method: str = "GET", seconds: float = CALL_SECONDS) -> bytes | None:
+    """Return the body of a successful response, or None after any failure."""
+    sent = urllib.request.Request(f"http://127.0.0.1:{port}{path}", method=method)
+    try:
+        with _DIRECT.open(sent, timeout=seconds) as response:
+            return bytes(response.read())
+    except urllib.error.HTTPError as error:
+        error.close()
+    except (OSError, http.client.HTTPException):
+        pass
+    return None

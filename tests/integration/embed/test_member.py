@@ -1,0 +1,209 @@
+"""One embedded member: sharing it, its lifetime, its supervision and its errors.
+
+Locks belong to open files, so two blocks in this process share a member exactly as two processes do.
+"""
+
+import asyncio
+import contextlib
+import logging
+import os
+import re
+import shutil
+import signal
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPSConnection
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client, Unavailable
+from raftkv.embed import EmbeddedMember, EmbedError, PeerTls, SettingsConflict
+from raftkv.supervision.process import responds
+from raftkv.supervision.run_directory import RunDirectory
+from raftkv.testing import until
+from tests.integration.embed.observing import (
+    application,
+    is_alive,
+    is_supervised,
+    member_pids,
+    supervisor_pid,
+    wait_until_ended,
+)
+from tests.support.certificates import Authority, trusting
+from tests.support.paths import ROOT
+from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
+
+LONG_GRACE = 600
+
+
+def member(data, peers=None, name="a", **options):
+    defaults = {"grace": 0, "timeout": START_SECONDS, "client_options": {"timeout": CALL_SECONDS}}
+    return EmbeddedMember(name, data, peers, **defaults | options)
+
+
+def three_peers():
+    return {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+
+
+def test_workers_that_start_at_once_share_one_member_until_the_last_one_leaves(root, caplog):
+    caplog.set_level(logging.INFO, "raftkv.embed")
+    data, together = root / "data", threading.Barrier(6)
+
+    def work(number):
+        together.wait()
+        with member(data) as client:
+            client.put(f"worker/{number}", "")
+            together.wait(START_SECONDS)
+            if number == 0:
+                until(lambda: sum(one.name == "raftkv-embed" for one in threading.enumerate()) == 1, "the others left")
+                assert client.count("worker/") == 6
+
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(work, range(6)))
+    (pid,) = member_pids(data)
+    assert not is_alive(pid)
+    assert not is_supervised(data)
+    assert caplog.messages.count("ready to serve client requests") == 1
+    assert caplog.messages[-1] == "stopped"
+    assert [record.message for record in caplog.records if "other files" in record.message] == []
+
+
+def test_the_client_ports_are_local(root):
+    (port,) = free_ports(1)
+    with member(root / "data", client_port=port) as client, Client(f"127.0.0.1:{port}", timeout=CALL_SECONDS) as tcp:
+        client.put("k", "v")
+        assert tcp.get("k").value == b"v"
+        assert (root / "data/embed").stat().st_mode & 0o077 == 0
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.2", port))
+
+
+def test_the_grace_period_keeps_the_member_for_the_same_settings_only(root):
+    data, other = root / "data", ["--max-txn-ops", "7"]
+    with member(data, grace=LONG_GRACE) as client:
+        client.put("k", "v")
+        with pytest.raises(SettingsConflict, match="--max-txn-ops is 128 there and 7 here"):
+            member(data, grace=LONG_GRACE, flags=other).__enter__()
+    (root / "link").symlink_to(data)
+    with member(data, grace=LONG_GRACE), member(root / "link", grace=LONG_GRACE, flags=["--max-txn-ops=128"]):
+        (first,) = member_pids(data)
+    with member(data, grace=LONG_GRACE, flags=other) as client:
+        assert not is_alive(first)
+        assert client.get("k").value == b"v"
+        assert "--max-txn-ops\x007" in Path(f"/proc/{member_pids(data)[-1]}/cmdline").read_text()
+    # A deleted directory ends the grace period, which frees the ports for a new one.
+    last = member_pids(data)[-1]
+    (data / "embed").rename(root / "deleted")
+    shutil.rmtree(root / "deleted", ignore_errors=True)
+    until(lambda: not is_alive(last), "the member has ended")
+
+
+def test_a_process_that_arrives_while_the_member_stops_gets_a_new_one(root):
+    data = root / "data"
+    with member(data, grace=0.1) as client:
+        client.put("k", "v")
+        (old,) = member_pids(data)
+        os.kill(old, signal.SIGSTOP)
+    directory = RunDirectory.of(data)
+    until(lambda: "stopping the member" in directory.log.read_text(), "the grace period has ended")
+    before = directory.attached.stat().st_mtime_ns
+    with pytest.raises(TimeoutError, match="its previous run has not ended"):
+        member(data, grace=0.1, timeout=0.3).__enter__()
+    assert directory.attached.stat().st_mtime_ns == before
+    os.kill(old, signal.SIGCONT)
+    with member(data, grace=0.1) as client:
+        assert not is_alive(old)
+        assert client.get("k").value == b"v"
+
+
+def test_the_member_and_its_supervisor_are_restarted(root, caplog):
+    data = root / "data"
+    with contextlib.ExitStack() as second:
+        with member(data):
+            client = second.enter_context(member(data))
+        client.put("k", "v")
+        for victim in (member_pids(data)[-1], supervisor_pid(data)):
+            old = member_pids(data)[-1]
+            os.kill(victim, signal.SIGKILL)
+            until(lambda old=old: not is_alive(old), "the member has ended")
+            assert client.get("k").value == b"v"
+    assert len(member_pids(data)) == 3
+    assert "member ended by signal 9 (Killed); restarting in 0.1 s" in caplog.messages
+
+
+def test_a_busy_port_raises_at_the_start_and_only_delays_a_restart(root, caplog):
+    data, (port,) = root / "data", free_ports(1)
+    embedded = member(data, {"a": f"127.0.0.1:{port}"}, grace=LONG_GRACE)
+    cause = f"cannot listen on http://127.0.0.1:{port}: address already in use"
+    with socket.create_server(("127.0.0.1", port)), pytest.raises(EmbedError, match=cause):
+        embedded.__enter__()
+    # A member that does not run gets no grace period.
+    wait_until_ended(data)
+    with embedded as client:
+        client.put("k", "v")
+        supervisor, old = supervisor_pid(data), member_pids(data)[-1]
+        os.kill(supervisor, signal.SIGSTOP)
+        os.kill(old, signal.SIGKILL)
+        until(lambda: not is_alive(old), "the member has ended")
+        with until(lambda: listening(port), "the port is free"):
+            caplog.clear()
+            os.kill(supervisor, signal.SIGCONT)
+            until(lambda: "member exited with status 1; restarting in 0.2 s" in caplog.messages, "the delay grows")
+            assert any(cause in record.message and record.levelname == "ERROR" for record in caplog.records)
+        assert client.get("k").value == b"v"
+
+
+def listening(port):
+    with contextlib.suppress(OSError):
+        return socket.create_server(("127.0.0.1", port))
+
+
+def test_a_supervisor_that_cannot_start_raises_with_the_cause(root, monkeypatch):
+    (root / "shadow/raftkv").mkdir(parents=True)
+    (root / "shadow/raftkv/__init__.py").write_text("raise ImportError('broken installation')")
+    monkeypatch.setenv("PYTHONPATH", str(root / "shadow"))
+    with pytest.raises(EmbedError, match="exited with status 1: ImportError: broken installation"):
+        member(root / "data").__enter__()
+
+
+def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):
+    peers, authority = three_peers(), Authority(tmp_path)
+    certificate, key = authority.issue("peer")
+    tls = PeerTls(ca=authority.file, certificate=certificate, key=key)
+
+    def embedded(name, **options):
+        return member(root / name, peers, name, tls=tls, **options)
+
+    async def run():
+        async with embedded("a", wait_for_quorum=False) as early:
+            with pytest.raises(Unavailable):
+                await early.get("k", timeout=0.1)
+            with pytest.raises(TimeoutError, match=r"after 0\.3 s: a majority of a=https://.* must be running"):
+                await embedded("a", timeout=0.3).__aenter__()
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(embedded("a").__aenter__(), 0.1)
+            waiting = embedded("a")
+            entering = asyncio.ensure_future(waiting.__aenter__())
+            async with embedded("b") as second:
+                await (await entering).put("k", "v")
+                assert (await second.get("k")).value == b"v"
+                await waiting.__aexit__()
+                context = trusting(authority.file)
+                assert not responds(HTTPSConnection(peers["a"], context=context), "/version")
+                context.load_cert_chain(certificate, key)
+                assert responds(HTTPSConnection(peers["a"], context=context), "/version")
+
+    asyncio.run(run())
+    # Neither the timeout nor the cancellation has left an attachment behind.
+    assert not is_supervised(root / "a")
+
+
+def test_the_example_of_the_readme(root):
+    code = re.search(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)[1]
+    assert len(code.splitlines()) <= 10
+    ports = iter(free_ports(3))
+    code = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda _: str(next(ports)), code)
+    with application(root, "-c", code, "a") as first, application(root, "-c", code, "b") as second:
+        assert (first.wait(START_SECONDS), second.wait(START_SECONDS)) == (0, 0)

@@ -1,0 +1,72 @@
+from pathlib import Path
+
+import pytest
+
+from raftkv.embed import EmbeddedMember, PeerTls
+from raftkv.embed._settings import plan
+from raftkv.server.config.flags import parse
+
+REMOTE = {"a": "10.0.0.1:2380", "b": "10.0.0.2:2380", "c": "10.0.0.3:2380"}
+TLS = PeerTls(ca="ca.pem", certificate="a.pem", key="a.key")
+
+
+def launch(peers=None, **options):
+    defaults = {"tls": None, "insecure_peers": False, "client_port": None, "flags": (), "grace": 1}
+    return plan("a", Path("/data"), peers, **defaults | options)
+
+
+def config(peers=None, **options):
+    return parse(launch(peers, **options).arguments, {})
+
+
+def test_a_member_compacts_unless_a_flag_says_otherwise():
+    assert config().auto_compaction_retention == "1h"
+    assert config(flags=["--auto-compaction-retention", "0"]).auto_compaction_retention == "0"
+
+
+def test_tls_is_mutual_and_its_files_do_not_depend_on_the_working_directory():
+    found = config(REMOTE, tls=TLS)
+    assert found.listen_peer_urls == ("https://10.0.0.1:2380",)
+    assert found.peer_client_cert_auth
+    assert found.peer_trusted_ca_file == str(Path("ca.pem").absolute())
+
+
+def test_a_member_with_a_host_name_listens_on_all_addresses():
+    assert config("a=web-0:2380", insecure_peers=True).listen_peer_urls == ("http://0.0.0.0:2380",)
+
+
+def test_the_spelling_of_settings_does_not_matter():
+    assert launch("b=[::1]:2, a=localhost:1").settings == launch({"a": "http://localhost:1", "b": "[::1]:2"}).settings
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"peers": REMOTE}, "10.0.0.1:2380 is outside loopback"),
+        ({"peers": "a=127.0.0.1:1,b=example.com:2"}, "example.com:2 is outside loopback"),
+        ({"flags": ["--listen-peer-urls", "http://0.0.0.0:1"]}, "0.0.0.0:1 is outside loopback"),
+        ({"peers": REMOTE, "tls": TLS, "flags": ["--listen-peer-urls=http://10.0.0.1:1"]}, "outside loopback"),
+        ({"peers": REMOTE, "tls": TLS, "flags": ["-peer-client-cert-auth=false"]}, "sets from its other arguments"),
+        ({"peers": "a=http://10.0.0.1:1", "tls": TLS}, "`tls` decides the scheme"),
+        ({"flags": ["--listen-client-urls", "http://0.0.0.0:1"]}, "sets from its other arguments"),
+        ({"flags": ["--listen-client-http-urls=http://0.0.0.0:1"]}, "sets from its other arguments"),
+        ({"flags": ["--max-txn-op", "1"]}, "did you mean --max-txn-ops"),
+        ({"flags": ["--election-timeout", "1"]}, "--election-timeout"),
+        ({"flags": ["--help"]}, "remove --help"),
+        ({"flags": "--log-level debug"}, "pass a list"),
+        ({"peers": "b=127.0.0.1:1"}, "no member 'a'"),
+        ({"peers": "a=127.0.0.1"}, "peers has a=127.0.0.1: .*host:port"),
+        ({"peers": "127.0.0.1:1"}, "as NAME=HOST:PORT"),
+        ({"peers": "a=127.0.0.1:1,a=127.0.0.1:2"}, "each member once"),
+        ({"peers": "a=127.0.0.1:1,b=127.0.0.1:1"}, "duplicate url"),
+        ({"peers": ["127.0.0.1:1"]}, "must map names to addresses"),
+        ({"data_dir": "/" + "d" * 86}, "2 bytes too long"),
+        ({"data_dir": ""}, "data_dir is empty"),
+        ({"client_port": 0}, "from 1 to 65535"),
+        ({"grace": -1}, "at least 0"),
+        ({"timeout": 0}, "more than 0"),
+    ],
+)
+def test_an_invalid_setting_is_refused_before_anything_starts(options, message):
+    with pytest.raises((ValueError, TypeError), match=message):
+        EmbeddedMember(**{"name": "a", "data_dir": "/data"} | options)
