@@ -1,7 +1,6 @@
 """Runs the fleet workload on one server after the other, and defines its standard runs."""
 
 import contextlib
-import signal
 import subprocess
 import sys
 import tempfile
@@ -80,13 +79,13 @@ def measure(plan: Plan, contender: Contender, base: Path, flags: Sequence[str], 
 def _profile(group: MemberGroup, output: Path) -> Iterator[None]:
     output.parent.mkdir(parents=True, exist_ok=True)
     processes = ",".join(str(member.pid) for member in group.members)
-    with subprocess.Popen(
-        ["perf", "record", "--quiet", "--freq=999", f"--pid={processes}", f"--output={output}"]
-    ) as perf:
-        try:
-            yield
-        finally:
-            perf.send_signal(signal.SIGINT)
+    flags = ["--quiet", "--event=cpu-clock", "--freq=999", f"--pid={processes}", f"--output={output}"]
+    # perf records while the shell runs, which prints a line and ends with its input.
+    command = ["perf", "record", *flags, "--", "sh", "-c", "echo; cat"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as perf:
+        assert perf.stdout is not None
+        perf.stdout.readline()
+        yield
 
 
 def _describe(result: Result) -> str:

@@ -1,12 +1,13 @@
 """A smoke test of `python -m benchmarks`, on real members of etcd and raftkv."""
 
+import json
 import os
 from pathlib import Path
 
 import pytest
 
 from tests.support.benchmark_command import bench, needs_h2load, python
-from tests.support.load import go_client
+from tests.support.load import fleet, go_client
 from tests.support.s3_server import WEED
 
 
@@ -23,6 +24,22 @@ def test_every_load_generator_measures_both_servers(tmp_path: Path) -> None:
     assert all(min(cell["ratios"].values()) > 0 for cell in cells)
     assert "Txn: compare and put" in plot.read_text()
     assert sorted(os.listdir(tmp_path)) == ["figures.json", "summary.svg"], "the members' data is removed"
+
+
+@needs_h2load
+@pytest.mark.etcd
+def test_the_fleet_workload_fills_its_table_and_plot(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    if reason := go_client.missing(fleet.SOURCES):
+        pytest.skip(reason)
+    figures, plot = tmp_path / "figures.json", tmp_path / "fleet.svg"
+    command = "-m", "benchmarks", "fleet", "--seconds=0.2", "--rest-seconds=0.1", f"--json={figures}"
+    assert python(*command, "--servers=etcd,plain", "--agents=3", "--ttl=24", "--flags=--bcrypt-cost=4") == 0
+    _, _, *rows = (line for line in capfd.readouterr().out.splitlines() if line.startswith("|"))
+    assert len(rows) == 9
+    assert all("**" in row for row in rows), "each row has a ratio"
+    assert len(json.loads(figures.read_text())["runs"]) == 6
+    assert python(*command, "--servers=etcd", "--agents=2,4", f"--sweep={plot}") == 0
+    assert "CPU time per event" in plot.read_text()
 
 
 @pytest.mark.soak

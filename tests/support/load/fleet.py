@@ -31,6 +31,8 @@ SOURCES = Path(__file__).with_name("fleet_client")
 STEPS = ("join", "rest", "fanout", "list", "reconnect", "restart", "rolling", "connections", "logins")
 PASSWORD = "correct horse"
 PROBES_PER_SECOND = 10
+JOINING_WITH_PASSWORDS = 16
+"""Agents with a password that join at the same time, instead of 100. Each of them logs in three times."""
 SPARE_FILES = 2500
 """Open files that a member needs in addition to its clients' connections."""
 
@@ -45,6 +47,8 @@ class Workload:
 
     agents: int
     members: int = 1
+    storm_clients: int = 0
+    """Clients of the steps `connections` and `logins`. 0: as many as there are agents."""
     tls: bool = True
     """Whether all connections use TLS. Clients without a password then have a certificate."""
     passwords: bool = False
@@ -165,6 +169,7 @@ class Fleet:
             CheckFailed: a request kept failing, or a member has exited.
         """
         workload = self.workload
+        storm_clients = workload.storm_clients or workload.agents
         rates_and_work: dict[str, tuple[int, Callable[[], object]]] = {
             "join": (0, lambda: self.agents.call("join", workload.agents)),
             "rest": (0, lambda: time.sleep(workload.rest_seconds)),
@@ -173,8 +178,8 @@ class Fleet:
             "reconnect": (1, self._kill_leader),
             "restart": (1, self._kill_all),
             "rolling": (1, self._restart_in_turn),
-            "connections": (1, lambda: self._storm.call("connections", workload.agents)),
-            "logins": (1, lambda: self._storm.call("logins", workload.agents)),
+            "connections": (1, lambda: self._storm.call("connections", storm_clients)),
+            "logins": (1, lambda: self._storm.call("logins", storm_clients)),
         }
         return self.measure(step, *rates_and_work[step])
 
@@ -234,12 +239,11 @@ class Fleet:
             self._kill_all()
             return
         leader = self._writer.call("status")["leader"]
-        if victim := next((member for member in self.group.members if member.id == leader), None):
-            self._killed = victim
-            victim.kill()
-            self._await_return()
-        else:
-            raise CheckFailed("the cluster has lost its leader before it was killed")
+        self._killed = next((member for member in self.group.members if member.id == leader), None)
+        if self._killed is None:
+            raise CheckFailed("the cluster has no leader to kill")
+        self._killed.kill()
+        self._await_return()
 
     def _kill_all(self) -> None:
         for member in self.group.members:
@@ -253,7 +257,9 @@ class Fleet:
             member.signal(signal.SIGTERM)
             member.wait()
             self._start(member)
-            self._await_return()
+            self._writer.call("update")
+            self._await_events()
+        self._await_return()
 
     def _restore_members(self) -> None:
         for member in self.group.members:
@@ -274,7 +280,11 @@ def _total(reports: Sequence[dict[str, Any]], name: str) -> dict[str, int]:
 
 @contextlib.contextmanager
 def running(
-    workload: Workload, directory: Path, program: Program = RAFTKV, flags: Sequence[str] = ()
+    workload: Workload,
+    directory: Path,
+    program: Program = RAFTKV,
+    flags: Sequence[str] = (),
+    group_class: type[MemberGroup] = MemberGroup,
 ) -> Iterator[Fleet]:
     """Run a cluster that holds the shared prefix, and clients that have not joined yet. All are killed at the end.
 
@@ -285,7 +295,7 @@ def running(
     """
     trust, tls_of_members, tls_of_clients = _tls(workload)
     with contextlib.ExitStack() as stack:
-        group = MemberGroup(
+        group = group_class(
             workload.members,
             flags=[*tls_of_members, *flags],
             program=program,
@@ -302,7 +312,7 @@ def running(
         group.start()
         options = [f"-endpoints={group.endpoints}", f"-ttl={workload.ttl}", f"-patience={workload.patience}s"]
         options += [f"-gateways={','.join(gateways)}"] * workload.gateway
-        options += [f"-password={PASSWORD}"] * workload.passwords
+        options += [f"-password={PASSWORD}", f"-joining={JOINING_WITH_PASSWORDS}"] * workload.passwords
         agents, writer, storm = (Clients([*options, *tls_of_clients], stack) for _ in range(3))
         writer.call("prepare")
         yield Fleet(workload, group, agents, writer, storm)

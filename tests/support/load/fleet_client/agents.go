@@ -14,8 +14,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-const joiningAtOnce = 100
-
 // A source reads the shared prefix, with gRPC or through the JSON gateway.
 type source interface {
 	// list returns all key-value pairs, and the revision at which they were read.
@@ -32,7 +30,7 @@ func (f *fleet) join(count int64) any {
 	live := retry("get", func(ctx context.Context) (*clientv3.GetResponse, error) { return reader.Get(ctx, liveKey) })
 	reader.Close()
 	f.agents = make([]*agent, count)
-	parallel(len(f.agents), joiningAtOnce, func(i int) {
+	parallel(len(f.agents), *joining, func(i int) {
 		a, revision := new(agent), live.Header.Revision
 		if *gateways != "" {
 			a.source = newGateway()

@@ -35,6 +35,7 @@ var (
 	keyFile   = flag.String("key", "", "key of the client certificate (PEM)")
 	password  = flag.String("password", "", "password of all users; if set, prepare enables authentication")
 	ttl       = flag.Int64("ttl", 30, "TTL of each agent's lease, in seconds")
+	joining   = flag.Int("joining", 100, "number of agents that join at the same time")
 	patience  = flag.Duration("patience", 2*time.Minute, "time after which waiting or retrying fails")
 
 	ctx       = context.Background()
@@ -61,7 +62,7 @@ func main() {
 	var w writer
 	var f fleet
 	commands := map[string]command{
-		"begin": begin, "report": report,
+		"begin": begin, "report": report, "patience": setPatience,
 		"prepare": w.prepare, "publish": w.publish, "probe": w.probe, "update": w.update, "status": w.status,
 		"join": f.join, "list": f.list, "await-version": f.awaitVersion, "await-renewals": f.awaitRenewals,
 		"connections": connectionStorm, "logins": loginStorm,
@@ -74,6 +75,12 @@ func main() {
 		}
 		must(0, json.NewEncoder(os.Stdout).Encode(commands[name](number)))
 	}
+}
+
+// setPatience changes -patience, in seconds.
+func setPatience(seconds int64) any {
+	*patience = time.Duration(seconds) * time.Second
+	return nil
 }
 
 // balance connects to a random member that accepts the connection, as a load balancer does.
