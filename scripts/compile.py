@@ -30,7 +30,7 @@ MODULES = (
     "replica/driver/reads replica/driver/ready_loop replica/driver/responder replica/driver/ticker",
     "replica/driver/fan_out replica/driver/watches",
     "replica/persistence/quota",
-    "replica/requests/key_reader replica/requests/status",
+    "replica/requests/key_reader replica/requests/shared_ranges replica/requests/status",
     "replica/runtime/background replica/runtime/disk_monitor replica/runtime/fail_stop replica/runtime/timings",
     "replica/runtime/wakeup",
     "replica/state/alarms replica/state/entries replica/state/results replica/state/state_machine",

@@ -3,6 +3,7 @@
 - `status`: gRPC status codes, and the exception that carries one.
 - `wire`: protobuf's wire format.
 - `chunked`: large messages, kept in chunks.
+- `shared`: responses that share all but their first bytes.
 - `enum_names`: names of protobuf enum values.
 - `prefix`: the key range of a prefix.
 - `duration`: durations in Go's notation.

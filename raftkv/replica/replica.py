@@ -91,6 +91,7 @@ class Replica:
     def _end_requests(self) -> None:
         self.components.proposals.fail_all(errors.Stopped)
         self.components.reads.fail_all(errors.Stopped())
+        self.api.reader.shared.close()
         self.api.scheduler.fail_all(errors.Stopped)
         self.api.leases.close()
         self.components.low_space.close()

@@ -591,6 +591,7 @@ def _build_loops(
             requests.availability,
             inputs.leadership,
             requests.leases,
+            requests.reader.shared,
             persistence.alarm_owners,
             persistence.quota,
             persistence.low_space,

@@ -2,6 +2,7 @@
 
 Requests:
     key_reader          ranges and read-only transactions
+    shared_ranges       reads a range once for all clients that request it
     authentication      logs users in, and identifies callers by their tokens
     password_checker    runs bcrypt for clients in turn, and remembers successes
     leases              routes renewals to the leader, and expires leases there

@@ -9,8 +9,10 @@ from functools import partial
 
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
+from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import StatusError
 from raftkv.replica.driver.consensus import Consensus
+from raftkv.replica.requests.shared_ranges import RangeCall, SharedRanges
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
@@ -24,6 +26,7 @@ from raftkv.transport.grpc import Deferred, Response
 
 Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 """A range, or a transaction without writes."""
+Encoded = list[bytes] | ChunkedMessage | SharedMessage
 
 
 class KeyReader:
@@ -60,6 +63,8 @@ class KeyReader:
         self._timings = timings
         self._slow_requests = slow_requests
         self._clock = clock
+        self.shared = SharedRanges(state.store, scheduler, status.header, clock)
+        """Serves the ranges that are requested repeatedly."""
 
     def read(self, request: Read, caller: Caller | None, serializable: bool) -> Deferred | asyncio.Future[Response]:
         """Start a valid range or read-only transaction, and return its encoded response as an awaitable.
@@ -75,7 +80,26 @@ class KeyReader:
         if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
             # The newest version of one key is usually cached, so the scheduler would only add overhead.
             return Deferred(ready, partial(self._at_once, request, caller, requested))
+        if isinstance(request, rpc_pb2.RangeRequest) and request.range_end:
+            return Deferred(ready, partial(self._list, request, caller, requested))
         return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready)
+
+    def _list(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> asyncio.Future[Response]:
+        future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
+        encoded = request.SerializeToString()
+        if self.shared.is_repeated(encoded):
+            record = partial(self._record_shared, request, requested)
+            self.shared.serve(encoded, request, RangeCall(future, partial(self._authorize, request, caller), record))
+        else:
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future)
+        return future
+
+    def _record_shared(self, request: Read, requested: float, took: float, response: SharedMessage | None) -> None:
+        self._record(request, requested, self._clock() - took, response)
+
+    def _authorize(self, request: rpc_pb2.RangeRequest, caller: Caller | None) -> None:
+        if self._auth.enabled:
+            self._authorizer.check_range(caller or NOBODY, request)
 
     def _at_once(
         self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
@@ -111,8 +135,7 @@ class KeyReader:
         """Return the response to a plain get; None if that needs the disk."""
         started = self._clock()
         try:
-            if self._auth.enabled:
-                self._authorizer.check_range(caller or NOBODY, request)
+            self._authorize(request, caller)
             body = self._store.cached_get(request.key)
         except Exception:
             self._record(request, requested, started, None)
@@ -141,7 +164,11 @@ class KeyReader:
         return response
 
     def _record(
-        self, request: Read, requested: float, started: float, response: list[bytes] | ChunkedMessage | None
+        self,
+        request: Read,
+        requested: float,
+        started: float,
+        response: Encoded | None,
     ) -> None:
         """Record the time of a read. `response` is None if it has failed."""
         ended, ok = self._clock(), response is not None

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Any, TypeVar
 from urllib.parse import unquote
 
@@ -14,15 +15,17 @@ from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES
+from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.gateway import websocket
 from raftkv.server.gateway.json_events import WatchLines, result_line
 from raftkv.server.gateway.json_messages import decode, transcode
 from raftkv.server.gateway.json_paths import Route, json_routes
+from raftkv.server.gateway.json_shared import SharedJson
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout, single_message
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
-from raftkv.transport.http.asgi import BODY_COMPLETE, DIRECT, TRY_SEND, ASGIApp, Receive, Scope, Send, respond
+from raftkv.transport.http.asgi import BODY_COMPLETE, DIRECT, SHARED_REST, TRY_SEND, ASGIApp, Receive, Scope, Send, respond
 from raftkv.transport.http.limits import ServerLoad
 
 _STATUS = {
@@ -82,6 +85,7 @@ class Gateway:
         self._drain_error = drain_error
         self._routes = json_routes()
         self._watch_lines = WatchLines()
+        self._shared_json = SharedJson()
         # JSON is longer than the encoded message, because of base64, field names and decimal numbers.
         self._max_body_bytes = 4 * max_receive_bytes
 
@@ -116,7 +120,7 @@ class Gateway:
         except StatusError as error:
             await _send_error(send, error.code, error.message)
             return
-        responses = _Responses(route, send, self._watch_lines)
+        responses = _Responses(route, send, self._watch_lines, self._shared_json)
         if refusal := self._drain_error(route.call, headers, first):
             await responses.end(refusal.code, refusal.message)
             return
@@ -211,19 +215,25 @@ class _Requests:
 class _Responses:
     """Translates the ASGI events of a gRPC call into an HTTP response."""
 
-    def __init__(self, route: Route, send: Send, watch_lines: WatchLines) -> None:
+    def __init__(self, route: Route, send: Send, watch_lines: WatchLines, shared_json: SharedJson) -> None:
         self._route = route
         self._watch_lines = watch_lines
+        self._shared_json = shared_json
         self._send = send
         self._frames = Deframer(b"", _MAX_FRAME_BYTES)
         self._chunks: list[bytes] = []
         """The only response with its prefix, unless responses are streamed."""
+        self._shared: SharedMessage | None = None
+        """The only response without its prefix, if other calls share its body."""
         self._started = False
 
     async def handle(self, event: Any) -> None:
         """Handle an event sent by the gRPC application."""
         if event["type"] == "http.response.body" and not self._route.response_streams:
-            self._chunks.append(event["body"])
+            if SHARED_REST in event:
+                self._shared = SharedMessage(event["body"][PREFIX_BYTES:], event[SHARED_REST])
+            elif self._shared is None:
+                self._chunks.append(event["body"])
         elif event["type"] == "http.response.body":
             for message in self._frames.feed(event["body"]):
                 await self._send_line(200, await self._line(message), more=True)
@@ -236,8 +246,13 @@ class _Responses:
         if self._route.response_streams:
             line = b"" if code is Code.OK else dumps({"error": {"code": int(code), "message": text}}) + b"\n"
             await self._send_line(_STATUS.get(code, 500), line, more=False)
+        elif code is Code.OK and self._shared is not None:
+            message = await self._shared_json.convert(self._route.response, self._shared)
+            first, *others = message.body.chunks
+            await self._respond(len(message), chain([message.head + first], others))
         elif code is Code.OK:
-            await self._respond(await _convert(sum(map(len, self._chunks)), self._to_json))
+            body = await _convert(sum(map(len, self._chunks)), self._to_json)
+            await self._respond(len(body), (body[at : at + CHUNK_BYTES] for at in range(0, len(body), CHUNK_BYTES)))
         else:
             await _send_error(self._send, code, text)
 
@@ -260,17 +275,18 @@ class _Responses:
         framed, self._chunks = b"".join(self._chunks), []
         return transcode(self._route.response, memoryview(framed)[PREFIX_BYTES:])
 
-    async def _respond(self, body: bytes) -> None:
-        """Send the only response, a large one in chunks."""
-        headers = [_JSON, _GRPC_RESPONSE, (b"content-length", b"%d" % len(body))]
+    async def _respond(self, size: int, chunks: Iterable[bytes]) -> None:
+        """Send the only response, whose chunks have `size` bytes in total."""
+        headers = [_JSON, _GRPC_RESPONSE, (b"content-length", b"%d" % size)]
         with suppress(OSError):
             await self._send({"type": "http.response.start", "status": 200, "headers": headers})
-            for start in range(0, len(body), CHUNK_BYTES):
-                if start:
+            sent = 0
+            for chunk in chunks:
+                if sent:
                     # Yield to the event loop, because sending to a fast client never suspends this task.
                     await asyncio.sleep(0)
-                end = start + CHUNK_BYTES
-                await self._send({"type": "http.response.body", "body": body[start:end], "more_body": end < len(body)})
+                sent += len(chunk)
+                await self._send({"type": "http.response.body", "body": chunk, "more_body": sent < size})
 
     async def _send_line(self, status: int, line: bytes, *, more: bool) -> None:
         if not self._started:

@@ -258,6 +258,22 @@ class Keyspace:
                 growth += change
         return growth, first + high - low, 1 + (high - low) // _SCANNED_PER_UNIT + counted // 8
 
+    def unchanged_since(self, span: Interval, position: int) -> bool:
+        """Return whether no key of an interval was written from a position on; False if compaction leaves it unknown.
+
+        This scans all those records in one step.
+        """
+        if position < self.history.swept:
+            return False
+        lowest, limit = span
+        while position < self.position:
+            segment, low, high = self.history.run(position, self.position)
+            for key in segment.keys[low:high]:
+                if lowest <= key and (limit is None or key < limit):
+                    return False
+            position += high - low
+        return True
+
     # Compaction
 
     def retain(self, position: int) -> int:

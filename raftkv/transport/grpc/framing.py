@@ -10,12 +10,15 @@ from google.protobuf.message import DecodeError, Message
 
 from raftkv.protocol.chunked import CHUNK_BYTES as CHUNK_BYTES
 from raftkv.protocol.chunked import ChunkedMessage as ChunkedMessage
+from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 
 M = TypeVar("M", bound=Message)
 
 _PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = 5
+COPIED_BYTES: Final = 4 << 10
+"""Size up to which a shared body is copied for each call, because that is cheaper than sharing it."""
 _GZIP = 31
 _UNITS = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 
@@ -29,8 +32,10 @@ class FramedMessages:
     """Number of messages for metrics. A message that spans several chunks counts in one of them."""
 
 
-Response = bytes | list[bytes] | ChunkedMessage
-"""A response message as handlers return it: whole or in chunks."""
+Response = bytes | list[bytes] | ChunkedMessage | SharedMessage
+"""A response message as handlers return it: whole, in chunks, or with a body that other calls share."""
+FramedResponse = bytes | ChunkedMessage | SharedMessage
+"""The response of a unary call, with its prefix."""
 
 
 def frame(message: bytes, max_bytes: int) -> bytes:
@@ -59,12 +64,24 @@ def frame_response(message: Response, max_bytes: int) -> bytes | ChunkedMessage:
     if PREFIX_BYTES + size <= CHUNK_BYTES:
         return b"".join((prefix, *message))
     if not isinstance(message, ChunkedMessage):
-        chunks = [message] if isinstance(message, bytes) else message
+        chunks = [message] if isinstance(message, bytes) else list(message)
         message = ChunkedMessage()
         message.add(chunks)
     message.parts.appendleft(([prefix], PREFIX_BYTES))
     message.bytes += PREFIX_BYTES
     return message
+
+
+def frame_shared(message: SharedMessage, max_bytes: int) -> SharedMessage:
+    """Add the prefix to the head of a response.
+
+    Raises:
+        StatusError: RESOURCE_EXHAUSTED if the message is larger than `max_bytes`.
+    """
+    size = len(message)
+    if size > max_bytes:
+        raise _too_large("trying to send message larger", size, max_bytes)
+    return SharedMessage(_PREFIX.pack(0, size) + message.head, message.body)
 
 
 def single_message(body: bytes, max_bytes: int) -> bytes | None:

@@ -7,10 +7,20 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
+from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc.cancellation import TaskCancelScope
 from raftkv.transport.grpc.counters import MethodCounters
-from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, FramedMessages, Response, frame_response
+from raftkv.transport.grpc.framing import (
+    COPIED_BYTES,
+    PREFIX_BYTES,
+    ChunkedMessage,
+    FramedMessages,
+    FramedResponse,
+    Response,
+    frame_response,
+    frame_shared,
+)
 from raftkv.transport.grpc.inflight import check_response_fits
 from raftkv.transport.grpc.requests import Incoming, Requests
 from raftkv.transport.grpc.stream_responses import StreamResponses
@@ -135,17 +145,23 @@ class Method:
             raise RuntimeError(f"no interceptor for {name}, a {self.kind.value} method")
         return Method(self.kind, interceptor, self.calls, self.max_receive_bytes, self.limited)
 
-    def encode_response(self, response: Response, max_bytes: int, load: ServerLoad) -> bytes | ChunkedMessage:
+    def encode_response(self, response: Response, max_bytes: int, load: ServerLoad) -> FramedResponse:
         """Frame the response of a unary call, and count it in the metrics.
 
         Raises:
             StatusError: RESOURCE_EXHAUSTED if the response exceeds `max_bytes`, or UNAVAILABLE if it exceeds the limit
                 on bytes in flight.
         """
-        body = frame_response(response, max_bytes)
+        body: FramedResponse
+        if isinstance(response, SharedMessage) and response.body.bytes > COPIED_BYTES:
+            body = frame_shared(response, max_bytes)
+            if not load.holds(response.body):
+                check_response_fits(load, len(body))
+        else:
+            body = frame_response(response, max_bytes)
+            if isinstance(body, ChunkedMessage):
+                check_response_fits(load, len(body))
         size = len(body)
-        if isinstance(body, ChunkedMessage):
-            check_response_fits(load, size)
         calls = self.calls
         calls.sent += 1
         calls.sent_bytes += size - PREFIX_BYTES

@@ -5,9 +5,10 @@ import logging
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
-from raftkv.transport.grpc.framing import ChunkedMessage, FramedMessages, percent_encode
-from raftkv.transport.http.asgi import Send
+from raftkv.transport.grpc.framing import ChunkedMessage, FramedMessages, FramedResponse, percent_encode
+from raftkv.transport.http.asgi import SHARED_REST, Send
 from raftkv.transport.http.limits import ServerLoad
 
 logger = logging.getLogger(__name__)
@@ -45,12 +46,15 @@ async def send_error(send: Send, error: Exception, handler: Callable[..., object
     return status.code
 
 
-async def send_response(send: Send, response: bytes | ChunkedMessage, load: ServerLoad) -> None:
+async def send_response(send: Send, response: FramedResponse, load: ServerLoad) -> None:
     """Send the complete response of a unary call."""
     try:
         await send(START)
         if isinstance(response, ChunkedMessage):
             response = await send_all_but_last(send, response, load)
+        elif isinstance(response, SharedMessage):
+            await _send_shared(send, response, load)
+            response = b""
         # The last chunk needs the timeout too, because earlier ones may have filled the server's buffer.
         async with asyncio.timeout(READ_SECONDS):
             await send({"type": "http.response.body", "body": response, "more_body": False})
@@ -58,6 +62,19 @@ async def send_response(send: Send, response: bytes | ChunkedMessage, load: Serv
     except OSError:
         # The client disconnected or stopped reading.
         return
+
+
+async def _send_shared(send: Send, response: SharedMessage, load: ServerLoad) -> None:
+    """Send a shared response in chunks, as fast as the client reads. Its body counts as in flight until then."""
+    body = response.body
+    load.hold(body)
+    try:
+        await send({"type": "http.response.body", "body": response.head, "more_body": True, SHARED_REST: body})
+        for chunk in body.chunks:
+            async with asyncio.timeout(READ_SECONDS):
+                await send({"type": "http.response.body", "body": chunk, "more_body": True})
+    finally:
+        load.release(body)
 
 
 async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) -> bytes:

@@ -8,9 +8,10 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
+from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected
-from raftkv.transport.grpc.framing import ChunkedMessage, Response
+from raftkv.transport.grpc.framing import FramedResponse, Response
 from raftkv.transport.grpc.inflight import check_response_may_wait
 from raftkv.transport.grpc.method import Context, Method
 from raftkv.transport.grpc.responses import HEADERS, OK, send_response, send_status, to_status
@@ -22,7 +23,10 @@ from raftkv.transport.http.stream import Stream
 _HEADERS: Final = header_block(((b":status", b"200"), *HEADERS))
 _TRAILERS: Final = header_block(OK)
 
-Outcome = bytes | ChunkedMessage | StatusError
+DIRECT_SHARED_BYTES: Final = 1 << 20
+"""Size up to which a shared response is queued at once. A larger one gets a task, which pauses between chunks."""
+
+Outcome = FramedResponse | StatusError
 """The framed response of a call, or its error."""
 Create = Callable[[], Response | asyncio.Future[Response]]
 
@@ -151,8 +155,10 @@ class UnaryCall(CancelScope):
             if self._create is not None:
                 result, self._create = self._create(), None
                 if isinstance(result, asyncio.Future):
-                    self._wait(result)
-                    return
+                    if not result.done():
+                        self._wait(result)
+                        return
+                    result = result.result()
             response = self._method.encode_response(result, self._max_send_bytes, self._load)
             if self._load.bytes >= self._load.max_bytes and self._stream is not None:
                 check_response_may_wait(self._load, len(response), self._stream)
@@ -163,6 +169,9 @@ class UnaryCall(CancelScope):
         if isinstance(response, bytes) and stream is not None and stream.try_respond(_HEADERS, response, _TRAILERS):
             self._end(Code.OK, None)
             return
+        if isinstance(response, SharedMessage):
+            self._respond_shared(response)
+            return
         self._end(Code.OK, response)
         # Count the response as in flight until the next iteration, when the task that sends it takes over.
         # Otherwise several responses could pass the limit's check against the same free bytes.
@@ -172,6 +181,16 @@ class UnaryCall(CancelScope):
 
     def _release(self) -> None:
         self._load.bytes -= self._reserved
+
+    def _respond_shared(self, response: SharedMessage) -> None:
+        if self._stream is not None and response.body.bytes <= DIRECT_SHARED_BYTES:
+            self._stream.respond_shared(_HEADERS, response, _TRAILERS)
+            self._end(Code.OK, None)
+            return
+        self._end(Code.OK, response)
+        # As for other large responses, the task that sends it takes over in the next iteration.
+        self._load.hold(response.body)
+        asyncio.get_running_loop().call_soon(self._load.release, response.body)
 
     def _fail(self, error: Exception) -> None:
         if isinstance(error, Disconnected):

@@ -12,6 +12,8 @@ Headers = tuple[tuple[bytes, bytes], ...]
 BodyCallback = Callable[[bytes, bool], None]
 """Called with a chunk of a request's body and whether it is the last one. Must not raise."""
 
+SHARED_REST = "raftkv.shared_rest"
+"""Key of a body event: the `SharedBody` that the remaining events of the response will carry."""
 DIRECT = "raftkv.direct"
 """Key in a scope's extensions: the `raftkv.transport.http.stream.Stream` of the request, if raftkv's HTTP/2 server
 received it. It is faster than ASGI's `receive` and `send`."""

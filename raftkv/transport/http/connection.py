@@ -488,7 +488,7 @@ class Connection(Drainable):
         self._streams.pop(stream.id, None)
         if stream.unread_bytes:
             self._acknowledge(stream.unread_bytes)
-        self.load.bytes -= stream.unsent_bytes + stream.counted_bytes
+        self.load.bytes -= stream.counted_bytes + (stream.unsent_bytes if stream.counts_unsent else 0)
         if stream.counted_bytes:
             stream.counted_bytes = 0
             if self._unread is not None:

@@ -31,6 +31,8 @@ class SendQueue:
         """The stream's send window, relative to the connection's initial window."""
         self.unsent: deque[memoryview] = deque()
         self.unsent_bytes = 0
+        self.counts_unsent = True
+        """Whether `unsent_bytes` count as in flight. Those of a shared body are counted once for all streams."""
         self.queued = False
         self.last_flags = 0
         """Flags of the frame that empties the queue."""
@@ -310,7 +312,8 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
             return
         stream.unsent.append(memoryview(data))
         stream.unsent_bytes += size
-        self.load.bytes += size
+        if stream.counts_unsent:
+            self.load.bytes += size
         self._enqueue(stream)
         self._send_ready()
 
@@ -342,7 +345,8 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         self._window -= size
         stream.window_offset -= size
         stream.unsent_bytes -= size
-        self.load.bytes -= size
+        if stream.counts_unsent:
+            self.load.bytes -= size
         flags = 0 if stream.unsent else stream.last_flags
         start, full = 0, frames.FRAME_HEADER.pack(0, frames.FRAME_BYTES, frames.DATA, 0, stream.id)
         for end in range(frames.FRAME_BYTES, size, frames.FRAME_BYTES):

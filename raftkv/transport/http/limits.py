@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from raftkv.protocol.shared import SharedBody
 from raftkv.system import resources, sockets
 from raftkv.transport.http.pacer import Pacer
 
@@ -119,7 +120,7 @@ class ServerLoad:
     """The current load and its limits, shared by the servers and applications of a process.
 
     `bytes` counts request messages that are arriving or being processed, large headers of open HTTP/2 streams, and
-    responses that wait for their client.
+    responses that wait for their client. A shared body counts once, however many responses end with it.
     `streams` counts streaming calls, and requests of any kind that were incomplete when they started.
     """
 
@@ -136,6 +137,25 @@ class ServerLoad:
     """Paces accepts and TLS handshakes."""
     stream_pacer: Pacer = field(default_factory=Pacer)
     """Paces the start and the end of streaming calls."""
+    _senders: dict[SharedBody, int] = field(default_factory=dict)
+
+    def hold(self, body: SharedBody) -> None:
+        """Count a shared body as in flight, until each call of this has been followed by `release`."""
+        senders = self._senders.get(body, 0)
+        self._senders[body] = senders + 1
+        if not senders:
+            self.bytes += body.bytes
+
+    def holds(self, body: SharedBody) -> bool:
+        """Return whether a shared body is in flight."""
+        return body in self._senders
+
+    def release(self, body: SharedBody) -> None:
+        """Undo one call of `hold`."""
+        self._senders[body] -= 1
+        if not self._senders[body]:
+            del self._senders[body]
+            self.bytes -= body.bytes
 
 
 @dataclass(slots=True)

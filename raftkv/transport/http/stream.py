@@ -6,6 +6,7 @@ from abc import abstractmethod
 from collections.abc import Coroutine, MutableMapping
 from typing import Any
 
+from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.transport.http.asgi import BodyCallback, Headers
 from raftkv.transport.http.frames import (
     DATA,
@@ -37,7 +38,7 @@ class Stream(SendQueue):
     """A request that arrives and a response that is sent.
 
     An application may use the ASGI functions `receive` and `send`, or the faster methods without a task: `on_body`,
-    `write` and `try_respond`. If it handles the request inline, it must call `run` or `finish`, once.
+    `write`, `try_respond` and `respond_shared`. If it handles the request inline, it must call `run` or `finish`, once.
 
     Invariants:
     1. `unsent` holds, in order, the data that flow control or the socket do not allow yet. `_last_frame`, which ends
@@ -89,6 +90,7 @@ class Stream(SendQueue):
         self._trailers: Headers | None = None
         """Trailers received so far from the application; None if it announced none."""
         self._last_frame = b""
+        self._shared: SharedBody | None = None
         self._send_waiter: asyncio.Future[None] | None = None
 
     # Request
@@ -291,6 +293,19 @@ class Stream(SendQueue):
         self._connection.response_sent(self)
         return True
 
+    def respond_shared(self, headers: bytes, message: SharedMessage, trailers: bytes) -> None:
+        """Send a complete response, with blocks as for `try_respond`. What must wait is queued without a copy."""
+        if self.closed:
+            return
+        connection = self._connection
+        self.started, self.counts_unsent, self._shared = True, False, message.body
+        connection.load.hold(message.body)
+        connection.write_frames(header_frames(connection.header_prefix() + headers, self.id, 0))
+        for chunk in message:
+            self.write(chunk)
+        if not self.closed:
+            self._end(header_frames(trailers, self.id, END_STREAM))
+
     def data_sent(self) -> None:
         """Continue after queued data was sent."""
         if self._send_waiter is not None and self.unsent_bytes <= MAX_UNSENT_BYTES // 2:
@@ -305,6 +320,9 @@ class Stream(SendQueue):
         self.unread_bytes = 0
         self.unsent.clear()
         self.unsent_bytes = 0
+        if self._shared is not None:
+            self._connection.load.release(self._shared)
+            self._shared = None
         if self._receive_waiter is not None:
             _wake(self._receive_waiter)
         if self._send_waiter is not None:

@@ -34,6 +34,11 @@ def filled(value: bytes = b"v") -> Store:
     return store
 
 
+def distinct(number: int) -> pb.RangeRequest:
+    """Return a request for all keys that shares no read with those for other numbers."""
+    return pb.RangeRequest(key=b"k", range_end=b"l", limit=KEYS + number)
+
+
 def put(key: bytes) -> pb.RequestOp:
     return pb.RequestOp(request_put=pb.PutRequest(key=key))
 
@@ -90,7 +95,7 @@ async def test_small_reads_do_not_wait_for_large_ones(world: World) -> None:
 async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(world: World) -> None:
     store = world.replica.state.store
     revision, expected = store.revision, pb.RangeResponse.FromString(b"".join(store.range(ALL)))
-    reads = [world.range(ALL) for _ in range(2 * MAX_LARGE_READS)]
+    reads = [world.range(distinct(number)) for number in range(2 * MAX_LARGE_READS)]
     await asyncio.sleep(0)
     apply_delete(store, pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
     apply_put(store, pb.PutRequest(key=b"k-later"))

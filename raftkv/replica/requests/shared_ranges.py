@@ -1,0 +1,311 @@
+"""Ranges that many clients request: each is read once, until one of its keys changes (docs/decisions/0037).
+
+The calls for a range are served in *rounds*. A round begins when the previous one has been answered, and takes all
+calls that are waiting then. In that one step it checks each caller's permissions, encodes the header, and either proves
+that the last body is still current or opens a new read. So every response is exactly what a read of its own would have
+returned at that moment, which lies between the call's arrival and its response.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.chunked import ChunkedMessage
+from raftkv.protocol.shared import SharedBody, SharedMessage
+from raftkv.protocol.status import StatusError
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.store.cooperative import BYTES_PER_UNIT, Task
+from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.interval import interval
+from raftkv.transport.grpc import Response
+
+MAX_RANGES = 256
+"""Maximum number of ranges that are shared at a time."""
+MAX_KEPT_BYTES = 32 << 20
+"""Maximum size of the bodies that are kept for later calls. A larger one is shared only within its round."""
+MAX_REMEMBERED: Final = 1024
+"""Maximum number of requests that are remembered in order to notice a repetition."""
+MAX_REQUEST_BYTES: Final = 1024
+"""Size of a request above which it is not shared."""
+MAX_SCANNED_RECORDS: Final = 4096
+"""Maximum number of changes that are examined to prove that a body is current: less than a millisecond."""
+IDLE_SECONDS: Final = 2.0
+"""Time without a call after which a range is forgotten. It may take twice as long."""
+ITERATION_BYTES = 4 << 20
+"""Size of the responses that are handed out in one event loop iteration: about 10 ms of sending with TLS."""
+CALL_BYTES: Final = 32 << 10
+"""Number of bytes that take as long to send as an empty response."""
+
+
+class RangeCall:
+    """One client's call for a shared range."""
+
+    __slots__ = ("authorize", "future", "record")
+
+    def __init__(
+        self,
+        future: "asyncio.Future[Response]",
+        authorize: Callable[[], None],
+        record: Callable[[float, SharedMessage | None], None],
+    ) -> None:
+        """Describe a call.
+
+        Args:
+            future: receives the response or the error. Cancelling it withdraws the call.
+            authorize: raises a `StatusError` unless the caller may read the range now.
+            record: called with the seconds spent reading for this call, and its response, or None after an error.
+        """
+        self.future = future
+        self.authorize = authorize
+        self.record = record
+
+    def fail(self, error: BaseException) -> None:
+        """End the call with an error, unless it has ended."""
+        if not self.future.done():
+            self.record(0.0, None)
+            # The traceback refers to the future, so keeping it would create a reference cycle.
+            self.future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
+
+
+class _Range:
+    """The calls with one request, and the body that answers it."""
+
+    def __init__(self, request: rpc_pb2.RangeRequest) -> None:
+        self.request = request
+        self.arrived: list[RangeCall] = []
+        """The calls of the next round."""
+        self.admitted: deque[RangeCall] = deque()
+        """The calls of the current round that have no response yet."""
+        self.header = b""
+        self.body: SharedBody | None = None
+        self.generation = self.position = 0
+        """The `Keyspace.generation` and `Keyspace.position` at which the current round began."""
+        self.reading: asyncio.Future[SharedBody] | None = None
+        self.read_seconds = 0.0
+        """Duration of the read. It is attributed to the first response only, so that a slow one is logged once."""
+        self.busy = False
+        """Whether calls wait, so that the range is being read or is in `SharedRanges._ready`."""
+        self.used = True
+        """Whether a call has arrived since idle ranges were last forgotten."""
+
+
+class SharedRanges:
+    """Serves repeated ranges from one body each, and spreads the responses over event loop iterations.
+
+    Invariants:
+    1. The body of a range is its result at `generation` and `position`, where `header` was encoded and the callers in
+       `admitted` were authorized.
+    2. `_kept_bytes` is the size of the bodies of the ranges that are not busy, and at most `MAX_KEPT_BYTES`.
+    """
+
+    def __init__(
+        self, store: Store, scheduler: ReadScheduler, header: Callable[[], bytes], clock: Callable[[], float]
+    ) -> None:
+        """Start without any shared range.
+
+        Args:
+            store: the keys, which are only read.
+            scheduler: runs the reads.
+            header: encodes the current response header.
+            clock: returns monotonic time in seconds.
+        """
+        self._clock = clock
+        self._loop = asyncio.get_running_loop()
+        self._store = store
+        self._scheduler = scheduler
+        self._header = header
+        self._remembered: set[bytes] = set()
+        self._ranges: dict[bytes, _Range] = {}
+        """The shared ranges, by their encoded request."""
+        self._ready: deque[_Range] = deque()
+        """The busy ranges that are not being read. They take turns, one response each."""
+        self._kept_bytes = 0
+        self._spent_bytes = 0
+        self._scheduled = False
+        self._forgot_at = self._loop.time()
+        self._closed = False
+        self.reads = 0
+        """Number of bodies that were read."""
+        self.responses = 0
+        """Number of responses that were made from them."""
+
+    def is_repeated(self, encoded: bytes) -> bool:
+        """Note an encoded request, and return whether it should be passed to `serve`.
+
+        The first request for a range is not shared, so that ranges which nobody repeats cost no time or memory here.
+        """
+        if encoded in self._ranges:
+            return True
+        if encoded in self._remembered:
+            return len(self._ranges) < MAX_RANGES and not self._closed
+        if len(encoded) <= MAX_REQUEST_BYTES:
+            if len(self._remembered) >= MAX_REMEMBERED:
+                self._remembered.clear()
+            self._remembered.add(encoded)
+        return False
+
+    def serve(self, encoded: bytes, request: rpc_pb2.RangeRequest, call: RangeCall) -> None:
+        """Answer a call from the state of the store now or later. A linearizable call must have waited already."""
+        shared = self._ranges.get(encoded)
+        if shared is None:
+            shared = self._ranges[encoded] = _Range(request)
+        shared.arrived.append(call)
+        shared.used = True
+        if not shared.busy:
+            shared.busy = True
+            self._kept_bytes -= 0 if shared.body is None else shared.body.bytes
+            self._ready.append(shared)
+            self._work()
+
+    def tick(self) -> None:
+        """Drop the cancelled calls behind a slow read, and forget the ranges that nobody requests."""
+        for shared in self._ranges.values():
+            if shared.reading is not None:
+                shared.arrived = [call for call in shared.arrived if not call.future.done()]
+        if self._remembered or self._ranges:
+            now = self._loop.time()
+            if now - self._forgot_at >= IDLE_SECONDS:
+                self._forgot_at = now
+                self._forget_idle()
+
+    def _forget_idle(self) -> None:
+        self._remembered.clear()
+        for encoded, shared in list(self._ranges.items()):
+            if not shared.used and not shared.busy:
+                self._kept_bytes -= 0 if shared.body is None else shared.body.bytes
+                del self._ranges[encoded]
+            shared.used = False
+
+    def close(self) -> None:
+        """End every waiting call with `Stopped`, and share nothing from now on."""
+        self._closed = True
+        for shared in self._ranges.values():
+            for call in [*shared.admitted, *shared.arrived]:
+                call.fail(errors.Stopped())
+        self._ranges.clear()
+        self._ready.clear()
+
+    def _work(self) -> None:
+        """Let the ready ranges take turns until this iteration's budget is spent."""
+        while self._ready and self._spent_bytes < ITERATION_BYTES:
+            shared = self._ready.popleft()
+            self._spent_bytes += CALL_BYTES
+            if not shared.admitted:
+                self._begin_round(shared)
+            if shared.reading is None:
+                self._respond(shared)
+                self._requeue(shared)
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_soon(self._next_iteration)
+
+    def _next_iteration(self) -> None:
+        self._scheduled, self._spent_bytes = False, 0
+        if self._ready:
+            self._work()
+
+    def _requeue(self, shared: _Range) -> None:
+        if shared.admitted or shared.arrived:
+            self._ready.append(shared)
+            return
+        shared.busy = False
+        if shared.body is not None and self._kept_bytes + shared.body.bytes <= MAX_KEPT_BYTES:
+            self._kept_bytes += shared.body.bytes
+        else:
+            shared.body = None
+
+    def _begin_round(self, shared: _Range) -> None:
+        calls, shared.arrived = shared.arrived, []
+        for call in calls:
+            try:
+                call.authorize()
+            except Exception as error:
+                call.fail(error)
+            else:
+                shared.admitted.append(call)
+        if not shared.admitted:
+            return
+        store = self._store
+        if shared.body is not None and not self._is_current(shared):
+            shared.body = None
+        shared.header, shared.generation, shared.position = self._header(), store.generation, store.position
+        # `Store.read_range` counts one call itself.
+        store.counts.ranges += len(shared.admitted) - (1 if shared.body is None else 0)
+        if shared.body is None:
+            self.reads += 1
+            # The scheduler runs the first step now, which opens the view at this position.
+            shared.reading = self._scheduler.run(partial(self._read, shared))
+            if shared.reading.done():
+                self._take_result(shared, shared.reading)
+            else:
+                shared.reading.add_done_callback(partial(self._read_ended, shared))
+                self._cancel_if_unwanted(shared, None)
+
+    def _cancel_if_unwanted(self, shared: _Range, _: object) -> None:
+        """End a read once all calls of its round are cancelled. Watching one of them at a time is enough."""
+        if shared.reading is None:
+            return
+        while shared.admitted and shared.admitted[-1].future.done():
+            shared.admitted.pop()
+        if shared.admitted:
+            shared.admitted[-1].future.add_done_callback(partial(self._cancel_if_unwanted, shared))
+        else:
+            shared.reading.cancel()
+
+    def _is_current(self, shared: _Range) -> bool:
+        """Return whether a new read would certainly return the same body."""
+        store, request = self._store, shared.request
+        if shared.generation != store.generation:
+            return False
+        if request.revision > 0:
+            return request.revision >= store.compacted_revision
+        return store.position - shared.position <= MAX_SCANNED_RECORDS and store.unchanged_since(
+            interval(request.key, request.range_end), shared.position
+        )
+
+    def _read(self, shared: _Range) -> Task[SharedBody]:
+        message, started = ChunkedMessage(), self._clock()
+        yield from self._store.read_range(shared.request, message)
+        chunks: list[bytes] = []
+        for chunk in message.chunks():
+            chunks.append(chunk)
+            yield len(chunk) // BYTES_PER_UNIT
+        shared.read_seconds = self._clock() - started
+        return SharedBody(chunks)
+
+    def _read_ended(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
+        self._take_result(shared, reading)
+        if not self._closed:
+            self._requeue(shared)
+            self._work()
+
+    def _take_result(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
+        shared.reading = None
+        error = None if reading.cancelled() else reading.exception()
+        if reading.cancelled() or shared.generation != self._store.generation:
+            # After a snapshot, the scheduler has read the new store, which matches neither header nor permissions.
+            shared.arrived = [call for call in [*shared.admitted, *shared.arrived] if not call.future.done()]
+            shared.admitted.clear()
+        elif error is None:
+            shared.body = reading.result()
+        else:
+            while shared.admitted:
+                shared.admitted.popleft().fail(error)
+
+    def _respond(self, shared: _Range) -> None:
+        """Answer the next call of the round, if there is one."""
+        if not shared.admitted:
+            return
+        call, body = shared.admitted.popleft(), shared.body
+        assert body is not None
+        if not call.future.done():
+            response = SharedMessage(shared.header, body)
+            self.responses += 1
+            self._spent_bytes += body.bytes
+            call.record(shared.read_seconds, response)
+            shared.read_seconds = 0.0
+            call.future.set_result(response)

@@ -1,0 +1,42 @@
+"""Converts a response that many calls share to JSON once (docs/decisions/0037)."""
+
+import asyncio
+from weakref import WeakKeyDictionary
+
+from google.protobuf.message import Message
+
+from raftkv.protocol.chunked import CHUNK_BYTES
+from raftkv.protocol.shared import SharedBody, SharedMessage
+from raftkv.server.gateway.json_messages import transcode
+from raftkv.transport.http.limits import IterationBudget
+
+ITERATION_BYTES = 4 << 20
+"""Size of the responses that are returned in one event loop iteration: about 10 ms of sending with TLS."""
+
+
+class SharedJson:
+    """The JSON of each shared body, for as long as that body exists."""
+
+    def __init__(self) -> None:
+        self._converted = WeakKeyDictionary[SharedBody, asyncio.Future[SharedBody]]()
+        self._budget = IterationBudget(ITERATION_BYTES)
+
+    async def convert(self, kind: type[Message], message: SharedMessage) -> SharedMessage:
+        """Return the JSON object of a response. Neither its head nor its body may be empty."""
+        converted = self._converted.get(message.body)
+        if converted is None:
+            converted = asyncio.get_running_loop().run_in_executor(None, _fields, kind, message.body)
+            self._converted[message.body] = converted
+        if converted.done():
+            body = converted.result()
+        else:
+            body = await asyncio.shield(converted)
+            # All calls that waited for the conversion continue in the same iteration.
+            await self._budget.reserve(min(body.bytes, CHUNK_BYTES))
+        return SharedMessage(transcode(kind, message.head)[:-1] + b",", body)
+
+
+def _fields(kind: type[Message], body: SharedBody) -> SharedBody:
+    """Return the JSON object of a body without its opening brace."""
+    whole = transcode(kind, b"".join(body.chunks))
+    return SharedBody([whole[start : start + CHUNK_BYTES] for start in range(1, len(whole), CHUNK_BYTES)])
