@@ -4,12 +4,14 @@ The leader renews a lease in two steps. It records the renewal immediately, but 
 round and if the lease still exists then. A leader that was paused, or has been replaced without noticing, thus cannot
 confirm a lease that its successor has already expired.
 
-Renewals that arrive together share one round, and one message if the leader is another member. Leases expire through
-the log in batches, one at a time, so a hundred thousand that expire together do not block other requests.
+Renewals that arrive together share one round, and one message if the leader is another member. While many arrive, those
+that clients send periodically wait a moment for others (docs/decisions/0037). Leases expire through the log in batches,
+one at a time, so a hundred thousand that expire together do not block other requests.
 """
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
@@ -47,6 +49,13 @@ RENEWALS_PER_BATCH = 1000
 MAX_BATCHES = 8
 """Maximum number of batches of renewals in flight."""
 RETRY_SECONDS = 0.05
+COLLECT_SECONDS = 0.1
+"""Maximum time for which a periodic renewal waits for others."""
+MIN_PERIOD_SECONDS = 1.0
+"""Minimum time between two renewals of a lease for the second to count as periodic. A client that renews more often may
+be waiting for each response."""
+ARRIVAL_ITERATIONS = 6
+"""Number of event loop iterations that a renewal may need from its socket to the lessor, on a new stream."""
 
 
 class LeaseManager:
@@ -105,6 +114,10 @@ class LeaseManager:
         # etcd's minimum: one and a half election timeouts, rounded up to whole seconds.
         self.min_ttl_seconds = -int(-1.5 * self._election_seconds // 1)
         self._waiting: list[tuple[int, asyncio.Future[int]]] = []
+        self._collected: list[tuple[int, asyncio.Future[int]]] = []
+        """Periodic renewals, which join `_waiting` after `COLLECT_SECONDS`."""
+        self._collect_until = -math.inf
+        """Loop time (seconds) until which a periodic renewal can expect others to follow."""
         self.renewed = 0
         """Number of renewals granted as the leader."""
         self._batches: set[asyncio.Task[None]] = set()
@@ -139,15 +152,17 @@ class LeaseManager:
 
     def tick(self) -> None:
         """Expire leases that are due, and checkpoint those not renewed for a while."""
-        if (self._expiry is None or self._expiry.done()) and self._lessor.has_due():
-            self._expiry = self._loop.create_task(self._process_due())
+        if self._expiry is None or self._expiry.done():
+            self._lessor.postpone_renewed()
+            if self._lessor.has_due():
+                self._expiry = self._loop.create_task(self._process_due())
 
     def close(self) -> None:
         """End every waiting renewal with `Stopped`."""
         self._lessor.demote()
         for task in self._batches:
             task.cancel()
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting, self._collected = self._waiting + self._collected, [], []
         for _, future in waiting:
             if not future.done():
                 future.set_exception(errors.Stopped())
@@ -165,12 +180,20 @@ class LeaseManager:
         """Sort all leases, as `Lessor.soonest_first` does."""
         return self._lessor.soonest_first(self._store.leases)
 
-    def renew(self, lease_id: int) -> "asyncio.Future[int]":
+    def renew(self, lease_id: int, period_seconds: float = 0.0) -> "asyncio.Future[int]":
         """Renew a lease at the leader. The future returns its TTL (seconds), or 0 if it does not exist.
 
-        The future raises `NoLeader`, `Timeout` or `Stopped` if the renewal cannot be confirmed.
+        `period_seconds` is the time since the same client last renewed this lease; 0: unknown. The future raises
+        `NoLeader`, `Timeout` or `Stopped` if the renewal cannot be confirmed.
         """
         future: asyncio.Future[int] = self._loop.create_future()
+        # Record the renewal before it waits for a batch, so that the lease cannot expire meanwhile.
+        self._lessor.renew(lease_id)
+        if self._may_wait(lease_id, period_seconds):
+            if not self._collected:
+                self._loop.call_later(COLLECT_SECONDS, self._end_collecting)
+            self._collected.append((lease_id, future))
+            return future
         self._waiting.append((lease_id, future))
         if not self._batch_due:
             self._batch_due = True
@@ -253,6 +276,20 @@ class LeaseManager:
 
     # Routing to the leader
 
+    def _may_wait(self, lease_id: int, period_seconds: float) -> bool:
+        """Return whether a renewal is periodic, leaves its lease ample time, and closely follows another such one."""
+        lease = self._store.get(lease_id)
+        if lease is None or not MIN_PERIOD_SECONDS <= period_seconds <= lease.ttl / 2:
+            return False
+        now = self._loop.time()
+        busy, self._collect_until = now < self._collect_until, now + COLLECT_SECONDS
+        return busy
+
+    def _end_collecting(self) -> None:
+        self._waiting += self._collected
+        self._collected = []
+        self._start_batches()
+
     def _start_batches(self) -> None:
         self._batch_due = False
         while self._waiting and len(self._batches) < MAX_BATCHES:
@@ -327,11 +364,17 @@ class LeaseManager:
 
     async def _process_due(self) -> None:
         """Propose expiries and checkpoints, one entry at a time, until nothing is due."""
-        created = self._created()
+        created, due_at = self._created(), -math.inf
         while self._is_primary() and self._lessor.has_due():
+            if not self._lessor.has_due(due_at):
+                # After a long iteration, renewals that arrived in time may still be in their sockets. Let them in.
+                due_at = self._lessor.now()
+                for _ in range(ARRIVAL_ITERATIONS):
+                    await asyncio.sleep(0)
+                continue
             before, created = created, self._created()
             size = min(EXPIRY_BATCH_KEYS + 2 * (created - before), MAX_EXPIRY_BATCH_KEYS)
-            lease_ids = self._lessor.take_expired(size, looks=size)
+            lease_ids = self._lessor.take_expired(size, looks=size, due_at=due_at)
             if lease_ids and not await self._expire(lease_ids):
                 return
             marks = self._lessor.take_checkpoints(size, looks=size)

@@ -30,6 +30,23 @@ Further requests are read afterwards.
 """
 
 
+class _Periods:
+    """Measures how often a stream renews its lease."""
+
+    __slots__ = ("_lease_id", "_renewed_at")
+
+    def __init__(self) -> None:
+        self._lease_id = 0
+        self._renewed_at = 0.0
+
+    def measure(self, lease_id: int) -> float:
+        """Note a renewal. Return the seconds since the stream's previous one; 0 unless that was of the same lease."""
+        now = asyncio.get_running_loop().time()
+        seconds = now - self._renewed_at if lease_id == self._lease_id else 0.0
+        self._lease_id, self._renewed_at = lease_id, now
+        return seconds
+
+
 class LeaseService:
     """LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases."""
 
@@ -64,10 +81,11 @@ class LeaseService:
         renewals: deque[tuple[bytes, asyncio.Future[int]]] = deque()
         failure: StatusError | None = None
         ended = False
+        periods = _Periods()
         try:
             while not ended:
                 try:
-                    renewals.append(await self._renew(await anext(requests), context))
+                    renewals.append(await self._renew(await anext(requests), context, periods))
                     if requests.available() and len(renewals) < MAX_RENEWALS_PER_BATCH:
                         continue
                 except StopAsyncIteration:
@@ -88,7 +106,7 @@ class LeaseService:
             for _, future in renewals:
                 future.cancel()
 
-    async def _renew(self, request: bytes, context: Context) -> tuple[bytes, "asyncio.Future[int]"]:
+    async def _renew(self, request: bytes, context: Context, periods: _Periods) -> tuple[bytes, "asyncio.Future[int]"]:
         """Start a renewal. Return the response without its last field, and a future for the TTL that belongs there."""
         wanted = decode(rpc_pb2.LeaseKeepAliveRequest, request)
         lease_id = wanted.ID
@@ -101,7 +119,7 @@ class LeaseService:
         context.report_request(wanted, Code.OK)
         # The header is encoded before the renewal, at a revision at which the lease existed.
         start = self._replica.status.header() + int_field(_KEEP_ALIVE_ID, lease_id)
-        return start, self._leases.renew(lease_id)
+        return start, self._leases.renew(lease_id, periods.measure(lease_id))
 
     async def lease_time_to_live(self, request: bytes, context: Context) -> list[bytes]:
         """Return the remaining time of a lease and, on request, its keys. The caller must be allowed to read them."""

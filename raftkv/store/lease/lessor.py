@@ -28,6 +28,9 @@ from raftkv.store.lease.store import Lease
 
 LONGEST_CHECKPOINT_SECONDS = 60.0
 SHORTEST_CHECKPOINT_SECONDS = 5.0
+ALIGNED_CHECKPOINT_SECONDS = 20.0
+"""Interval at which the checkpoints of long leases are taken together. Spread over time, they would cost an entry in
+each tick, and each flush would write all leases."""
 LOOK_LEASES = 500
 """Default number of heap entries handled per call, which takes a few milliseconds."""
 OUTDATED = 1000
@@ -93,7 +96,7 @@ class Lessor:
 
     def _start_timer(self, lease: Lease) -> None:
         if lease.id not in self._expiry:
-            self._set_expiry(lease.id, self._now() + lease.last_known_ttl + self._slack)
+            self._set_expiry(lease.id, self.now() + lease.last_known_ttl + self._slack)
             self._schedule_checkpoint(lease)
 
     def demote(self) -> None:
@@ -102,8 +105,8 @@ class Lessor:
         self._not_started, self._expiry, self._expiries, self._expiring = [], {}, [], set()
         self._checkpoints, self._pending_checkpoints = [], {}
 
-    def _now(self) -> float:
-        """Return the time for leases. It excludes pauses of this process, during which no client could renew."""
+    def now(self) -> float:
+        """Return the time for leases (seconds). It excludes pauses of this process, when no client could renew."""
         reading = self._clock()
         self._time += min(reading - self._last_reading, self._slack)
         self._last_reading = reading
@@ -114,7 +117,7 @@ class Lessor:
     def granted(self, lease: Lease) -> None:
         """Start the timer of a new lease, if this member is primary."""
         if self.term:
-            self._set_expiry(lease.id, self._now() + lease.ttl)
+            self._set_expiry(lease.id, self.now() + lease.ttl)
             self._schedule_checkpoint(lease)
 
     def revoked(self, lease_id: int) -> None:
@@ -157,7 +160,7 @@ class Lessor:
         if lease is None or lease_id in self._expiring:
             return False
         self._start_timer(lease)
-        self._expiry[lease_id] = max(self._expiry[lease_id], self._now() + lease.ttl)
+        self._expiry[lease_id] = max(self._expiry[lease_id], self.now() + lease.ttl)
         return bool(lease.remaining_ttl or lease_id in self._pending_checkpoints)
 
     def is_expiring(self, lease_id: int) -> bool:
@@ -167,7 +170,7 @@ class Lessor:
     def remaining(self, lease: Lease) -> float:
         """Return the seconds left, at least 0. Only for the primary."""
         self._start_timer(lease)
-        return max(0.0, self._expiry[lease.id] - self._now())
+        return max(0.0, self._expiry[lease.id] - self.now())
 
     def soonest_first(self, lease_ids: Iterable[int]) -> Task[Ranking[tuple[float, int]]]:
         """Return (expiry, ID) for each lease, sorted by expiry, or by ID if this member is not primary.
@@ -181,21 +184,35 @@ class Lessor:
             yield SORT_COST * len(some)
         return ranking
 
-    def has_due(self) -> bool:
-        """Return whether `take_expired` or `take_checkpoints` has something to do."""
-        now = self._now() if self.term else 0.0
+    def postpone_renewed(self) -> None:
+        """Reschedule the first entries of both heaps, as far as they are due only because of a later renewal."""
+        if not self.term:
+            return
+        now = self.now()
+        for heap in (self._expiries, self._checkpoints):
+            for _ in range(LOOK_LEASES):
+                if not heap or heap[0][0] > now or (lease := self._leases.get(heap[0][1])) is None:
+                    break
+                due = self._expiry[lease.id] if heap is self._expiries else self._checkpoint_due(lease)
+                if due <= now:
+                    break
+                heapq.heapreplace(heap, (due, lease.id))
+
+    def has_due(self, due_at: float = math.inf) -> bool:
+        """Return whether `take_expired` or `take_checkpoints` has something to do that was due by `due_at`."""
+        now = min(self.now(), due_at) if self.term else 0.0
         return any(heap and heap[0][0] <= now for heap in (self._expiries, self._checkpoints))
 
     # Expiry
 
-    def take_expired(self, max_keys: int, looks: int = LOOK_LEASES) -> list[int]:
+    def take_expired(self, max_keys: int, looks: int = LOOK_LEASES, due_at: float = math.inf) -> list[int]:
         """Return expired leases to be revoked, with up to `max_keys` keys in total, or a single larger lease.
 
-        Examine at most `looks` heap entries.
+        Examine at most `looks` heap entries. Leave the leases that expired after `due_at`, an earlier result of `now`.
         """
         if not self.term:
             return []
-        now, size, taken = self._now(), 0, list[int]()
+        now, size, taken = min(self.now(), due_at), 0, list[int]()
         for _ in range(looks):
             if not self._expiries or self._expiries[0][0] > now:
                 break
@@ -235,7 +252,7 @@ class Lessor:
         """
         if not self.term:
             return []
-        now, taken = self._now(), list[tuple[int, int]]()
+        now, taken = self.now(), list[tuple[int, int]]()
         for _ in range(looks):
             if not self._checkpoints or self._checkpoints[0][0] > now or len(taken) >= limit:
                 break
@@ -269,7 +286,12 @@ class Lessor:
                 self._schedule_checkpoint(lease)
 
     def _checkpoint_due(self, lease: Lease) -> float:
-        return self._expiry[lease.id] - lease.last_known_ttl + checkpoint_interval(lease.last_known_ttl)
+        due = self._expiry[lease.id] - lease.last_known_ttl + checkpoint_interval(lease.last_known_ttl)
+        if lease.last_known_ttl <= 3 * LONGEST_CHECKPOINT_SECONDS:
+            # An earlier checkpoint could precede the client's next renewal.
+            return due
+        # The extra second makes up for the rounding of the remaining time, which would shorten every interval.
+        return (due + 1) // ALIGNED_CHECKPOINT_SECONDS * ALIGNED_CHECKPOINT_SECONDS
 
     def _schedule_checkpoint(self, lease: Lease) -> None:
         # A lease without a timer is scheduled when its timer starts.

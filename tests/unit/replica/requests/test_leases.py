@@ -17,7 +17,7 @@ from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.responder import Responder
 from raftkv.replica.environment import ReplicaOptions
-from raftkv.replica.requests.leases import EXPIRY_BATCH_KEYS, PEER_RENEW, LeaseManager
+from raftkv.replica.requests.leases import COLLECT_SECONDS, EXPIRY_BATCH_KEYS, MAX_BATCHES, PEER_RENEW, LeaseManager
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -344,6 +344,72 @@ async def test_a_follower_forwards_renewals_in_one_call(group: Group) -> None:
     assert answers == [10] * 100 + [0, 0]
     assert len(group.calls) == 1
     assert group.remaining(50) == pytest.approx(10, abs=0.3)
+
+
+@scenario
+async def test_periodic_renewals_share_a_round_that_starts_after_the_last_has_arrived(group: Group) -> None:
+    await group.grant(7, 30)
+    leases, renewals = group.members[2].leases, []
+    assert await leases.renew(7, 10.0) == 30
+    group.confirms = False
+    for _ in range(9):
+        await asyncio.sleep(COLLECT_SECONDS / 10)
+        renewals.append(leases.renew(7, 10.0))
+    assert not group.members[1].reads
+    await asyncio.sleep(COLLECT_SECONDS)
+    assert not any(renewal.done() for renewal in renewals)
+    group.confirm(group.members[1])
+    assert await asyncio.gather(*renewals) == [30] * 9
+    assert len(group.calls) == 2
+
+
+@scenario
+async def test_first_rapid_and_late_renewals_do_not_wait_for_others(group: Group) -> None:
+    await group.grant(7, 30)
+    leases, began = group.members[2].leases, asyncio.get_running_loop().time()
+    for period_seconds in (10.0, 0.0, 0.5, 16.0):
+        assert await leases.renew(7, period_seconds) == 30
+    assert asyncio.get_running_loop().time() == began
+
+
+@scenario
+async def test_a_lease_does_not_expire_while_its_renewal_waits_for_a_batch(group: Group) -> None:
+    await group.grant(7, 3)
+    await group.run(2)
+    group.confirms, leases = False, group.members[1].leases
+    for _ in range(MAX_BATCHES):
+        leases.renew(8)
+        await asyncio.sleep(0.001)
+    renewal = leases.renew(7)
+    await group.run(2)
+    group.confirms = True
+    group.confirm(group.members[1])
+    assert await renewal == 3
+
+
+@scenario
+async def test_a_renewal_that_arrived_during_a_long_iteration_precedes_the_expiry(group: Group) -> None:
+    await group.grant(7, 2)
+    await group.run(1.5)
+    group.iteration_seconds = 0.9
+    group.members[1].leases.tick()
+    # A new stream needs these iterations to read its socket and start its tasks.
+    for _ in range(4):
+        await asyncio.sleep(0)
+    assert await group.members[1].leases.renew(7) == 2
+
+
+@scenario
+async def test_idle_leases_are_checkpointed_together(group: Group) -> None:
+    for lease_id in range(1, 61):
+        await group.grant(lease_id, 3600)
+        await group.run(1)
+    await group.run(60)
+    entries = len(group.log)
+    await group.run(120)
+    assert len(group.log) - entries <= 6
+    for lease in group.members[1].state.leases.leases.values():
+        assert lease.remaining_ttl - group.remaining(lease.id) <= 62
 
 
 @scenario
