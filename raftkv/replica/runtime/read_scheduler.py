@@ -17,8 +17,8 @@ from raftkv.store.mvcc import StoreReplacedError
 T = TypeVar("T")
 
 READ_BUDGET = 2_000
-"""Cost of the steps in one event loop iteration, once for new reads and once for continued ones: one or two
-milliseconds each."""
+"""Cost of the steps in one event loop iteration, for new reads, for continued ones and for checks of
+transactions: one or two milliseconds each."""
 PUTS_PER_BUDGET = 32
 """Number of applied puts that earn unfinished reads one extra budget. Applying them takes at least as long as spending
 that budget."""
@@ -65,6 +65,7 @@ class ReadScheduler:
         """The reads whose jobs wait for a place in `_reading`. They are dropped as soon as they are cancelled."""
         self._budget = budget
         self._left_for_new = budget
+        self._left_for_checks = budget
         self._puts = 0
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
@@ -102,6 +103,13 @@ class ReadScheduler:
         self._left_for_new = self._advance(_Read(begin, future), self._left_for_new)
         self._schedule()
 
+    def run_check(self, begin: Callable[[], Task[T]]) -> "asyncio.Future[T]":
+        """Like `run`, for the check of a transaction. Checks have a budget of their own, which no read can spend."""
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self._left_for_checks = self._advance(_Read(begin, future), self._left_for_checks)
+        self._schedule()
+        return future
+
     def wrote(self, puts: int) -> None:
         """Give unfinished reads a larger share of the next iteration, because writes have made this one longer."""
         if self._running:
@@ -126,7 +134,7 @@ class ReadScheduler:
 
     def _continue(self) -> None:
         self._scheduled = False
-        self._left_for_new = self._budget
+        self._left_for_new = self._left_for_checks = self._budget
         left, self._puts = self._budget * (1 + self._puts // PUTS_PER_BUDGET), 0
         while self._running and left > 0:
             read = self._running.popleft()

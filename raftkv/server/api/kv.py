@@ -68,7 +68,7 @@ class KVService:
         wanted: rpc_pb2.TxnRequest = proposal.request
         if len(request) <= SMALL_TXN_BYTES:
             return self._run_txn(proposal, len(request), finish(validate.check_txn(wanted, self._max_txn_ops)), context)
-        checked = self._scheduler.run(partial(validate.check_txn, wanted, self._max_txn_ops))
+        checked = self._scheduler.run_check(partial(validate.check_txn, wanted, self._max_txn_ops))
         if checked.done():
             return self._run_txn(proposal, len(request), checked.result(), context)
         return self._run_txn_later(proposal, len(request), checked, context)

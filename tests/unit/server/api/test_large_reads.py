@@ -107,6 +107,25 @@ async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(w
 
 
 @scenario
+async def test_equal_ranges_share_a_read(world: World) -> None:
+    responses = await asyncio.gather(*[world.range(ALL) for _ in range(10)])
+    assert [response.count for response in responses] == [KEYS] * 10
+    assert (world.replica.api.reader.shared.reads, world.replica.api.reader.shared.responses) == (1, 9)
+
+
+@scenario
+async def test_the_check_of_a_large_write_does_not_wait_for_reads(world: World) -> None:
+    reads = [world.range(pb.RangeRequest(key=b"k", range_end=b"l", limit=500 + number)) for number in range(200)]
+    write = world.txn(pb.TxnRequest(success=[put(b"a" * 1000)]))
+    for _ in range(50):
+        await asyncio.sleep(0)
+    assert write.done()
+    for read in reads:
+        read.cancel()
+    await asyncio.sleep(0.001)
+
+
+@scenario
 async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
     read = world.range(ALL)
     await asyncio.sleep(0)
@@ -120,7 +139,7 @@ async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
 
 @scenario
 async def test_cancelled_reads_end(world: World) -> None:
-    reads = [world.range(ALL) for _ in range(5)]
+    reads = [world.range(distinct(number)) for number in range(5)]
     while not world.replica.api.scheduler._waiting:
         await asyncio.sleep(0)
     for read in reads[:-1]:

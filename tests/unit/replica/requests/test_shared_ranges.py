@@ -1,0 +1,201 @@
+"""A shared response is what a read of its own would have returned."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.shared import SharedMessage
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.requests import shared_ranges
+from raftkv.replica.requests.shared_ranges import IDLE_SECONDS, RangeCall, SharedRanges
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from tests.support import virtual
+from tests.support.replica.alone import in_virtual_time
+from tests.support.store_steps import apply_delete, apply_put
+
+ALL = pb.RangeRequest(key=b"k", range_end=b"l")
+
+
+def filled(keys: int, value: bytes) -> Store:
+    store = Store(Backend(), batch_keys=4)
+    for number in range(keys):
+        apply_put(store, pb.PutRequest(key=b"k%03d" % number, value=value))
+    return store
+
+
+class World:
+    """A store whose reads take several event loop iterations."""
+
+    def __init__(self, keys: int = 20, value: bytes = b"v") -> None:
+        self.store, headers = filled(keys, value), HeaderEncoder(1, 1)
+        self.shared = SharedRanges(self.store, ReadScheduler(30), lambda: headers.encode(self.store.revision, 1), float)
+
+    def call(self, request: pb.RangeRequest = ALL, authorize: Callable[[], None] = lambda: None) -> asyncio.Future[Any]:
+        future = asyncio.get_running_loop().create_future()
+        self.shared.serve(request.SerializeToString(), request, RangeCall(future, authorize, lambda *_: None))
+        return future
+
+    def put(self, key: bytes) -> None:
+        apply_put(self.store, pb.PutRequest(key=key, value=b"new"))
+
+    def compact(self) -> None:
+        if self.store.revision > self.store.compacted_revision:
+            self.store.compact(self.store.revision)
+        while self.store.compaction_step() and not self.store.compaction_blocked:
+            pass
+
+
+def decoded(response: SharedMessage) -> pb.RangeResponse:
+    return pb.RangeResponse.FromString(b"".join(response))
+
+
+@in_virtual_time
+async def test_a_range_is_read_once_while_other_keys_are_written() -> None:
+    world, responses = World(), []
+    for _ in range(5):
+        responses += await asyncio.gather(*[world.call() for _ in range(20)])
+        assert decoded(responses[-1]).header.revision == world.store.revision
+        world.put(b"j")
+        world.put(b"l")
+    assert len({response.body for response in responses}) == world.shared.reads == 1
+    assert world.store.counts.ranges == 100
+
+
+REQUESTS = (
+    ALL,
+    pb.RangeRequest(key=b"k005", range_end=b"\0", limit=2),
+    pb.RangeRequest(key=b"k", range_end=b"l", revision=9),
+)
+STEPS = st.sampled_from([0, 0, 0, 1, 2, "wait", "wait", "finish", "compact", "delete", b"a", b"k", b"k007", b"l"])
+
+
+@given(st.lists(STEPS, min_size=10, max_size=40))
+def test_each_response_is_the_state_at_a_moment_of_its_call(steps: list[Any]) -> None:
+    def own_read(store: Store, request: pb.RangeRequest) -> bytes | None:
+        try:
+            return HeaderEncoder(1, 1).encode(store.revision, 1) + b"".join(store.range(request))
+        except errors.Compacted:
+            return None
+
+    async def main() -> None:
+        world = World()
+        calls: list[tuple[asyncio.Future[Any], list[bytes | None]]] = []
+        for step in steps:
+            if isinstance(step, int):
+                # The moment of the permission check must be the one whose state is returned.
+                seen: list[bytes | None] = []
+                request = REQUESTS[step]
+                future = world.call(request, lambda s=seen, r=request: s.append(own_read(world.store, r)))  # type: ignore[misc]
+                calls.append((future, seen))
+            elif isinstance(step, bytes):
+                world.put(step)
+            elif step == "delete":
+                apply_delete(world.store, pb.DeleteRangeRequest(key=b"k005", range_end=b"k008"))
+            elif step == "compact":
+                world.compact()
+            else:
+                await asyncio.sleep(0 if step == "wait" else 0.001)
+        for future, seen in calls:
+            try:
+                assert [b"".join(await future)] == seen
+            except errors.Compacted:
+                assert seen == [None]
+
+    virtual.run(main())
+
+
+@in_virtual_time
+async def test_each_caller_needs_its_own_permission() -> None:
+    def refuse() -> None:
+        raise errors.PermissionDenied
+
+    world = World()
+    for _ in range(2):
+        first, refused, last = world.call(), world.call(authorize=refuse), world.call()
+        assert (await first).body is (await last).body
+        with pytest.raises(errors.PermissionDenied):
+            await refused
+
+
+@pytest.mark.parametrize("during_the_read", [False, True])
+@in_virtual_time
+async def test_a_snapshot_replaces_the_body(during_the_read: bool) -> None:
+    world = World()
+    call = world.call()
+    if not during_the_read:
+        await call
+    other = filled(20, b"other")
+    apply_put(other, pb.PutRequest(key=b"z"))
+    world.store.replace(other)
+    response = decoded(await (call if during_the_read else world.call()))
+    assert (response.header.revision, response.kvs[0].value) == (other.revision, b"other")
+
+
+@in_virtual_time
+async def test_responses_are_spread_over_iterations_and_ranges_take_turns() -> None:
+    world, other = World(value=bytes(5000)), pb.RangeRequest(key=b"k", range_end=b"l", limit=1)
+    size = len(await world.call())
+    await world.call(other)
+    calls = [world.call() for _ in range(1000)]
+    late, done = world.call(other), 0
+    for _ in range(5):
+        before, done = done, sum(call.done() for call in calls)
+        assert (done - before - 1) * size <= shared_ranges.ITERATION_BYTES
+        await asyncio.sleep(0)
+    assert late.done()
+    await asyncio.gather(*calls)
+
+
+@in_virtual_time
+async def test_kept_bodies_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared_ranges, "MAX_KEPT_BYTES", 50_000)
+    world = World(value=bytes(1000))
+    requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
+    for request in requests * 2:
+        await world.call(request)
+    assert world.shared.reads == 5 + 3
+    for _ in range(2):
+        await asyncio.sleep(IDLE_SECONDS + 0.1)
+        world.shared.tick()
+    for request in requests[3:] * 2:
+        await world.call(request)
+    assert world.shared.reads == 5 + 3 + 2
+
+
+@in_virtual_time
+async def test_only_repeated_requests_are_shared(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared_ranges, "MAX_RANGES", 1)
+    world = World()
+    assert [world.shared.is_repeated(request) for request in (b"a", b"b", b"a")] == [False, False, True]
+    await world.call()
+    assert not world.shared.is_repeated(b"a")
+
+
+@in_virtual_time
+async def test_a_read_ends_only_when_all_its_calls_are_cancelled() -> None:
+    world = World(keys=200)
+    first, *others = [world.call() for _ in range(4)]
+    first.cancel()
+    for _ in range(5):
+        await asyncio.sleep(0)
+    assert world.shared.reads == 2
+    others[0].cancel()
+    others[2].cancel()
+    assert decoded(await others[1]).count == 200
+    assert world.shared.reads == 2
+
+
+@in_virtual_time
+async def test_calls_end_when_the_member_stops() -> None:
+    world = World()
+    calls = [world.call(), world.call()]
+    world.shared.close()
+    assert all(isinstance(call.exception(), errors.Stopped) for call in calls)

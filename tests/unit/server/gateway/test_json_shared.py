@@ -1,0 +1,57 @@
+"""A list that many clients request is converted to JSON once."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.shared import SharedBody, SharedMessage
+from raftkv.server.gateway import Gateway, json_shared
+from raftkv.server.gateway.json_messages import transcode
+from raftkv.transport.grpc import App, Context, Method
+from raftkv.transport.http import ServerLoad
+
+
+def head(revision: int) -> bytes:
+    return rpc_pb2.RangeResponse(header=rpc_pb2.ResponseHeader(revision=revision)).SerializeToString()
+
+
+@pytest.mark.parametrize("keys", [0, 20, 600])
+def test_a_shared_body_is_converted_once(keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(500)) for number in range(keys)]
+    encoded = rpc_pb2.RangeResponse(kvs=kvs, more=bool(keys), count=keys).SerializeToString()
+    body, load, converted = SharedBody([encoded[:999], encoded[999:]]), ServerLoad(), []
+
+    def counted(kind: Any, message: bytes) -> bytes:
+        converted.append(message)
+        return transcode(kind, message)
+
+    async def handler(request: bytes, context: Context) -> SharedMessage:
+        return SharedMessage(head(rpc_pb2.RangeRequest.FromString(request).revision), body)
+
+    async def post(gateway: Gateway, revision: int) -> None:
+        events: list[Any] = []
+
+        async def receive() -> dict[str, Any]:
+            return {"type": "http.request", "body": b'{"revision":%d}' % revision}
+
+        async def send(event: Any) -> None:
+            events.append(event)
+
+        await gateway({"type": "http", "method": "POST", "path": "/v3/kv/range", "headers": []}, receive, send)
+        expected = transcode(rpc_pb2.RangeResponse, head(revision) + encoded)
+        assert b"".join(event["body"] for event in events[1:]) == expected
+        assert int(dict(events[0]["headers"])[b"content-length"]) == len(expected)
+        assert not events[-1]["more_body"]
+
+    async def scenario() -> None:
+        app = App({"/etcdserverpb.KV/Range": Method.unary(handler)}, load=load)
+        gateway = Gateway(app, max_receive_bytes=1000, load=load)
+        await asyncio.gather(*[post(gateway, revision) for revision in range(1, 5)])
+        await post(gateway, 5)
+
+    monkeypatch.setattr(json_shared, "transcode", counted)
+    asyncio.run(scenario())
+    assert converted.count(encoded) == (1 if keys else 0)
+    assert not load.bytes
