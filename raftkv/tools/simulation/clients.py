@@ -95,6 +95,8 @@ class Clients:
             self.run(Locker(self, 200 + number).run())
         for number in range(options.renewers):
             self.run(Renewer(self, 250 + number).run())
+        for number in range(options.listers):
+            self.run(Lister(self, 270 + number).run())
         if options.roles:
             self.run(RoleClient(self, 260).run())
         if MEMBER_CHANGES in options.faults:
@@ -419,6 +421,25 @@ class Locker(_Client):
         while self._held == lease_id and not self.clients.stopping:
             await self.renew(lease_id)
             await asyncio.sleep(0.5)
+
+
+class Lister(_Client):
+    """Sends equal ranges in bursts, as the agents of a fleet do. Other clients write inside and outside the range."""
+
+    async def run(self) -> None:
+        """List keys until `Clients.stop`."""
+        rng = self.rng
+        while not self.clients.stopping:
+            await asyncio.sleep(rng.random())
+            request = rpc_pb2.RangeRequest(key=b"k/001", range_end=b"k/004")
+            if rng.random() < 0.2:
+                # Round the revision, so that later bursts repeat it, also after a compaction.
+                request.revision = max(1, self.clients.revision // 32 * 32)
+            await asyncio.gather(*[self._list(request, rng.choice((0.0, 0.02 * rng.random()))) for _ in range(3)])
+
+    async def _list(self, request: rpc_pb2.RangeRequest, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        await self.call("range", request)
 
 
 class Renewer(_Client):

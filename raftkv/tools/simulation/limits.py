@@ -6,6 +6,7 @@ from types import ModuleType
 
 from raftkv.replica.driver import reads
 from raftkv.replica.persistence import flush
+from raftkv.replica.requests import shared_ranges
 from raftkv.store.engine import history, reclaim, segment_file
 from raftkv.store.mvcc import index
 
@@ -19,6 +20,8 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "MAX_PENDING_BYTES": (flush, (1000,)),
     "LONG_ROUNDS": (reads, (0,)),
     "MAX_ROUNDS": (reads, (2,)),
+    "MAX_KEPT_BYTES": (shared_ranges, (2000,)),
+    "ITERATION_BYTES": (shared_ranges, (1,)),
 }
 """The module of each constant, and the values that a seed may choose instead of the real one.
 

@@ -74,6 +74,8 @@ class Options:
     lockers: int = 1
     renewers: int = 0
     """Number of clients that keep a lease alive at a single member."""
+    listers: int = 0
+    """Number of clients that list the same few keys again and again, so that members share their responses."""
     roles: bool = False
     """Whether a client adds and deletes roles."""
     compactions: int = 1
@@ -136,6 +138,7 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "watchers": (0, 1, 3),
     "lockers": (0, 0, 2),
     "renewers": (0, 1, 2),
+    "listers": (0, 0, 0, 2),
     "roles": (False, False, True),
     "compactions": (1, 1, 8),
     "compares_changes": (False, True),

@@ -24,6 +24,16 @@ from raftkv.store.mvcc.view import ReadView
 from raftkv.tools.simulation.disk import FaultyFile
 from tests.simulation.mutants.registry import replaces, searched, staged
 
+# Reading
+
+
+@searched(seeds=40)
+@replaces(Keyspace, "unchanged_since")
+def stale_shared_range(original: Any) -> Any:
+    """The shared response to a range is used again after one of its keys has changed."""
+    return lambda self, span, position: True
+
+
 # Applying
 
 
