@@ -25,7 +25,17 @@ from raftkv.server.gateway.json_shared import SharedJson
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout, single_message
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
-from raftkv.transport.http.asgi import BODY_COMPLETE, DIRECT, SHARED_REST, TRY_SEND, ASGIApp, Receive, Scope, Send, respond
+from raftkv.transport.http.asgi import (
+    BODY_COMPLETE,
+    DIRECT,
+    SHARED_REST,
+    TRY_SEND,
+    ASGIApp,
+    Receive,
+    Scope,
+    Send,
+    respond,
+)
 from raftkv.transport.http.limits import ServerLoad
 
 _STATUS = {

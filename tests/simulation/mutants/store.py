@@ -27,7 +27,7 @@ from tests.simulation.mutants.registry import replaces, searched, staged
 # Reading
 
 
-@searched(seeds=40)
+@searched("I11", seeds=40, first=2)
 @replaces(Keyspace, "unchanged_since")
 def stale_shared_range(original: Any) -> Any:
     """The shared response to a range is used again after one of its keys has changed."""
