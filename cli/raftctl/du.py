@@ -1,6 +1,7 @@
 """du: keys and bytes by prefix."""
 
 import asyncio
+import contextlib
 import json
 import os
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ from raftctl.printers import Row, write_line
 from raftctl.printers.columns import columns
 from raftctl.session import session
 from raftkv import errors
+from raftkv.client import Refused
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.usage import DEPTH, TOP, Tally, Usage, add_history, scan
 from raftkv.tools.doctor.wording import size
@@ -29,7 +31,8 @@ def du(prefix: str = "", *, depth: int, top: int, snapshot: str | None, skip_has
     """Print the number and size of the keys by prefix, the largest first.
 
     Keys are split at slashes. A size is that of the current keys and values. All values below PREFIX are read, in pages
-    at one revision. For a snapshot, HISTORY is the size of the earlier versions, which a compaction would free.
+    at one revision. Without PREFIX, a last line shows how much of the store is history, which a compaction would free.
+    For a snapshot, the column HISTORY shows that for each prefix.
 
     \b
     Examples:
@@ -40,12 +43,15 @@ def du(prefix: str = "", *, depth: int, top: int, snapshot: str | None, skip_has
     printer = session().printer("simple", "table", "json")
     tally = Tally(os.fsencode(prefix), depth, top)
     if snapshot is None:
-        _read_cluster(tally)
+        store = _read_cluster(tally)
     else:
+        store = None
         _read_snapshot(tally, snapshot, skip_hash_check=skip_hash_check)
     total, history = tally.result(), snapshot is not None
+    rest = max(0, (store or 0) - total.size)
     if session().form == "json":
-        write_line(json.dumps({"revision": tally.revision} | _record(total, history=history)))
+        sizes = {"store_bytes": store, "history_and_overhead_bytes": rest} if store else {}
+        write_line(json.dumps({"revision": tally.revision} | sizes | _record(total, history=history)))
         return
     headings = ("SIZE", *(["HISTORY"] if history else []), "KEYS", "PREFIX")
     rows = [*_rows(total, history=history), _row(total, f"total at revision {tally.revision}", history=history)]
@@ -54,19 +60,25 @@ def du(prefix: str = "", *, depth: int, top: int, snapshot: str | None, skip_has
         printer.table(headings, [(*row[:-1], row[-1].ljust(width)) for row in rows], None)
     else:
         write_line("\n".join(columns([headings, *rows], ">" * (len(headings) - 1) + "<")))
+    if store:
+        write_line(f"History and overhead: {size(rest)}, or {rest / store:.0%} of the {size(store)} in the store.")
 
 
-def _read_cluster(tally: Tally) -> None:
+def _read_cluster(tally: Tally) -> int | None:
+    """Add the keys to the tally. Return the bytes that the store uses, unless there is a prefix or that is refused."""
     client = session().async_client()
 
-    async def read() -> None:
+    async def read() -> int | None:
         async with client:
             async for done, total in scan(client, tally):
                 bars.show("reading", done, total, f"{done:,} of {total:,} keys")
+            with contextlib.suppress(Refused):
+                return None if tally.prefix else (await client.admin.status()).db_size_in_use
+        return None
 
     try:
         with progress_bars(transient=True) as bars:
-            asyncio.run(read())
+            return asyncio.run(read())
     except errors.Compacted as error:
         remedy = "try again with a longer prefix, or save a snapshot and use --snapshot"
         raise Failure(f"revision {tally.revision} was compacted while it was read: {remedy}") from error

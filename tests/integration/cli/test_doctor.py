@@ -209,7 +209,9 @@ def test_du_of_a_cluster_and_of_its_snapshot(kind: str, tmp_path: Path) -> None:
         ):
             client.put(key, bytes(size))
         client.admin.save_snapshot(tmp_path / "backup.db")
-        assert raftctl("du", "--endpoints", endpoint, "--top", "2").stdout.decode().splitlines() == [
+        *lines, history = raftctl("du", "--endpoints", endpoint, "--top", "2").stdout.decode().splitlines()
+        assert history.startswith("History and overhead: ")
+        assert lines == [
             "   SIZE  KEYS  PREFIX",
             "2.1 KiB     4  /r/",
             "2.0 KiB     2    /r/a/",
@@ -223,3 +225,18 @@ def test_du_of_a_cluster_and_of_its_snapshot(kind: str, tmp_path: Path) -> None:
     assert [one["prefix"] for one in saved["children"]] == ["/r/a/", "/r/b/", "/r/c"]
     missing = raftctl("du", "--snapshot", str(tmp_path / "missing.db"))
     assert (missing.status, missing.stderr.startswith("Error: cannot read ")) == (1, True)
+
+
+def test_du_shows_the_history_that_a_compaction_frees(tmp_path: Path) -> None:
+    with serve("raftkv", tmp_path) as endpoint, Client(endpoint, timeout=60) as client:
+
+        def history(*prefix: str) -> int | None:
+            usage = json.loads(raftctl("du", *prefix, "--endpoints", endpoint, "-w", "json").stdout)
+            return usage.get("history_and_overhead_bytes")
+
+        for _ in range(11):
+            client.put("key", bytes(100_000))
+        assert 1_000_000 <= history() < 1_100_000
+        assert history("k") is None
+        client.admin.compact(client.put("other", ""), physical=True)
+        assert history() < 200_000
