@@ -202,7 +202,7 @@ class Mirror:
             time.sleep(PAUSE_SECONDS)
 
     def _put(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
-        ops: list[Put | Delete] = []
+        ops: list[Put[bytes] | Delete] = []
         size = 0
         for kv in kvs:
             cost = len(kv.key) + len(kv.value)
@@ -213,12 +213,12 @@ class Mirror:
             size += cost
         self._write(ops)
 
-    def _op(self, key: bytes, value: bytes | None) -> Put | Delete:
+    def _op(self, key: bytes, value: bytes | None) -> Put[bytes] | Delete:
         """Return the write at the destination for a key of the source; a `value` of None deletes it."""
         key = self._target + key[len(self._prefix) :]
         return Delete(key) if value is None else Put(key, value)
 
-    def _write(self, ops: Sequence[Put | Delete]) -> None:
+    def _write(self, ops: Sequence[Put[bytes] | Delete]) -> None:
         if not ops:
             return
         while True:

@@ -1,7 +1,8 @@
-"""What reads, transactions and watches return."""
+"""What reads and watches return."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from raftkv.pb import rpc_pb2
 
@@ -23,7 +24,7 @@ class Header:
         return cls(header.cluster_id, header.member_id, header.revision, header.raft_term)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Item(Generic[V]):
     """A key and its value at one revision."""
 
@@ -39,37 +40,29 @@ class Item(Generic[V]):
     """ID of the attached lease; 0: none."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Range(Generic[V]):
-    """The result of reading several keys. It is true if it has any."""
+    """The result of reading several keys. Its length, its iteration and its indexes are those of `items`."""
 
     items: list[Item[V]]
     count: int
-    """Number of keys in the range, regardless of the limit."""
+    """Number of keys in the range, regardless of the limit. With `more`, it may include the keys of recipes."""
     more: bool
     """Whether the limit left keys out."""
     revision: int
     """Revision of the store that was read."""
 
-    def __bool__(self) -> bool:
-        return bool(self.items)
+    def __len__(self) -> int:
+        return len(self.items)
+
+    def __iter__(self) -> Iterator[Item[V]]:
+        return iter(self.items)
+
+    def __getitem__(self, index: int) -> Item[V]:
+        return self.items[index]
 
 
-@dataclass(frozen=True, slots=True)
-class TxnResult:
-    """The result of a transaction. It is true if all conditions held."""
-
-    succeeded: bool
-    results: list[Any]
-    """The result of each operation that ran, in order. The class of an operation describes its result."""
-    revision: int
-    """Revision of the store after the transaction."""
-
-    def __bool__(self) -> bool:
-        return self.succeeded
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Event(Generic[V]):
     """The put or the deletion of one key."""
 
@@ -91,7 +84,7 @@ class Event(Generic[V]):
         return None if self.item is None else self.item.value
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Batch(Generic[V]):
     """The events of whole revisions. A batch without events reports progress."""
 

@@ -3,17 +3,31 @@
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 V = TypeVar("V")
+V_co = TypeVar("V_co", covariant=True)
 
 
-@dataclass(frozen=True, slots=True)
+class _Text(Protocol[V_co]):
+    """What `str` is to a type checker if, and only if, the argument is `bytes`."""
+
+    def encode(self) -> V_co: ...
+
+    def casefold(self) -> str: ...
+
+
+Value: TypeAlias = V | _Text[V]
+"""What can be written where values have the type `V`: such a value, and also `str` if `V` is `bytes`."""
+
+
+# No generic class of the client is both frozen and slotted: before Python 3.13, `Codec[Task](...)` would crash.
+@dataclass(frozen=True)
 class Codec(Generic[V]):
     """A pair of functions that convert values of type `V` to bytes and back.
 
     Example:
-        >>> floats = Codec(lambda number: b"%r" % number, float)
+        >>> floats = Codec[float](lambda number: b"%r" % number, float)
         >>> floats.decode(floats.encode(0.5))
         0.5
     """

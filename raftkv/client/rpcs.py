@@ -14,7 +14,7 @@ A = TypeVar("A", bound=Message)
 Metadata = tuple[tuple[str, str], ...]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Rpc(Generic[Q, A]):
     """A gRPC method, the classes of its messages, and how the client calls it."""
 

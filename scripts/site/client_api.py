@@ -7,9 +7,11 @@ from raftkv import client
 
 _MARKER = re.compile(r"^<!-- client: (.+) -->$", re.MULTILINE)
 _INTERNAL = (
-    "LOST, NOUN, after, compacted, compare, fence, finish, grant, kept, of, outcome, rejected, request, result, start"
+    "LOST, NOUN, after, compacted, compare, fence, finish, grant, kept, of, outcome, rejected, request, result, scope, "
+    "start"
 )
 """Members that only the client's own modules use."""
+_CONSTRUCTED = ("Client", "Get", "GetRange", "Put", "Delete", "Txn")
 
 
 def filled(page: str) -> str:
@@ -41,7 +43,7 @@ def _directive(name: str) -> str:
     if issubclass(found, Exception):
         return f".. autoexception:: {name}()\n   :show-inheritance:"
     # Programs never construct handles, whose constructors take private types.
-    constructed = dataclasses.is_dataclass(found) or name in ("Client", "Txn")
+    constructed = name in _CONSTRUCTED or (dataclasses.is_dataclass(found) and name not in ("BoundKey", "JobInfo"))
     lines = [f".. autoclass:: {name}"] if constructed else [f".. autoclass:: {name}()", ":class-doc-from: class"]
     if name not in ("Client", "Namespace"):
         hidden = _INTERNAL if name == "Lock" else f"{_INTERNAL}, acquire"

@@ -2,14 +2,15 @@
 
 Each participant grants a lease and creates the key `name/lease ID` with it. The owner of the oldest key holds the lock
 or leads. The others each wait for the deletion of the key before their own. The create revision of a key is a fencing
-token: it is higher than that of every earlier holder.
+token: it is higher than that of every earlier holder. In a namespace that hides the keys of recipes, `RECIPE_MARK`
+replaces the slash. etcd's clients still wait for such a key, because they accept any key under the name.
 
 No other client uses the lease, so creating the key is idempotent. Therefore a request without a response is sent again,
 to any endpoint, until the lease is lost.
 """
 
 import contextlib
-from typing import Any, ClassVar, Generic, Self, TypeVar
+from typing import ClassVar, Generic, Never, Self, TypeVar
 
 from raftkv import errors
 from raftkv.client import codecs, rpcs
@@ -18,8 +19,8 @@ from raftkv.client._async.session import AsyncSession
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client._core.conditions import Condition, Key
 from raftkv.client._core.deadline import MIN_REQUEST_SECONDS, Deadline
-from raftkv.client._core.operations import GetRange, Put, Txn
-from raftkv.client._core.scope import AnyKey, Scope, key_bytes, key_text
+from raftkv.client._core.operations import Get, GetRange, Put, Txn, Unbound
+from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
 from raftkv.client.errors import ClientError, Closed, Lost, Refused, WatchCompacted, is_transient
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
@@ -31,7 +32,7 @@ CHECK_SECONDS = 0.5
 _STORE = Scope(b"", codecs.BYTES)
 
 
-def oldest(name: AnyKey) -> GetRange:
+def oldest(name: AnyKey) -> GetRange[Unbound]:
     """Return the operation that reads the first key of a queue."""
     return GetRange(prefix=key_bytes(name) + b"/", limit=1, sort_by="create_revision")
 
@@ -59,7 +60,7 @@ class AsyncHolder(Generic[V]):
         Args:
             session: the client's session.
             scope: prefix and codec of the namespace.
-            name: name of what is held. The holder's key is NAME/LEASE, with the lease ID in hexadecimal.
+            name: name of what is held. The holder's key begins with it, and ends with the lease ID in hexadecimal.
             lease: the lease of that key.
         """
         self._session = session
@@ -68,7 +69,8 @@ class AsyncHolder(Generic[V]):
         self._connections = session.connections
         self._scope = scope
         self._name = key_bytes(name)
-        self._key = self._name + b"/%x" % lease.id
+        marked = scope.hides_recipes and RECIPE_MARK not in self._name
+        self._key = self._name + (RECIPE_MARK if marked else b"/") + b"%x" % lease.id
         self._released = False
         self._deleted = False
         self._seen = 0
@@ -224,7 +226,7 @@ class AsyncHolder(Generic[V]):
             await self.lease.revoke(timeout=timeout)
 
     @property
-    def _held(self) -> Condition:
+    def _held(self) -> Condition[Never]:
         return Key(self._key).create_revision == self.token
 
     def _lost_error(self) -> Lost:
@@ -256,7 +258,7 @@ class AsyncHolder(Generic[V]):
 
     async def _enter(self, value: bytes, deadline: Deadline) -> bool:
         """Create the key unless it exists. Return whether it is the oldest."""
-        reads: list[Any] = [GetRange(self._key), oldest(self._name)]
+        reads = [Get(self._key), oldest(self._name)]
         put = Put(self._key, value, lease=self.lease.id)
         txn = Txn(when=[Key(self._key).missing], then=[put, *reads], otherwise=reads)
         try:

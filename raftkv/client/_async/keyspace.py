@@ -1,5 +1,6 @@
 """Reads, writes, transactions, watches and leases. The recipes are built from these."""
 
+import contextlib
 import inspect
 import itertools
 import random
@@ -15,7 +16,7 @@ from raftkv.client._async.runtime import opens, sleep
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._async.stm import AsyncTransaction
 from raftkv.client._async.watch import AsyncWatch
-from raftkv.client._core.conditions import Condition, Key
+from raftkv.client._core.conditions import BoundKey, Condition, Key
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.operations import (
     AnyLease,
@@ -26,14 +27,16 @@ from raftkv.client._core.operations import (
     Put,
     SortBy,
     Txn,
+    TxnResult,
     not_negative,
     put_request,
     request_op,
 )
 from raftkv.client._core.paging import Pages
 from raftkv.client._core.scope import AnyKey, Scope, key_bytes, key_text
-from raftkv.client._results import Item, LeaseInfo, Range, TxnResult
-from raftkv.client.errors import Conflict
+from raftkv.client._results import Item, LeaseInfo, Range
+from raftkv.client.codecs import Value
+from raftkv.client.errors import ClientError, Conflict, Refused
 from raftkv.pb import rpc_pb2
 
 T = TypeVar("T")
@@ -53,11 +56,21 @@ class AsyncKeyspace(Generic[V]):
     `timeout` is in seconds, and None means that of the client, unless a method says otherwise. A write with a `fence`
     takes effect only while that lock or term is held, and otherwise raises its kind of `Lost`. `AsyncClient` lists
     the errors that are common to all methods.
+
+    With any codec but `BYTES`, reads and watches of a range leave out the keys of locks, elections and queues.
     """
 
     def __init__(self, session: AsyncSession, scope: Scope[V]) -> None:
         self._session = session
         self._scope = scope
+
+    def key(self, key: AnyKey | None = None, end: AnyKey | None = None, *, prefix: AnyKey | None = None) -> BoundKey[V]:
+        """Name one key, [key, end), or all keys with a prefix, for a transaction that another namespace runs.
+
+        This sends no request. The result has the prefix and the codec of this namespace, but not its connections.
+        """
+        self._scope.key_range(key, end, prefix)
+        return BoundKey(key, end, prefix, scope=self._scope)
 
     async def get(
         self, key: AnyKey, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
@@ -99,7 +112,7 @@ class AsyncKeyspace(Generic[V]):
         etcd RPC: `KV.Range`.
 
         Args:
-            key: the key, or with `end` the first key of a range.
+            key: the first key of a range; without `end`, the only one, which must not end with a slash.
             end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
             prefix: selects all keys that begin with it, instead of `key` and `end`.
             limit: the maximum number of keys, applied after sorting; 0: no limit.
@@ -116,11 +129,17 @@ class AsyncKeyspace(Generic[V]):
             DecodeError: the codec does not accept a stored value.
         """
         operation = GetRange(key, end, prefix=prefix, limit=limit, sort_by=sort_by, descending=descending)
-        response = await self._read(operation.request(self._scope), revision, serializable, timeout)
-        return self._scope.range(response, revision or response.header.revision)
+        request = operation.request(self._scope)
+        response = await self._read(request, revision, serializable, timeout)
+        # The server's limit also counts the keys that the scope hides.
+        while response.more and len(self._scope.visible(response)) < limit:
+            request.limit *= 4
+            response = await self._read(request, revision, serializable, timeout)
+        found = self._scope.range(response, revision or response.header.revision)
+        return Range(found.items[:limit], found.count, True, found.revision) if 0 < limit < len(found) else found
 
     async def count(self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None) -> int:
-        """Return the number of keys with a prefix.
+        """Return the number of keys that `keys` would yield. With any codec but `BYTES`, this has to list them.
 
         etcd RPC: `KV.Range`.
 
@@ -128,6 +147,8 @@ class AsyncKeyspace(Generic[V]):
             Compacted: `revision` has been compacted.
             FutureRev: `revision` is above the current revision.
         """
+        if self._scope.hides_recipes:
+            return len([None async for _ in self.keys(prefix, revision=revision, timeout=timeout)])
         request = GetRange(prefix=prefix).request(self._scope)
         request.count_only = True
         return (await self._read(request, revision, False, timeout)).count
@@ -145,7 +166,7 @@ class AsyncKeyspace(Generic[V]):
             DecodeError: the codec does not accept a stored value.
         """
         async for _, page in self._pages(GetRange(prefix=prefix).request(self._scope), revision, timeout):
-            for kv in page.kvs:
+            for kv in self._scope.visible(page):
                 yield self._scope.item(kv)
 
     async def keys(
@@ -163,7 +184,8 @@ class AsyncKeyspace(Generic[V]):
         request.keys_only = True
         async for _, page in self._pages(request, revision, timeout):
             for kv in page.kvs:
-                yield self._scope.name(kv.key)
+                if not self._scope.hides(kv.key):
+                    yield self._scope.name(kv.key)
 
     async def pages(
         self,
@@ -181,7 +203,7 @@ class AsyncKeyspace(Generic[V]):
         etcd RPC: `KV.Range`.
 
         Args:
-            key: the key, or with `end` the first key of a range.
+            key: the first key of a range; without `end`, the only one, which must not end with a slash.
             end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
             prefix: selects all keys that begin with it, instead of `key` and `end`.
             revision: the revision to read at; 0: the current one.
@@ -199,8 +221,9 @@ class AsyncKeyspace(Generic[V]):
     async def put(
         self,
         key: AnyKey,
-        value: V | str,
+        value: Value[V],
         *,
+        ttl: int | None = None,
         lease: AnyLease = None,
         if_revision: int | None = None,
         fence: AsyncHolder[Any] | None = None,
@@ -208,11 +231,12 @@ class AsyncKeyspace(Generic[V]):
     ) -> int:
         """Write a key, and return the revision of the change.
 
-        etcd RPCs: `KV.Put`, or `KV.Txn` with `if_revision` or `fence`.
+        etcd RPCs: `KV.Put`, or `KV.Txn` with `if_revision` or `fence`; before it, `Lease.LeaseGrant` with `ttl`.
 
         Args:
             key: the key to write.
             value: the new value.
+            ttl: the seconds after which the key expires. It gets a lease of its own, instead of `lease`.
             lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
             if_revision: change the key only if this is its `Item.revision`; 0 stands for a missing key.
             fence: a held lock, a term or a job. The write takes effect only while it is held.
@@ -223,14 +247,22 @@ class AsyncKeyspace(Generic[V]):
             EmptyKey: a key is empty.
             LeaseNotFound: the lease does not exist.
             LeaseLost: the lease is known to be lost, so nothing was sent.
+            LeaseTTLTooLarge: the TTL is above the server's maximum.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
             DecodeError: there is a conflict, and the codec does not accept the current value.
         """
+        if ttl is not None:
+            own = await self._own_lease(ttl, key, value, lease, timeout)
+            try:
+                return await self.put(key, value, lease=own.id, if_revision=if_revision, fence=fence, timeout=timeout)
+            except Refused:
+                await _drop(own)
+                raise
         if if_revision is None and fence is None:
             request = put_request(self._scope, key, value, lease)
             return (await self._session.connections.call(rpcs.PUT, request, timeout)).header.revision
-        return (await self._write(Put(key, value, lease=lease), if_revision, fence, timeout)).revision
+        return (await self._write(key, Put(key, value, lease=lease), if_revision, fence, timeout)).revision
 
     async def delete(
         self,
@@ -267,25 +299,26 @@ class AsyncKeyspace(Generic[V]):
             return (await self._session.connections.call(rpcs.DELETE_RANGE, request, timeout)).deleted
         if if_revision is not None and (end is not None or prefix is not None):
             raise TypeError("if_revision applies to one key: use txn for a condition on a range")
-        deleted: int = (await self._write(delete, if_revision, fence, timeout)).results[0]
-        return deleted
+        return (await self._write(key, delete, if_revision, fence, timeout))[delete]
 
     async def create(
         self,
         key: AnyKey,
-        value: V | str,
+        value: Value[V],
         *,
+        ttl: int | None = None,
         lease: AnyLease = None,
         fence: AsyncHolder[Any] | None = None,
         timeout: float | None = None,
     ) -> bool:
         """Write a key unless it exists. Return whether it was written.
 
-        etcd RPC: `KV.Txn`.
+        etcd RPCs: `KV.Txn`; before it, `Lease.LeaseGrant` with `ttl`.
 
         Args:
             key: the key to create.
             value: the new value.
+            ttl: the seconds after which the key expires. It gets a lease of its own, instead of `lease`.
             lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
             fence: a held lock, a term or a job. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
@@ -294,17 +327,23 @@ class AsyncKeyspace(Generic[V]):
             EmptyKey: a key is empty.
             LeaseNotFound: the lease does not exist.
             LeaseLost: the lease is known to be lost, so nothing was sent.
+            LeaseTTLTooLarge: the TTL is above the server's maximum.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
+        if ttl is not None:
+            own = await self._own_lease(ttl, key, value, lease, timeout)
+            if not (created := await self.create(key, value, lease=own.id, fence=fence, timeout=timeout)):
+                await _drop(own)
+            return created
         put = Put(key, value, lease=lease)
         return (await self.txn(when=[Key(key).missing], then=[put], fence=fence, timeout=timeout)).succeeded
 
     async def compare_and_swap(
         self,
         key: AnyKey,
-        expected: V | str,
-        value: V | str,
+        expected: Value[V],
+        value: Value[V],
         *,
         fence: AsyncHolder[Any] | None = None,
         timeout: float | None = None,
@@ -383,13 +422,15 @@ class AsyncKeyspace(Generic[V]):
     async def txn(
         self,
         *,
-        when: Iterable[Condition] = (),
-        then: Iterable[Operation] = (),
-        otherwise: Iterable[Operation] = (),
+        when: Iterable[Condition[Value[V]]] = (),
+        then: Iterable[Operation[Value[V]]] = (),
+        otherwise: Iterable[Operation[Value[V]]] = (),
         fence: AsyncHolder[Any] | None = None,
         timeout: float | None = None,
-    ) -> TxnResult:
+    ) -> TxnResult[V]:
         """Check some conditions and run one of two lists of operations, atomically and in one revision.
+
+        Plain keys belong to this namespace. For those of another one, use its method `key`.
 
         etcd RPC: `KV.Txn`.
 
@@ -438,7 +479,7 @@ class AsyncKeyspace(Generic[V]):
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
-        deadline, encoded = Deadline(timeout), Scope(self._scope.prefix, codecs.BYTES)
+        deadline, encoded = Deadline(timeout), Scope(b"", codecs.BYTES)
         for attempt in itertools.count():
             transaction = AsyncTransaction(self._session, self._scope, deadline)
             try:
@@ -573,22 +614,34 @@ class AsyncKeyspace(Generic[V]):
             if not pages.take(page):
                 return
 
+    async def _own_lease(
+        self, ttl: int, key: AnyKey, value: Value[V], lease: AnyLease, timeout: float | None
+    ) -> AsyncLease:
+        """Grant the lease of a write with a `ttl`, unless the write is not valid."""
+        if lease is not None:
+            raise TypeError("give either `ttl` or `lease`: a key has only one lease")
+        put_request(self._scope, key, value, None)
+        return await AsyncLease.grant(self._session, ttl, timeout=timeout)
+
     async def _write(
-        self, write: Put | Delete, if_revision: int | None, fence: AsyncHolder[Any] | None, timeout: float | None
-    ) -> TxnResult:
-        if if_revision is None or write.key is None:
+        self,
+        key: AnyKey | None,
+        write: Operation[Value[V]],
+        if_revision: int | None,
+        fence: AsyncHolder[Any] | None,
+        timeout: float | None,
+    ) -> TxnResult[V]:
+        if if_revision is None or key is None:
             return await self.txn(then=[write], fence=fence, timeout=timeout)
-        unchanged = Key(write.key).revision == if_revision
-        result = await self.txn(
-            when=[unchanged], then=[write], otherwise=[Get(write.key)], fence=fence, timeout=timeout
-        )
+        unchanged, current = Key(key).revision == if_revision, Get(key)
+        result = await self.txn(when=[unchanged], then=[write], otherwise=[current], fence=fence, timeout=timeout)
         if not result:
-            raise Conflict(key_text(key_bytes(write.key)), result.results[0])
+            raise Conflict(key_text(key_bytes(key)), result[current])
         return result
 
     async def _txn(
-        self, txn: Txn, scope: Scope[Any], fence: AsyncHolder[Any] | None, timeout: float | None
-    ) -> TxnResult:
+        self, txn: Txn[object], scope: Scope[Any], fence: AsyncHolder[Any] | None, timeout: float | None
+    ) -> TxnResult[V]:
         request = txn.request(scope)
         if fence is not None:
             if not isinstance(fence, AsyncHolder):
@@ -602,6 +655,12 @@ class AsyncKeyspace(Generic[V]):
         if not response.succeeded:
             raise fence.rejected()
         return txn.result(scope, response.responses[0], response.header.revision)
+
+
+async def _drop(lease: AsyncLease) -> None:
+    """Revoke the lease of a write that was refused. Otherwise a loop of attempts would leave many behind."""
+    with contextlib.suppress(ClientError):
+        await lease.revoke()
 
 
 def _plain(result: T, method: str) -> T:

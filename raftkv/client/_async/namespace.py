@@ -9,8 +9,9 @@ from raftkv.client._async.recipes.mirror import AsyncMirror
 from raftkv.client._async.recipes.queue import AsyncQueue
 from raftkv.client._async.recipes.registration import AsyncRegistration
 from raftkv.client._async.runtime import opens
+from raftkv.client._core.jobs import Retries
 from raftkv.client._core.scope import AnyKey, Scope
-from raftkv.client.codecs import Codec
+from raftkv.client.codecs import Codec, Value
 
 V = TypeVar("V")
 W = TypeVar("W")
@@ -55,7 +56,7 @@ class AsyncNamespace(AsyncKeyspace[V]):
 
     @opens
     async def register(
-        self, key: AnyKey, value: V | str, *, ttl: int = 10, timeout: float | None = None
+        self, key: AnyKey, value: Value[V], *, ttl: int = 10, timeout: float | None = None
     ) -> AsyncRegistration[V]:
         """Write a key, and keep it in place during an `async with` block, for example to announce a service.
 
@@ -74,6 +75,15 @@ class AsyncNamespace(AsyncKeyspace[V]):
         """
         return await AsyncRegistration.start(self._session, self._scope, key, value, ttl, timeout)
 
-    def queue(self, name: AnyKey) -> AsyncQueue[V]:
-        """Return a work queue. It keeps its jobs in the keys that begin with `name` and a slash."""
-        return AsyncQueue(self._session, self._scope, name)
+    def queue(
+        self, name: AnyKey, *, max_attempts: int | None = 10, backoff: float = 2, max_backoff: float = 3600
+    ) -> AsyncQueue[V]:
+        """Return a work queue. The limits are not stored, so give the same ones to all its workers.
+
+        Args:
+            name: the name of the queue. Its keys begin with it and a slash.
+            max_attempts: the number of claims after which a job that fails is dead; None: no limit.
+            backoff: the seconds for which a job is delayed after its first failure. Each further failure doubles them.
+            max_backoff: the longest such delay in seconds.
+        """
+        return AsyncQueue(self._session, self._scope, name, Retries(max_attempts, backoff, max_backoff))

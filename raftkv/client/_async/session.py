@@ -2,6 +2,7 @@
 
 import weakref
 from collections.abc import Awaitable, Callable, MutableMapping
+from dataclasses import replace
 from typing import Any, NoReturn, TypeVar
 
 from raftkv.client._async.connections import AsyncConnections
@@ -9,9 +10,10 @@ from raftkv.client._async.lease_stream import AsyncLeaseStream
 from raftkv.client._async.runtime import sleep
 from raftkv.client._async.watch_stream import AsyncWatchStream
 from raftkv.client._core.deadline import Deadline
+from raftkv.client._core.endpoints import targets
 from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.settings import Settings
-from raftkv.client._process import forks
+from raftkv.client._process import defaults, forks
 from raftkv.client.errors import ClientError, is_transient
 
 T = TypeVar("T")
@@ -32,6 +34,8 @@ class AsyncSession:
         self._closed = False
         self._connect(settings)
         forks.HOOK.add(self)
+        if settings.from_environment:
+            defaults.add(self)
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a client and its handles cannot be pickled or copied: create one in each process")
@@ -63,6 +67,14 @@ class AsyncSession:
         self.held.clear()
         if not self._closed:
             self._connect(self.connections.settings)
+
+    def redirect(self, endpoints: str) -> None:
+        """Connect to another cluster from now on. Leases and watches keep the old, closed connections."""
+        if not self._closed:
+            self.connections.end("a test fixture has moved the client to its own members")
+            self._finalizer()
+            self.held.clear()
+            self._connect(replace(self.connections.settings, targets=tuple(targets(endpoints))))
 
     def deadline(self, timeout: float | None) -> Deadline:
         """Return the deadline of an operation that repeats its requests. The default allows for a failover."""

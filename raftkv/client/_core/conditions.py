@@ -1,11 +1,15 @@
 """The conditions of transactions, written as comparisons: `Key("stock").value == "3"`. Without I/O."""
 
-from dataclasses import dataclass
-from typing import Any, NoReturn
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Any, Generic, Never, NoReturn, TypeVar
 
 from raftkv.client import codecs
 from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.pb.rpc_pb2 import Compare
+
+V = TypeVar("V")
+W = TypeVar("W")
+W_co = TypeVar("W_co", covariant=True)
 
 _TARGETS = {
     "value": Compare.VALUE,
@@ -16,31 +20,23 @@ _TARGETS = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Key:
-    """One key, the range [key, end), or all keys with a prefix. A condition on several keys must hold for each one.
-
-    The revisions, version and lease of a missing key are 0. No comparison with its value holds, not even `!=`.
-    """
+@dataclass(frozen=True)
+class _Keys:
+    """What `Key` and `BoundKey` have in common."""
 
     key: AnyKey | None = None
     end: AnyKey | None = None
     prefix: AnyKey | None = None
 
     @property
-    def exists(self) -> "Condition":
+    def exists(self) -> "Condition[Never]":
         """Holds if the key exists, or any key of the range."""
         return self.version > 0
 
     @property
-    def missing(self) -> "Condition":
+    def missing(self) -> "Condition[Never]":
         """Holds if the key does not exist, or no key of the range."""
         return self.version == 0
-
-    @property
-    def value(self) -> "Field":
-        """The value. The server compares the encoded bytes."""
-        return Field(self, "value")
 
     @property
     def revision(self) -> "Number":
@@ -63,58 +59,111 @@ class Key:
         return Number(self, "lease")
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+class Key(_Keys):
+    """One key, the range [key, end), or all keys with a prefix, in the namespace that runs the transaction.
+
+    A condition on several keys must hold for each one. The revisions, version and lease of a missing key are 0. No
+    comparison with its value holds, not even `!=`.
+    """
+
+    @property
+    def value(self) -> "ValueField":
+        """The value. The server compares the encoded bytes."""
+        return ValueField(self, "value")
+
+
+@dataclass(frozen=True)
+class BoundKey(_Keys, Generic[V]):
+    """A `Key` that keeps the prefix and the codec of its namespace, in whichever transaction it is used.
+
+    `Client.key` returns one. It makes conditions as a `Key` does, and is accepted as the key of any operation.
+    """
+
+    _: KW_ONLY
+    scope: Scope[V] = field(repr=False)
+
+    @property
+    def value(self) -> "BoundField[codecs.Value[V]]":
+        """The value. The server compares the encoded bytes."""
+        return BoundField(self, "value")
+
+
+@dataclass(frozen=True, eq=False)
 class Field:
-    """A field of a key. Comparing it with `==`, `!=`, `<` or `>` gives a `Condition`."""
+    """A field of a key. Comparing it with `==`, `!=`, `<` or `>` gives a `Condition`. The subclasses add the types."""
 
-    key: Key
+    key: _Keys
     name: str
-
-    def __eq__(self, other: object) -> "Condition":  # type: ignore[override]
-        return Condition(self, Compare.EQUAL, other)
-
-    def __ne__(self, other: object) -> "Condition":  # type: ignore[override]
-        return Condition(self, Compare.NOT_EQUAL, other)
-
-    def __lt__(self, other: object) -> "Condition":
-        return Condition(self, Compare.LESS, other)
-
-    def __gt__(self, other: object) -> "Condition":
-        return Condition(self, Compare.GREATER, other)
 
     def __bool__(self) -> NoReturn:
         raise TypeError("a field of a Key has no value here: compare it, and pass the condition to txn(when=[...])")
 
 
-class Number(Field):
+class ValueField(Field):
+    """A value whose type is known only to the transaction. So the condition has the type of its operand."""
+
+    def __eq__(self, other: W) -> "Condition[W]":  # type: ignore[override]
+        return Condition(self, Compare.EQUAL, other)
+
+    def __ne__(self, other: W) -> "Condition[W]":  # type: ignore[override]
+        return Condition(self, Compare.NOT_EQUAL, other)
+
+    def __lt__(self, other: W) -> "Condition[W]":
+        return Condition(self, Compare.LESS, other)
+
+    def __gt__(self, other: W) -> "Condition[W]":
+        return Condition(self, Compare.GREATER, other)
+
+
+class BoundField(Field, Generic[V]):
+    """A field of type `V`. Its conditions fit the transactions of any namespace."""
+
+    def __eq__(self, other: V) -> "Condition[Never]":  # type: ignore[override]
+        return Condition(self, Compare.EQUAL, other)
+
+    def __ne__(self, other: V) -> "Condition[Never]":  # type: ignore[override]
+        return Condition(self, Compare.NOT_EQUAL, other)
+
+    def __lt__(self, other: V) -> "Condition[Never]":
+        return Condition(self, Compare.LESS, other)
+
+    def __gt__(self, other: V) -> "Condition[Never]":
+        return Condition(self, Compare.GREATER, other)
+
+
+class Number(BoundField[int]):
     """A field that is an integer, which also supports `<=` and `>=`."""
 
-    def __le__(self, other: int) -> "Condition":
+    def __le__(self, other: int) -> "Condition[Never]":
         return self < other + 1
 
-    def __ge__(self, other: int) -> "Condition":
+    def __ge__(self, other: int) -> "Condition[Never]":
         return self > other - 1
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class Condition:
-    """A comparison that the server evaluates. Create it from a `Key`."""
+@dataclass(frozen=True, eq=False)
+class Condition(Generic[W_co]):
+    """A comparison that the server evaluates. Create it from a `Key` or a `BoundKey`.
+
+    The type argument is that of the value which the namespace of the transaction has to encode, if there is one.
+    """
 
     field: Field
     result: Compare.CompareResult
-    operand: Any
+    operand: object
 
     def __bool__(self) -> NoReturn:
         # Otherwise `a and b`, or `1 < field < 5`, would silently drop a condition.
         raise TypeError("only the server can evaluate a condition: list all of them in txn(when=[a, b])")
 
     def compare(self, scope: Scope[Any]) -> Compare:
-        """Return this condition as etcd's Compare message, with the prefix and codec of `scope`.
+        """Return this condition as etcd's Compare message, in `scope` unless its key is bound to another.
 
         Raises:
             TypeError: the operand does not have the type of the field, or the server cannot order such values.
         """
         key, name = self.field.key, self.field.name
+        scope = key.scope if isinstance(key, BoundKey) else scope
         if name != "value" and not isinstance(self.operand, int):
             raise TypeError(f"the {name} of a key must be compared with an int, not {self.operand!r}")
         ordered = self.result in (Compare.LESS, Compare.GREATER)

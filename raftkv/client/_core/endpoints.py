@@ -9,14 +9,33 @@ from raftkv.pb import rpc_pb2
 HTTPS = "https://"
 
 
+def have_credentials(endpoints: Iterable[str]) -> bool:
+    """Return whether any endpoint has a user or a password."""
+    return any("@" in endpoint and not endpoint.strip().startswith("unix:") for endpoint in endpoints)
+
+
+def _refuse_credentials(endpoints: Iterable[str]) -> None:
+    """Check that no endpoint has a user or a password. Check a whole list first, because a password may have a comma.
+
+    Raises:
+        ValueError: one has. The message repeats no part of it.
+    """
+    if have_credentials(endpoints):
+        raise ValueError(
+            "an endpoint contains credentials (USER:PASSWORD@): remove them, and give the user and the password "
+            "separately, for example in ETCDCTL_USER and ETCDCTL_PASSWORD"
+        )
+
+
 def target(endpoint: str, *, tls: bool = False) -> str:
     """Return an endpoint as host:port, https://host:port or unix:path. With `tls`, host:port means https.
 
     As in etcd's client, an empty host and `[::]` are the local machine, and only a URL's scheme, host and port count.
 
     Raises:
-        ValueError: it has no port, or asks for TLS on a Unix socket.
+        ValueError: it has no port, has credentials, or asks for TLS on a Unix socket.
     """
+    _refuse_credentials([endpoint])
     if endpoint.startswith("unixs:"):
         raise ValueError(f"endpoint {endpoint}: TLS on Unix sockets is not supported, use https://")
     if endpoint.startswith("unix:"):
@@ -29,7 +48,7 @@ def target(endpoint: str, *, tls: bool = False) -> str:
         raise ValueError(f"endpoint {endpoint} is not valid: write host:port, http://host:port or https://host:port")
     if separator:
         # The zone of an IPv6 address is escaped in a URL (RFC 6874).
-        address = re.split("[/?#]", address)[0].rpartition("@")[2].replace("%25", "%")
+        address = re.split("[/?#]", address)[0].replace("%25", "%")
     host, colon, port = address.rpartition(":")
     if not colon or not port.isdecimal():
         raise ValueError(f"endpoint {endpoint} has no port: write host:port or http://host:port")
@@ -50,6 +69,7 @@ def targets(endpoints: str | Iterable[str], *, tls: bool = False) -> list[str]:
     endpoints = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
     if wrong := [endpoint for endpoint in endpoints if not isinstance(endpoint, str)]:
         raise TypeError(f'an endpoint must be a str, such as "localhost:2379", not {wrong[0]!r}')
+    _refuse_credentials(endpoints)
     found = [target(endpoint.strip(), tls=tls) for endpoint in endpoints if endpoint.strip()]
     if not found:
         raise ValueError("no endpoints given")

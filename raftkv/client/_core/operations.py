@@ -1,15 +1,19 @@
 """The operations of transactions. Each builds its request and converts its response. Without I/O."""
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterable
-from dataclasses import KW_ONLY, dataclass
-from typing import Any, Literal, Protocol, TypeVar
+from dataclasses import dataclass, field
+from typing import Any, Generic, Literal, Never, Protocol, TypeVar, overload
 
-from raftkv.client._core.conditions import Condition
+from raftkv.client._core.conditions import BoundKey, Condition
 from raftkv.client._core.scope import AnyKey, Scope
-from raftkv.client._results import Item, Range, TxnResult
+from raftkv.client._results import Item, Range
+from raftkv.client.codecs import Value
 from raftkv.pb import rpc_pb2 as pb
 
+T = TypeVar("T")
 V = TypeVar("V")
+W_co = TypeVar("W_co", covariant=True)
 
 SortBy = Literal["key", "value", "version", "revision", "create_revision"]
 _SORT_TARGETS = {
@@ -77,35 +81,120 @@ def not_negative(name: str, number: int) -> int:
     return number
 
 
-@dataclass(frozen=True, slots=True)
-class Get:
+def one_key(scope: Scope[Any], key: AnyKey | BoundKey[Any]) -> tuple[Scope[Any], AnyKey]:
+    """Return the scope in which a key is meant, and its name there. That is `scope`, unless the key is bound.
+
+    Raises:
+        TypeError: it is a range.
+    """
+    if not isinstance(key, BoundKey):
+        return scope, key
+    if key.key is None or key.end is not None or key.prefix is not None:
+        raise TypeError(f"{key!r} is not a single key: only conditions, GetRange and Delete take a range")
+    return key.scope, key.key
+
+
+def _key_range(
+    scope: Scope[Any], key: AnyKey | BoundKey[Any] | None, end: AnyKey | None, prefix: AnyKey | None
+) -> tuple[bytes, bytes]:
+    if not isinstance(key, BoundKey):
+        return scope.key_range(key, end, prefix)
+    if end is not None or prefix is not None:
+        raise TypeError('a bound key has its own range: write namespace.key("a", "z") or namespace.key(prefix="a")')
+    return key.scope.key_range(key.key, key.end, key.prefix)
+
+
+class Unbound:
+    """The type argument of a read with a plain key. Its values have the type of the transaction's namespace."""
+
+
+class Operation(ABC, Generic[W_co]):
+    """A step of a transaction: `Get`, `GetRange`, `Put`, `Delete` or `Txn`.
+
+    A plain key belongs to the namespace that runs the transaction, and a `BoundKey` to its own. The type argument is
+    that of the values which are written to plain keys, so `Operation[V]` fits a `Namespace[V]`.
+    """
+
+    @abstractmethod
+    def request(self, scope: Scope[Any]) -> pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequest:
+        """Return the request, for a transaction in `scope`."""
+
+    @abstractmethod
+    def result(self, scope: Scope[Any], response: pb.ResponseOp, revision: int) -> object:
+        """Convert the response, for a transaction in `scope` that has ended at `revision`."""
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({', '.join(f'{name}={value!r}' for name, value in vars(self).items())})"
+
+
+class Get(Operation[Never], Generic[V]):
     """Read a key. The result is an `Item`, or None."""
 
-    key: AnyKey
+    @overload
+    def __init__(self: "Get[Unbound]", key: AnyKey) -> None: ...
+
+    @overload
+    def __init__(self, key: BoundKey[V]) -> None: ...
+
+    def __init__(self, key: AnyKey | BoundKey[V]) -> None:
+        self.key = key
 
     def request(self, scope: Scope[Any]) -> pb.RangeRequest:
-        return pb.RangeRequest(key=scope.key(self.key))
+        scope, key = one_key(scope, self.key)
+        return pb.RangeRequest(key=scope.key(key))
 
-    def result(self, scope: Scope[V], response: pb.ResponseOp, revision: int) -> Item[V] | None:
-        return scope.first(response.response_range)
+    def result(self, scope: Scope[Any], response: pb.ResponseOp, revision: int) -> object:
+        return one_key(scope, self.key)[0].first(response.response_range)
 
 
-@dataclass(frozen=True, slots=True)
-class GetRange:
-    """Read [key, end), or all keys with a prefix, as `Client.range` does. The result is a `Range`."""
+class GetRange(Operation[Never], Generic[V]):
+    """Read [key, end), or all keys with a prefix, as `Client.range` does. The result is a `Range`.
 
-    key: AnyKey | None = None
-    end: AnyKey | None = None
-    _: KW_ONLY
-    prefix: AnyKey | None = None
-    limit: int = 0
-    sort_by: SortBy = "key"
-    descending: bool = False
+    The `limit` also counts the keys of recipes, even if the namespace then leaves them out.
+    """
+
+    @overload
+    def __init__(
+        self: "GetRange[Unbound]",
+        key: AnyKey | None = None,
+        end: AnyKey | None = None,
+        *,
+        prefix: AnyKey | None = None,
+        limit: int = 0,
+        sort_by: SortBy = "key",
+        descending: bool = False,
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self, key: BoundKey[V], *, limit: int = 0, sort_by: SortBy = "key", descending: bool = False
+    ) -> None: ...
+
+    def __init__(
+        self,
+        key: AnyKey | BoundKey[V] | None = None,
+        end: AnyKey | None = None,
+        *,
+        prefix: AnyKey | None = None,
+        limit: int = 0,
+        sort_by: SortBy = "key",
+        descending: bool = False,
+    ) -> None:
+        """Describe the read.
+
+        Args:
+            key, end, prefix: the range; or only `key`, if that is a `BoundKey`.
+            limit, sort_by, descending: as for `Client.range`.
+        """
+        self.key, self.end, self.prefix = key, end, prefix
+        self.limit, self.sort_by, self.descending = limit, sort_by, descending
 
     def request(self, scope: Scope[Any]) -> pb.RangeRequest:
         if self.sort_by not in _SORT_TARGETS:
             raise ValueError(f"cannot sort by {self.sort_by!r}: use one of {', '.join(_SORT_TARGETS)}")
-        first, end = scope.key_range(self.key, self.end, self.prefix)
+        first, end = _key_range(scope, self.key, self.end, self.prefix)
+        if not end and first.endswith(b"/"):
+            raise ValueError(f"{self.key!r} looks like a prefix: write prefix={self.key!r}, or read one key with get")
         request = pb.RangeRequest(key=first, range_end=end, limit=not_negative("limit", self.limit))
         if self.descending or self.sort_by != "key":
             # Without an explicit order, etcd applies the limit before it sorts.
@@ -113,22 +202,35 @@ class GetRange:
             request.sort_target = _SORT_TARGETS[self.sort_by]
         return request
 
-    def result(self, scope: Scope[V], response: pb.ResponseOp, revision: int) -> Range[V]:
-        return scope.range(response.response_range, revision)
+    def result(self, scope: Scope[Any], response: pb.ResponseOp, revision: int) -> object:
+        return (self.key.scope if isinstance(self.key, BoundKey) else scope).range(response.response_range, revision)
 
 
-@dataclass(frozen=True, slots=True)
-class Put:
+class Put(Operation[W_co]):
     """Write a key, attached to `lease` or to none. With `keep_lease`, the key must exist. The result is None."""
 
-    key: AnyKey
-    value: Any
-    _: KW_ONLY
-    lease: AnyLease = None
-    keep_lease: bool = False
+    @overload
+    def __init__(self, key: AnyKey, value: W_co, *, lease: AnyLease = None, keep_lease: bool = False) -> None: ...
+
+    @overload
+    def __init__(
+        self: "Put[Never]", key: BoundKey[T], value: Value[T], *, lease: AnyLease = None, keep_lease: bool = False
+    ) -> None: ...
+
+    def __init__(
+        self, key: AnyKey | BoundKey[Any], value: object, *, lease: AnyLease = None, keep_lease: bool = False
+    ) -> None:
+        """Describe the write.
+
+        Args:
+            key, value: what to write.
+            lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
+            keep_lease: leave the key's lease as it is.
+        """
+        self.key, self.value, self.lease, self.keep_lease = key, value, lease, keep_lease
 
     def request(self, scope: Scope[Any]) -> pb.PutRequest:
-        request = put_request(scope, self.key, self.value, self.lease)
+        request = put_request(*one_key(scope, self.key), self.value, self.lease)
         request.ignore_lease = self.keep_lease
         return request
 
@@ -136,25 +238,24 @@ class Put:
         return None
 
 
-@dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(Operation[Never]):
     """Delete one key, [key, end), or all keys with a prefix. The result is the number of keys deleted."""
 
-    key: AnyKey | None = None
-    # Otherwise `Delete("a", "z")`, meant as two keys, would delete everything between them.
-    _: KW_ONLY
-    end: AnyKey | None = None
-    prefix: AnyKey | None = None
+    # `end` is a keyword. Otherwise `Delete("a", "z")`, meant as two keys, would delete everything between them.
+    def __init__(
+        self, key: AnyKey | BoundKey[Any] | None = None, *, end: AnyKey | None = None, prefix: AnyKey | None = None
+    ) -> None:
+        self.key, self.end, self.prefix = key, end, prefix
 
     def request(self, scope: Scope[Any]) -> pb.DeleteRangeRequest:
-        first, end = scope.key_range(self.key, self.end, self.prefix)
+        first, end = _key_range(scope, self.key, self.end, self.prefix)
         return pb.DeleteRangeRequest(key=first, range_end=end)
 
     def result(self, scope: Scope[Any], response: pb.ResponseOp, revision: int) -> int:
         return response.response_delete_range.deleted
 
 
-class Txn:
+class Txn(Operation[W_co]):
     """A transaction within a transaction, with the arguments of `Client.txn`. The result is a `TxnResult`.
 
     All conditions refer to the store before the outermost transaction.
@@ -164,7 +265,11 @@ class Txn:
     """
 
     def __init__(
-        self, *, when: Iterable[Condition] = (), then: "Iterable[Operation]" = (), otherwise: "Iterable[Operation]" = ()
+        self,
+        *,
+        when: Iterable[Condition[W_co]] = (),
+        then: Iterable[Operation[W_co]] = (),
+        otherwise: Iterable[Operation[W_co]] = (),
     ) -> None:
         if not all(isinstance(one, Iterable) for one in (when, then, otherwise)):
             raise TypeError("when, then and otherwise must be lists, even of one element")
@@ -183,16 +288,67 @@ class Txn:
             failure=[request_op(operation.request(scope)) for operation in self.otherwise],
         )
 
-    def result(self, scope: Scope[Any], response: pb.ResponseOp, revision: int) -> TxnResult:
+    def result(self, scope: Scope[V], response: pb.ResponseOp, revision: int) -> "TxnResult[V]":
         return self.outcome(scope, response.response_txn, revision)
 
-    def outcome(self, scope: Scope[Any], response: pb.TxnResponse, revision: int) -> TxnResult:
+    def outcome(self, scope: Scope[V], response: pb.TxnResponse, revision: int) -> "TxnResult[V]":
         """Convert the response to this transaction. etcd reports the revision only for the outermost one."""
-        ran = zip(self.then if response.succeeded else self.otherwise, response.responses, strict=True)
-        return TxnResult(response.succeeded, [one.result(scope, reply, revision) for one, reply in ran], revision)
+        ran = self.then if response.succeeded else self.otherwise
+        results = [one.result(scope, reply, revision) for one, reply in zip(ran, response.responses, strict=True)]
+        return TxnResult(response.succeeded, results, revision, ran)
 
 
-Operation = Get | GetRange | Put | Delete | Txn
+@dataclass(frozen=True)
+class TxnResult(Generic[V]):
+    """The result of a transaction in a namespace with values of type `V`. It is true if all conditions held.
+
+    `result[operation]` is the result of an operation that ran, also in a nested transaction, with its exact type. For
+    any other operation, it raises `KeyError`.
+    """
+
+    succeeded: bool
+    results: list[object]
+    """The result of each operation that ran, in order. The class of an operation describes its result."""
+    revision: int
+    """Revision of the store after the transaction."""
+    operations: tuple[Operation[object], ...] = field(default=(), repr=False, compare=False)
+    """The operations that ran."""
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+    def __contains__(self, operation: object) -> bool:
+        return operation in self._by_operation()
+
+    @overload
+    def __getitem__(self, operation: Get[Unbound]) -> Item[V] | None: ...
+
+    @overload
+    def __getitem__(self, operation: Get[T]) -> Item[T] | None: ...
+
+    @overload
+    def __getitem__(self, operation: GetRange[Unbound]) -> Range[V]: ...
+
+    @overload
+    def __getitem__(self, operation: GetRange[T]) -> Range[T]: ...
+
+    @overload
+    def __getitem__(self, operation: Delete) -> int: ...
+
+    @overload
+    def __getitem__(self, operation: Txn[object]) -> "TxnResult[V]": ...
+
+    def __getitem__(self, operation: Operation[object]) -> object:
+        if operation not in (results := self._by_operation()):
+            raise KeyError(f"{operation!r} did not run: pass the same object as in the branch that was taken")
+        return results[operation]
+
+    def _by_operation(self) -> dict[object, object]:
+        found: dict[object, object] = dict(zip(self.operations, self.results, strict=True))
+        for result in self.results:
+            if isinstance(result, TxnResult):
+                found |= result._by_operation()
+        return found
 
 
 def request_op(request: pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequest) -> pb.RequestOp:

@@ -1,10 +1,11 @@
 """Translate between the keys and values of a namespace and those in the store. Without I/O."""
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import Generic, TypeVar, cast
 
 from raftkv.client._results import Event, Item, Range
-from raftkv.client.codecs import Codec
+from raftkv.client.codecs import BYTES, Codec, Value
 from raftkv.client.errors import DecodeError
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
@@ -15,6 +16,8 @@ AnyKey = str | bytes
 """A key. Text is encoded as UTF-8."""
 NO_END = b"\0"
 """The end of a range that includes all keys from the first one on."""
+RECIPE_MARK = b"/.raftkv/"
+"""What follows the name of a recipe in its keys. Locks and elections with the codec `BYTES` keep etcd's names."""
 
 
 def key_bytes(key: AnyKey) -> bytes:
@@ -67,12 +70,45 @@ def key_range(
     return first or b"\0", prefix_end(namespace) if after == NO_END else namespace + after
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Scope(Generic[V]):
     """The prefix and the codec of a namespace. Methods that decode values raise `DecodeError`."""
 
     prefix: bytes
     codec: Codec[V]
+    with_recipes: bool = False
+    """Whether ranges include the keys of locks, elections and queues. With the codec `BYTES`, they always do."""
+
+    @property
+    def hides_recipes(self) -> bool:
+        """Whether ranges leave out the keys of locks, elections and queues, which are not the program's data."""
+        return self.codec is not BYTES and not self.with_recipes
+
+    def showing_recipes(self) -> "Scope[V]":
+        """Return the same scope, but with the keys of recipes."""
+        return replace(self, with_recipes=True)
+
+    def hides(self, stored: bytes, value: bytes | None = None, lease: int = 0) -> bool:
+        """Return whether ranges leave out a stored key. `value` is None if it was not read."""
+        if not self.hides_recipes:
+            return False
+        if RECIPE_MARK in stored:
+            return True
+        # Other locks and elections name their keys after their leases. So do some service registries, which are data.
+        return lease != 0 and value is not None and stored.endswith(b"/%x" % lease) and not self._is_value(value)
+
+    def _is_value(self, stored: bytes) -> bool:
+        try:
+            self.decode("", stored)
+        except DecodeError:
+            return False
+        return stored != b""
+
+    def visible(self, response: rpc_pb2.RangeResponse) -> Sequence[kv_pb2.KeyValue]:
+        """Return the keys of a response with values, except for those that are hidden."""
+        if not self.hides_recipes:
+            return response.kvs
+        return [kv for kv in response.kvs if not self.hides(kv.key, kv.value, kv.lease)]
 
     def key(self, key: AnyKey) -> bytes:
         """Return a key as it is stored."""
@@ -86,7 +122,7 @@ class Scope(Generic[V]):
         """Return `key_range` within this namespace."""
         return key_range(key, end, prefix, self.prefix)
 
-    def encode(self, value: V | str) -> bytes:
+    def encode(self, value: Value[V]) -> bytes:
         """Return a value as it is stored. The codec decides whether it accepts text."""
         stored: object = self.codec.encode(cast(V, value))
         if not isinstance(stored, bytes):
@@ -112,7 +148,8 @@ class Scope(Generic[V]):
 
     def range(self, response: rpc_pb2.RangeResponse, revision: int) -> Range[V]:
         """Convert the response to a read at `revision`."""
-        return Range([self.item(kv) for kv in response.kvs], response.count, response.more, revision)
+        items = [self.item(kv) for kv in self.visible(response)]
+        return Range(items, response.count - (len(response.kvs) - len(items)), response.more, revision)
 
     def event(self, event: kv_pb2.Event) -> Event[V]:
         """Convert an event of a watch."""

@@ -23,6 +23,8 @@ class Settings:
     token: str = field(repr=False)
     tls: ClientTls | None
     follow_members: bool
+    from_environment: bool = False
+    """Whether the program has left the choice of the endpoints to the environment."""
 
     @property
     def handshake_seconds(self) -> float:
@@ -70,6 +72,7 @@ def configure(
         follow_members: whether to also use the endpoints that the members advertise.
     """
     # Explicit endpoints may be another cluster, which must not receive the password from the environment.
+    from_environment = endpoints is None
     if endpoints is None:
         endpoints = _variable("ENDPOINTS") or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT
         tls = tls or _tls_from_environment()
@@ -93,6 +96,7 @@ def configure(
         token,
         tls,
         follow_members,
+        from_environment,
     )
 
 

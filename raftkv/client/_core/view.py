@@ -91,10 +91,15 @@ class MirrorView(Mapping[str, V]):
     def after(self, update: Range[bytes] | Batch[bytes]) -> "MirrorView[V]":
         """Return the view that follows from a new listing, or from the next changes."""
         if isinstance(update, Range):
-            base = {item.key: self._decode(item) for item in update.items}
+            base = {item.key: self._decode(item) for item in update if not self._hides(item)}
             same = _revisions(base.items()) == _revisions(self._merged().items())
             return MirrorView(self._scope, base, {}, update.revision, self.changed if same else update.revision)
-        changes = {event.key: None if event.item is None else self._decode(event.item) for event in update.events}
+        changes: dict[str, _Entry[V] | None] = {}
+        for event in update.events:
+            if event.item is not None and not self._hides(event.item):
+                changes[event.key] = self._decode(event.item)
+            elif event.key in changes or self._entry(event.key) is not None:
+                changes[event.key] = None
         changed = update.revision if changes else self.changed
         view = MirrorView(self._scope, self._base, self._recent | changes, update.revision, changed)
         # Merge the recent changes once they exceed sqrt(n) for n keys. Each update copies them and each merge copies
@@ -120,6 +125,9 @@ class MirrorView(Mapping[str, V]):
             else:
                 merged[key] = entry
         return merged
+
+    def _hides(self, item: Item[bytes]) -> bool:
+        return self._scope.hides(self._scope.key(item.key), item.value, item.lease)
 
     def _decode(self, item: Item[bytes]) -> _Entry[V]:
         try:

@@ -6,4 +6,5 @@
 - `interrupts`: releases grpcio's locks after an exception from a signal handler.
 - `greenlets`: adapts grpcio to gevent.
 - `threads`: starts threads and waits for them, without locks.
+- `defaults`: lets a test fixture redirect the clients that were created without endpoints.
 """

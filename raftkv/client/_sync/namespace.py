@@ -3,6 +3,7 @@
 
 from typing import Any, TypeVar, overload
 
+from raftkv.client._core.jobs import Retries
 from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client._sync.keyspace import Keyspace
 from raftkv.client._sync.recipes.election import Election
@@ -10,7 +11,7 @@ from raftkv.client._sync.recipes.lock import Lock
 from raftkv.client._sync.recipes.mirror import Mirror
 from raftkv.client._sync.recipes.queue import Queue
 from raftkv.client._sync.recipes.registration import Registration
-from raftkv.client.codecs import Codec
+from raftkv.client.codecs import Codec, Value
 
 V = TypeVar("V")
 W = TypeVar("W")
@@ -52,7 +53,7 @@ class Namespace(Keyspace[V]):
         """
         return Mirror.start(self._session, Scope(self._scope.key(prefix), self._scope.codec), timeout)
 
-    def register(self, key: AnyKey, value: V | str, *, ttl: int = 10, timeout: float | None = None) -> Registration[V]:
+    def register(self, key: AnyKey, value: Value[V], *, ttl: int = 10, timeout: float | None = None) -> Registration[V]:
         """Write a key, and keep it in place during a `with` block, for example to announce a service.
 
         etcd RPCs: `Lease.LeaseGrant`, `KV.Range` and `KV.Txn`, then `Watch.Watch` and `Lease.LeaseKeepAlive`.
@@ -70,6 +71,15 @@ class Namespace(Keyspace[V]):
         """
         return Registration.start(self._session, self._scope, key, value, ttl, timeout)
 
-    def queue(self, name: AnyKey) -> Queue[V]:
-        """Return a work queue. It keeps its jobs in the keys that begin with `name` and a slash."""
-        return Queue(self._session, self._scope, name)
+    def queue(
+        self, name: AnyKey, *, max_attempts: int | None = 10, backoff: float = 2, max_backoff: float = 3600
+    ) -> Queue[V]:
+        """Return a work queue. The limits are not stored, so give the same ones to all its workers.
+
+        Args:
+            name: the name of the queue. Its keys begin with it and a slash.
+            max_attempts: the number of claims after which a job that fails is dead; None: no limit.
+            backoff: the seconds for which a job is delayed after its first failure. Each further failure doubles them.
+            max_backoff: the longest such delay in seconds.
+        """
+        return Queue(self._session, self._scope, name, Retries(max_attempts, backoff, max_backoff))

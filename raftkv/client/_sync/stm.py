@@ -7,22 +7,27 @@ the function runs again. Committed transactions are therefore serializable: each
 its commit. A transaction without writes needs no commit.
 """
 
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar, overload
 
 from raftkv import errors
 from raftkv.client import rpcs
-from raftkv.client._core.conditions import Key
+from raftkv.client._core.conditions import BoundKey, Key
 from raftkv.client._core.deadline import Deadline
-from raftkv.client._core.operations import AnyLease, Delete, Put, Txn, lease_id
-from raftkv.client._core.scope import AnyKey, Scope, key_bytes, key_text
+from raftkv.client._core.operations import AnyLease, Delete, Put, Txn, lease_id, one_key
+from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client._sync.session import Session
+from raftkv.client.codecs import Value
 from raftkv.pb import kv_pb2, rpc_pb2
 
+T = TypeVar("T")
 V = TypeVar("V")
 
 
 class Transaction(Generic[V]):
-    """The reads and writes of one run of the function given to `Client.stm`."""
+    """The reads and writes of one run of the function given to `Client.stm`.
+
+    A plain key belongs to the namespace that runs `stm`, and a `BoundKey` to its own.
+    """
 
     def __init__(self, session: Session, scope: Scope[V], deadline: Deadline) -> None:
         self._session = session
@@ -31,12 +36,20 @@ class Transaction(Generic[V]):
         self._revision = 0
         """Revision of all reads; 0 before the first one."""
         self._read: dict[bytes, kv_pb2.KeyValue | None] = {}
-        self._writes: dict[bytes, Put | Delete] = {}
+        """The keys that were read, by their stored names."""
+        self._writes: dict[bytes, tuple[bytes, int] | None] = {}
+        """The encoded value and the lease ID of each written key, by its stored name; None: it is deleted."""
         self._finished = False
         self.compacted = False
         """Whether a read has failed because the revision of this run was compacted."""
 
-    def get(self, key: AnyKey) -> V | None:
+    @overload
+    def get(self, key: AnyKey) -> V | None: ...
+
+    @overload
+    def get(self, key: BoundKey[T]) -> T | None: ...
+
+    def get(self, key: AnyKey | BoundKey[Any]) -> object:
         """Return a key's value, or None. It stays the same until this transaction writes the key.
 
         etcd RPC: `KV.Range`.
@@ -47,44 +60,55 @@ class Transaction(Generic[V]):
             Compacted: the revision of this run was compacted. Let it pass, so that `stm` starts again.
             RuntimeError: the transaction has ended.
         """
-        name = self._name(key)
-        if (written := self._writes.get(name)) is not None:
-            return self._scope.decode(key_text(name), written.value) if isinstance(written, Put) else None
+        scope, name = self._locate(key)
+        if name in self._writes:
+            written = self._writes[name]
+            return None if written is None else scope.decode(scope.name(name), written[0])
         while name not in self._read:
             self._fetch(name)
         kv = self._read[name]
-        return None if kv is None else self._scope.item(kv).value
+        return None if kv is None else scope.item(kv).value
 
-    def put(self, key: AnyKey, value: V | str, *, lease: AnyLease = None) -> None:
+    @overload
+    def put(self, key: AnyKey, value: Value[V], *, lease: AnyLease = None) -> None: ...
+
+    @overload
+    def put(self, key: BoundKey[T], value: Value[T], *, lease: AnyLease = None) -> None: ...
+
+    def put(self, key: AnyKey | BoundKey[Any], value: object, *, lease: AnyLease = None) -> None:
         """Write a key when the transaction commits.
 
         Raises:
             LeaseLost: the lease is known to be lost, so nothing was sent.
             RuntimeError: the transaction has ended.
         """
-        self._writes[self._name(key)] = Put(key, self._scope.encode(value), lease=lease_id(lease))
+        scope, name = self._locate(key)
+        self._writes[name] = scope.encode(value), lease_id(lease)
 
-    def delete(self, key: AnyKey) -> None:
+    def delete(self, key: AnyKey | BoundKey[Any]) -> None:
         """Delete a key when the transaction commits.
 
         Raises:
             RuntimeError: the transaction has ended.
         """
-        self._writes[self._name(key)] = Delete(key)
+        self._writes[self._locate(key)[1]] = None
 
-    def finish(self) -> Txn | None:
-        """End the run, and return its commit with encoded values; None: it has no writes. `stm` calls this."""
+    def finish(self) -> Txn[bytes] | None:
+        """End the run, and return its commit with stored keys and values; None: it has no writes. `stm` calls this."""
         self._finished = True
         unchanged = [Key(key).revision == (0 if kv is None else kv.mod_revision) for key, kv in self._read.items()]
-        return Txn(when=unchanged, then=self._writes.values()) if self._writes else None
+        writes = [Delete(key) if put is None else Put(key, put[0], lease=put[1]) for key, put in self._writes.items()]
+        return Txn(when=unchanged, then=writes) if writes else None
 
-    def _name(self, key: AnyKey) -> bytes:
+    def _locate(self, key: AnyKey | BoundKey[Any]) -> tuple[Scope[Any], bytes]:
+        """Return the scope of a key, and its stored name."""
         if self._finished:
             raise RuntimeError("the transaction has ended: use it only inside the function given to `stm`")
-        return key_bytes(key)
+        scope, name = one_key(self._scope, key)
+        return scope, scope.key(name)
 
     def _fetch(self, name: bytes) -> None:
-        request = rpc_pb2.RangeRequest(key=self._scope.key(name), revision=self._revision)
+        request = rpc_pb2.RangeRequest(key=name, revision=self._revision)
         seconds = self._deadline.request_seconds(self._session.timeout)
         try:
             response = self._session.connections.call(rpcs.RANGE, request, seconds)

@@ -34,11 +34,13 @@ class Watch(Generic[V]):
         # session's.
         self._session = session
         self._stream = session.watches
-        self._scope = scope
+        self._scope = scope if request.range_end else scope.showing_recipes()
         self._watcher = Subscription(request)
         self._events: deque[kv_pb2.Event] = deque()
         """The unread events of the response that `_header` belongs to."""
         self._header = rpc_pb2.ResponseHeader()
+        self._revision = 0
+        """Revision up to which that response has all events, including those that the scope hides."""
         self._reader: object = None
         """The thread that waits in `next` or `next_batch`."""
         self._cancel = weakref.finalize(self, self._stream.remove, self._watcher)
@@ -175,7 +177,13 @@ class Watch(Generic[V]):
                 if not self.wait(deadline.remaining):
                     raise deadline.error("the watch had no event")
                 response, _ = self._watcher.buffer[0]
-                self._header, self._events = response.header, deque(response.events)
+                events, hides = response.events, self._scope.hides
+                self._revision = events[-1].kv.mod_revision if events else response.header.revision
+                if self._scope.hides_recipes:
+                    unread = deque(one for one in events if not hides(one.kv.key, one.kv.value, one.kv.lease))
+                else:
+                    unread = deque(events)
+                self._header, self._events = response.header, unread
                 del self._watcher.buffer[0]
                 if progress:
                     break
@@ -194,7 +202,7 @@ class Watch(Generic[V]):
 
     def _take_batch(self) -> Batch[V]:
         events = [self._scope.event(event) for event in self._events]
-        batch = Batch(events, events[-1].revision if events else self._header.revision, Header.of(self._header))
+        batch = Batch(events, self._revision, Header.of(self._header))
         self._events = deque()
         return batch
 

@@ -47,7 +47,8 @@ class KeyBrowser:
         while len(versions) < HISTORY_PAGE:
             try:
                 # The past does not change, so only the first read needs a quorum.
-                found = await self._client.range(key_bytes(key), revision=revision, serializable=bool(versions))
+                first = key_bytes(key)
+                found = await self._client.range(first, first + b"\0", revision=revision, serializable=bool(versions))
             except errors.Compacted:
                 return {"versions": versions, "end": "compacted"}
             if not found.items:

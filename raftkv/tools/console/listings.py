@@ -4,7 +4,7 @@ import asyncio
 
 from raftkv import errors
 from raftkv.client import AsyncClient, LeaseInfo, Permission, Refused
-from raftkv.client._core.scope import key_bytes
+from raftkv.client._core.scope import RECIPE_MARK, key_bytes
 from raftkv.protocol.prefix import prefix_end
 from raftkv.protocol.status import Code
 from raftkv.tools.console.site import Json
@@ -28,7 +28,7 @@ class Listings:
         """Return a page of leases, and the locks and elections that these leases hold or wait for."""
         ids = sorted(await self._client.lease_ids())
         found = list(filter(None, await asyncio.gather(*map(self._lease, ids[page * LEASE_PAGE :][:LEASE_PAGE]))))
-        names = {key.rpartition("/")[0] for lease in found for key in lease.keys if _is_lock_key(key, lease.id)}
+        names = {_lock_name(key) for lease in found for key in lease.keys if _is_lock_key(key, lease.id)}
         leases = [
             {
                 "id": f"{lease.id:x}",
@@ -71,6 +71,11 @@ class Listings:
             if error.code is not Code.UNIMPLEMENTED:
                 raise
         return {"enabled": enabled, "users": users, "roles": roles}
+
+
+def _lock_name(key: str) -> str:
+    """Return the name of the lock or election that has this key."""
+    return key.rpartition("/")[0].removesuffix(RECIPE_MARK.decode().rstrip("/"))
 
 
 def _is_lock_key(key: str, lease: int) -> bool:

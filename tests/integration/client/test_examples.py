@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -66,6 +67,7 @@ def test_the_examples_pass_mypy_in_a_plain_installation(pure_wheel, tmp_path):
     plain = install(tmp_path / "venv", pure_wheel, "mypy", "fastapi")
     assert not re.search("stubs|types.protobuf|types.grpcio", plain.pip("list"))
     assert f"{len(EXAMPLES)} source files" in plain.run("mypy", "--strict", *EXAMPLES)
+    plain.run("mypy", "--strict", shutil.copy(ROOT / "tests/packaging/installation/typed_client.py", tmp_path))
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
@@ -114,7 +116,7 @@ def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
         services[0].interrupt()
         until(lambda: services[1].says("instances: {'b': 'b:80', 'c': 'c:80'}"))
 
-        until(lambda: len(producer.lines()) == len(NUMBERS) and client.count("numbers/jobs/") == 0)
+        until(lambda: len(producer.lines()) == len(NUMBERS) and client.queue("numbers").count() == 0)
         squares = client.namespace("squares/", codec=codecs.INTEGER)
         assert {int(one.key): (one.value, one.version) for one in squares.scan()} == {n: (n * n, 1) for n in NUMBERS}
 

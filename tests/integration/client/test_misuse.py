@@ -74,7 +74,7 @@ def test_a_lock_or_an_election_does_not_wait_for_data_under_its_name(keys):
 def test_a_forgotten_await_does_not_lose_a_job(live, prefix, forgotten):
     async def work():
         async with AsyncClient(live, timeout=CALL_SECONDS) as client:
-            queue = client.namespace(prefix).queue("q")
+            queue = client.namespace(prefix).queue("q", backoff=0)
             await queue.put("a")
             async with queue.claim() as job:
                 forgotten(job).close()

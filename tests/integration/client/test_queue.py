@@ -2,22 +2,31 @@
 
 import contextlib
 import gc
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from raftkv.client import DecodeError, JobLost, OutcomeUnknown, Put, Refused, codecs
+from raftkv.client._core.jobs import Record
 from raftkv.testing import until
 from tests.support.interceptor import Interceptor
 from tests.support.processes import CALL_SECONDS
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""
+FAILURES = {
+    "exception": "ZeroDivisionError: no luck",
+    "release": "busy",
+    "death": "the worker has died",
+    "undecodable": "cannot decode",
+}
+"""The ways in which an attempt can fail, and a part of the error that each records."""
 
 
 @pytest.fixture
 def queue(keys):
-    return keys.queue("q")
+    return keys.queue("q", backoff=0)
 
 
 @pytest.fixture
@@ -29,7 +38,7 @@ def proxy(live):
 @pytest.fixture
 def remote(connect, proxy, prefix):
     """The same queue, behind the proxy."""
-    return connect(proxy.endpoint).namespace(prefix).queue("q")
+    return connect(proxy.endpoint).namespace(prefix).queue("q", backoff=0)
 
 
 def take_all(queue):
@@ -51,26 +60,128 @@ def test_jobs_are_claimed_in_order_and_leave_nothing_behind(keys):
     assert set(keys.lease_ids()) <= leases
 
 
-def test_invalid_arguments_raise_at_once(queue):
+def test_invalid_arguments_raise_at_once(keys, queue):
     with pytest.raises(ValueError, match="ttl"):
         queue.claim(ttl=0)
     with pytest.raises(TypeError):
         queue.put(None)
+    with pytest.raises(ValueError, match="delay must be"):
+        queue.put("a", delay=-1)
+    with pytest.raises(ValueError, match="no state 'failed'"):
+        next(queue.jobs("failed"))
+    for limit in ("max_attempts", "backoff", "max_backoff"):
+        with pytest.raises(ValueError, match=f"^{limit} must be"):
+            keys.queue("q", **{limit: -1})
     with pytest.raises(Refused):
         queue.put(bytes(3 << 20))
     with pytest.raises(TimeoutError, match=r"had no job within 0\.05 s"):
         queue.claim(timeout=0.05)
 
 
-def test_a_job_returns_to_its_place_after_an_exception_or_a_release(queue):
-    first, _ = queue.put("a"), queue.put("b")
-    with pytest.raises(ZeroDivisionError), queue.claim(ttl=LONG) as failed:
-        raise ZeroDivisionError
-    with queue.claim(ttl=LONG) as released:
-        released.release()
-    assert [(job.id, job.attempt) for job in (failed, released)] == [(first, 1), (first, 2)]
-    assert released.token > failed.token
-    assert take_all(queue) == [b"a", b"b"]
+def fail(keys, job, how):
+    """End an attempt in one of the ways of `FAILURES`."""
+    with contextlib.suppress(ZeroDivisionError, DecodeError, JobLost), job:
+        if how == "exception":
+            raise ZeroDivisionError("no luck")
+        if how == "release":
+            job.release(error="busy")
+        elif how == "death":
+            keys.revoke_lease(job.lease.id)
+        else:
+            _ = job.value
+
+
+def states(queue):
+    return [(job.stored, job.state, job.attempts) for job in queue.jobs()]
+
+
+@pytest.mark.parametrize("how", FAILURES)
+def test_a_failing_job_goes_behind_the_others_until_it_is_dead(keys, how):
+    queue = keys.namespace(codec=codecs.INTEGER).queue("q", max_attempts=2, backoff=0)
+    bad = keys.queue("q").put("bad")
+    queue.put(1)
+    first = queue.claim(ttl=LONG)
+    fail(keys, first, how)
+    with queue.claim(ttl=LONG) as good:
+        assert good.value == 1
+    second = queue.claim(ttl=LONG)
+    fail(keys, second, how)
+    assert [(job.id, job.attempt) for job in (first, second)] == [(bad, 1), (bad, 2)]
+    assert second.token > first.token
+    assert (take_all(queue), queue.count(), states(queue)) == ([], 0, [(b"bad", "dead", 2)])
+    assert FAILURES[how] in next(queue.jobs("dead")).error
+
+
+@pytest.mark.parametrize("how", FAILURES)
+def test_a_failed_job_is_delayed_by_the_backoff(keys, how):
+    queue = keys.namespace(codec=codecs.INTEGER).queue("q", backoff=LONG, max_backoff=3 * LONG)
+    keys.queue("q").put("bad")
+    for attempt, delay in enumerate((LONG, 2 * LONG, 3 * LONG), 1):
+        fail(keys, queue.claim(ttl=LONG, timeout=0), how)
+        queue.put(attempt)
+        assert (take_all(queue), states(queue)) == ([attempt], [(b"bad", "delayed", attempt)])
+        (timer,) = keys.scan("q/.raftkv/owners/")
+        assert keys.lease_info(timer.lease).ttl == delay
+        keys.revoke_lease(timer.lease)
+
+
+def test_a_delay_ends_by_the_clock_of_the_cluster(queue, monkeypatch):
+    started, now, day = time.monotonic(), time.time(), 86400
+    queue.put("later", delay=LONG)
+    monkeypatch.setattr(time, "time", lambda: now + 2 * day)
+    queue.put("soon", delay=1.5)
+    monkeypatch.setattr(time, "time", lambda: now + day)
+    with queue.claim(ttl=LONG, timeout=CALL_SECONDS) as job:
+        assert (job.value, job.attempt) == (b"soon", 1)
+        assert time.monotonic() - started >= 1.5
+        job.release(delay=LONG)
+    assert (take_all(queue), queue.count()) == ([], 2)
+
+
+def test_a_delay_that_ends_before_it_is_stored_loses_no_job(keys, proxy, remote, queue):
+    before = set(keys.lease_ids())
+
+    def expire():
+        for lease in set(keys.lease_ids()) - before:
+            if keys.lease_info(lease).ttl == 2 * LONG:
+                keys.revoke_lease(lease)
+
+    proxy.before(b'"delayed"', expire)
+    remote.put("a", delay=2 * LONG)
+    proxy.before(b'"delayed"', expire)
+    remote.claim(ttl=LONG, timeout=0).release(delay=2 * LONG)
+    assert states(queue) == [(b"a", "waiting", 1)]
+
+
+def test_an_interrupted_worker_returns_its_job_without_a_backoff(keys):
+    queue = keys.queue("q", backoff=LONG)
+    queue.put("a")
+    queue.claim(ttl=LONG).__exit__(KeyboardInterrupt, KeyboardInterrupt(), None)
+    assert states(queue) == [(b"a", "waiting", 1)]
+
+
+def test_jobs_are_listed_by_state_and_dead_ones_are_retried_or_discarded(keys, queue):
+    ids = [queue.put(value) for value in "abcd"]
+    queue.put("e", delay=LONG)
+    for _ in "ab":
+        queue.claim(ttl=LONG).reject("invalid")
+    with queue.claim(ttl=LONG):
+        listed = {
+            state: [job.value for job in queue.jobs(state)] for state in ("waiting", "delayed", "running", "dead")
+        }
+        assert listed == {"waiting": [b"d"], "delayed": [b"e"], "running": [b"c"], "dead": [b"a", b"b"]}
+        assert not any(act(job) for act in (queue.retry, queue.discard) for job in ids[2:])
+    assert (queue.retry(ids[0]), queue.discard(ids[1]), queue.retry(ids[1])) == (True, True, False)
+    assert states(queue) == [(b"d", "waiting", 0), (b"a", "waiting", 0), (b"e", "delayed", 0)]
+    assert keys.count("q/.raftkv/jobs/") == 3
+
+
+def test_a_job_stores_its_result_with_another_codec(keys):
+    queue, results = keys.namespace(codec=codecs.INTEGER).queue("q"), keys.namespace("results/", codec=codecs.TEXT)
+    queue.put(7)
+    with queue.claim(ttl=LONG) as job:
+        job.complete(then=[Put(results.key("7"), "ok"), Put("last", job.value)])
+    assert [(item.key, item.value) for item in keys.scan()] == [("last", b"7"), ("results/7", b"ok")]
 
 
 @pytest.mark.parametrize("end", ["close of the client", "last reference"])
@@ -119,7 +230,7 @@ def test_a_failed_completion_is_not_repeated_without_its_results(queue):
 
 
 def test_damaged_jobs_do_not_block_the_queue(keys, queue):
-    keys.delete(f"q/jobs/{queue.put('deleted')}")
+    keys.delete(f"q/.raftkv/jobs/{queue.put('deleted')}")
     queue.put("not a number")
     with keys.namespace(codec=codecs.INTEGER).queue("q").claim(ttl=LONG) as job, pytest.raises(DecodeError):
         _ = job.value
@@ -165,18 +276,24 @@ def test_a_waiting_worker_outlasts_an_outage_with_a_compaction(client, proxy, re
 
 
 def test_a_claim_reads_little_of_a_long_queue(keys, proxy, remote):
-    lease = keys.lease(LONG)
+    stored, lease = keys.namespace("q/.raftkv/"), keys.lease(LONG)
     for first in range(0, 2000, 25):
-        jobs = [f"{number:016x}" for number in range(first, first + 25)]
-        waiting = [Put(f"q/{kind}/{job}-w", "0") for job in jobs for kind in ("jobs", "waiting")]
-        running = [Put(f"q/running/{job}-r", "1") for job in jobs]
-        keys.txn(then=[*waiting, *running, *(Put(f"q/owners/{job}-r/1", "", lease=lease.id) for job in jobs)])
+        writes = []
+        for number in range(first, first + 25):
+            writes += [Put(f"jobs/{number:016x}-w", ""), *Record().writes(f"{number:016x}-w", revision=0)]
+            writes += Record("delayed").writes(f"{number // 32:016x}-{number}", lease=lease.id)
+        stored.txn(then=writes)
     with pytest.raises(ZeroDivisionError), remote.claim(ttl=LONG):
         raise ZeroDivisionError
     with remote.claim(ttl=LONG) as job:
-        assert job.id == f"{0:016x}-w"
-    assert (proxy.calls["Txn"], proxy.calls["Range"]) == (6, 0)
+        assert job.id == f"{1:016x}-w"
+    assert (proxy.calls["Txn"], proxy.calls["Range"]) == (6, 1)
     assert proxy.response_bytes < 10_000
+
+    for number in (0, 1999):
+        stored.delete(prefix=f"owners/{number // 32:016x}-{number}/")
+    remote.claim(ttl=LONG).complete()
+    assert stored.count("reserved/") == stored.count("owners/") == 1998
     lease.revoke()
 
 
@@ -204,7 +321,7 @@ def test_a_put_says_so_if_the_evidence_is_compacted(client, keys, proxy, remote,
 def test_a_claim_and_a_completion_without_a_response_take_effect_once(keys, proxy, remote, queue, arrives):
     queue.put("a")
     delayed = []
-    for text in (b"q/jobs/", b"q/done/"):
+    for text in (b"q/.raftkv/jobs/", b"q/.raftkv/done/"):
         proxy.intercept(text, (lambda send: send()) if arrives else delayed.append)
     with remote.claim(ttl=LONG, timeout=CALL_SECONDS) as job:
         job.complete(then=[Put("result", job.value)])
@@ -217,7 +334,7 @@ def test_a_claim_and_a_completion_without_a_response_take_effect_once(keys, prox
 def test_a_repeated_completion_does_not_deny_the_first_one(keys, proxy, remote, queue):
     queue.put("a")
     job = remote.claim(ttl=LONG)
-    proxy.intercept(b"q/done/", lambda send: send())
+    proxy.intercept(b"q/.raftkv/done/", lambda send: send())
     with pytest.raises(OutcomeUnknown):
         job.complete(then=[Put("result", "1")], timeout=0)
     job.lease.abandon()
@@ -231,7 +348,7 @@ def test_a_completion_without_a_response_takes_no_credit_for_another_worker(
 ):
     queue.put("a")
     job = remote.claim(ttl=LONG)
-    proxy.intercept(b"q/done/", lambda _: (keys.revoke_lease(job.lease.id), finished and take_all(queue)))
+    proxy.intercept(b"q/.raftkv/done/", lambda _: (keys.revoke_lease(job.lease.id), finished and take_all(queue)))
     with pytest.raises(error):
         job.complete(then=[Put("result", "1")])
     assert keys.get("result") is None

@@ -1,14 +1,17 @@
 """The wheel runs with the lowest versions that it declares, and on the oldest and the newest Python."""
 
 import json
+import subprocess
 import urllib.request
 from pathlib import Path
 
 import pytest
 
-from tests.support.installation import Installation, install, interpreter, pins
+from tests.support import client_guide
+from tests.support.installation import Installation, environment, install, interpreter, pins
 from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS
+from tests.support.servers import serve
 
 OLDEST_PYTHON = "3.11"
 NEWEST_PYTHON = "3.15"
@@ -41,6 +44,14 @@ TESTS_OF_LIBRARIES = (
     "unit/pb/test_proto.py",
 )
 """Tests of the code that calls the libraries which a plain cluster leaves unused, or uses only in part."""
+EXAMPLES = {
+    ("config_cache.py",): "Hello, Ada!",
+    ("elected_job.py", "me"): "invoice 1",
+    ("service_registry.py", "web", "a:80"): "instances: {'web': 'a:80'}",
+    ("work_queue.py", "3"): "added 3",
+    ("work_queue.py",): "squared 3",
+}
+"""The commands of the examples that need only raftkv, and a line that each prints."""
 
 
 @pytest.fixture(scope="module")
@@ -48,10 +59,36 @@ def lowest(pure_wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Instal
     return install(tmp_path_factory.mktemp("lowest"), pure_wheel, python=interpreter(OLDEST_PYTHON), lock="lowest")
 
 
+def check_examples(installation: Installation, endpoints: str) -> None:
+    """Run the programs that mypy checks. Valid types can still fail when they run, in only some versions of Python."""
+    typed = Path(__file__).with_name("typed_client.py")
+    assert installation.run("python", "-I", "-W", "error", typed, ETCD_ENDPOINTS=endpoints) == "OK\n"
+    for (name, *arguments), line in EXAMPLES.items():
+        command = [installation.directory / "bin" / "python", "-I", ROOT / "examples" / name, *arguments]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen(command, env=environment(ETCD_ENDPOINTS=endpoints), text=True, **pipes) as example:
+            try:
+                print("Ada", file=example.stdin, flush=True)
+                assert f"{line}\n" in example.stdout, name
+            finally:
+                example.kill()
+
+
+def check_guide(installation: Installation, directory: Path) -> None:
+    """Run the examples of the client's guide, which expect a single member."""
+    client_guide.write_certificates(installation.directory)
+    program = "\n".join(client_guide.EXAMPLES)
+    with serve("raftkv", directory) as endpoint:
+        output = installation.run("python", "-I", "-c", program, ETCD_ENDPOINTS=endpoint)
+    assert output.splitlines() == client_guide.printed(program)
+
+
 def check(installation: Installation, directory: Path) -> None:
-    """Import every module, and use three members with both clients and raftctl."""
+    """Import every module, use three members with both clients and raftctl, and run the examples."""
     installation.run("python", "-W", "error", "-c", IMPORT_EVERYTHING)
+    check_guide(installation, directory / "guide")
     with installation.cluster(directory) as running:
+        check_examples(installation, running.endpoints)
         program = Path(__file__).with_name("use_client.py")
         assert installation.run("python", "-I", "-W", "error", program, running.endpoints) == "OK\n"
         first, _, last = (member.endpoint for member in running.members)

@@ -32,7 +32,7 @@ def test_key_range() -> None:
         ("http://:2379", "localhost:2379"),
         ("https://:2379", "https://localhost:2379"),
         ("HTTPS://a:1", "https://a:1"),
-        ("http://user:secret@a:1/v3?x", "a:1"),
+        ("http://a:1/v3?x", "a:1"),
         ("http://[fe80::1%25eth0]:1", "[fe80::1%eth0]:1"),
     ],
 )
@@ -201,3 +201,13 @@ def test_only_fitting_urls_of_voters_are_followed() -> None:
     assert endpoints.member_targets(members, ["x:1"]) == ["a:1", "https://b:1"]
     assert endpoints.member_targets(members, ["https://x:1"]) == ["https://b:1"]
     assert endpoints.member_targets(members, ["127.0.0.1:1"]) == ["a:1", "https://b:1", "localhost:2379"]
+
+
+@pytest.mark.parametrize("password", ["secret", "1,secret", "secret,1", "1/secret", "1#secret", "secret@"])
+@pytest.mark.parametrize("form", ["http://ann:{}@a:1", "ann:{}@a:1", "b:1,https://ann:{}@a", "ftp://ann:{}@a:1"])
+def test_credentials_in_an_endpoint_are_refused_and_not_repeated(form: str, password: str) -> None:
+    for parse in (endpoints.target, endpoints.targets):
+        with pytest.raises(ValueError, match="contains credentials") as caught:
+            parse(form.format(password))
+        assert "secret" not in str(caught.value)
+    assert endpoints.targets("unix:/run/a@b") == ["unix:/run/a@b"]

@@ -19,6 +19,7 @@ from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.operations import Put
 from raftkv.client._core.scope import AnyKey, Scope, key_bytes
 from raftkv.client._results import Batch, Item, Range
+from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, LeadershipLost, Lost, is_transient
 
 V = TypeVar("V")
@@ -32,7 +33,7 @@ class AsyncTerm(AsyncHolder[V]):
     LOST = LeadershipLost
     NOUN = "leadership of"
 
-    async def proclaim(self, value: V | str, *, timeout: float | None = None) -> None:
+    async def proclaim(self, value: Value[V], *, timeout: float | None = None) -> None:
         """Change the value that observers see.
 
         etcd RPC: `KV.Txn`.
@@ -64,7 +65,7 @@ class AsyncElection(Generic[V]):
         self._ttl = valid_ttl(ttl)
 
     @opens
-    async def campaign(self, value: V | str, *, timeout: float | None = None) -> AsyncTerm[V]:
+    async def campaign(self, value: Value[V], *, timeout: float | None = None) -> AsyncTerm[V]:
         """Become a candidate with `value`, and wait up to `timeout` seconds to be elected; None: no limit.
 
         The term lasts until its `release`, or the end of an `async with` block.
@@ -80,7 +81,7 @@ class AsyncElection(Generic[V]):
         """
         return (await self._campaign(value, Deadline(timeout))).kept()
 
-    async def terms(self, value: V | str, *, timeout: float | None = None) -> AsyncGenerator[AsyncTerm[V], None]:
+    async def terms(self, value: Value[V], *, timeout: float | None = None) -> AsyncGenerator[AsyncTerm[V], None]:
         """Campaign again and again, and yield each term. It is released when the body of the loop ends.
 
         Outages and lost leases only delay the next term. `timeout` limits the wait for each one, in seconds.
@@ -124,7 +125,7 @@ class AsyncElection(Generic[V]):
             Unavailable: the cluster did not respond at the start, or until the timeout.
             DecodeError: the codec does not accept a stored value.
         """
-        follower = AsyncFollower(self._session, self._scope, key_bytes(self._name) + b"/")
+        follower = AsyncFollower(self._session, self._scope.showing_recipes(), key_bytes(self._name) + b"/")
         candidates = Candidates[V]()
         deadline = Deadline(timeout)
         update: Range[V] | Batch[V] | None = await follower.read(deadline.request_seconds(self._session.timeout))
@@ -141,11 +142,11 @@ class AsyncElection(Generic[V]):
         finally:
             await follower.close()
 
-    async def _campaign(self, value: V | str, deadline: Deadline) -> AsyncTerm[V]:
+    async def _campaign(self, value: Value[V], deadline: Deadline) -> AsyncTerm[V]:
         stored = self._scope.encode(value)
         return await AsyncTerm.acquire(self._session, self._scope, self._name, stored, self._ttl, deadline)
 
-    async def _campaign_until_elected(self, value: V | str, deadline: Deadline) -> AsyncTerm[V]:
+    async def _campaign_until_elected(self, value: Value[V], deadline: Deadline) -> AsyncTerm[V]:
         while True:
             try:
                 return await self._campaign(value, deadline)

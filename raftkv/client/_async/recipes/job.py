@@ -1,18 +1,23 @@
-"""One claim of a job. `raftkv.client._async.recipes.queue` describes the keys."""
+"""One claim of a job. `raftkv.client._core.jobs` describes the keys."""
 
 import contextlib
+import traceback
 from collections.abc import Coroutine, Iterable
+from dataclasses import replace
 from functools import cached_property
 from typing import Any, TypeVar
 
+from raftkv import errors
 from raftkv.client import codecs, rpcs
 from raftkv.client._async.holder import AsyncHolder
+from raftkv.client._async.keyspace import AsyncKeyspace
 from raftkv.client._async.lease import AsyncLease
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._core.deadline import MIN_REQUEST_SECONDS
+from raftkv.client._core.jobs import JobInfo, Record, Retries, delay_seconds
 from raftkv.client._core.operations import Delete, Get, Operation, Put, Txn
-from raftkv.client._core.scope import Scope
-from raftkv.client._results import Item
+from raftkv.client._core.scope import RECIPE_MARK, Scope
+from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, JobLost, OutcomeUnknown
 from raftkv.pb import rpc_pb2
 
@@ -22,8 +27,8 @@ V = TypeVar("V")
 class AsyncJob(AsyncHolder[V]):
     """One claim of a job, with its own lease and fencing token. Its loss raises `JobLost`.
 
-    The end of an `async with` block completes the job. The job returns to its place in the queue if the block raises
-    an exception, with `release`, or after the TTL if the worker fails or its last reference to the job is gone.
+    The end of an `async with` block completes the job. The attempt fails if the block raises an exception, with
+    `release`, or after the TTL if the worker dies or its last reference to the job is gone.
     """
 
     LOST = JobLost
@@ -34,10 +39,10 @@ class AsyncJob(AsyncHolder[V]):
         session: AsyncSession,
         scope: Scope[V],
         queue: bytes,
-        job: Item[bytes],
+        job: JobInfo[V],
         lease: AsyncLease,
         *,
-        attempt: int,
+        retries: Retries,
         token: int,
     ) -> None:
         """Wrap a claim that has succeeded. Programs get a job from its queue.
@@ -45,43 +50,55 @@ class AsyncJob(AsyncHolder[V]):
         Args:
             session: the client's session.
             scope: prefix and codec of the namespace.
-            queue: prefix of the queue's keys within the namespace.
-            job: the stored job, with its key relative to `queue`.
+            queue: name of the queue within the namespace.
+            job: the job after the claim.
             lease: the lease of this claim.
-            attempt: number of claims of the job, including this one.
+            retries: what happens to the job if this attempt fails.
             token: the fencing token, which is the revision of the claim.
         """
-        self.id = job.key.removeprefix("jobs/")
+        self.id = job.id
         """The ID that `put` returned. It is the same for each attempt."""
-        super().__init__(session, scope, queue + b"owners/" + self.id.encode(), lease)
-        self.attempt = attempt
+        super().__init__(session, scope, queue + RECIPE_MARK + b"owners/" + self.id.encode(), lease)
+        self.attempt = job.attempts
         """Number of times that the job has been claimed, including this one."""
         self.token = self.revision = self._seen = token
-        self._queue = Scope(scope.key(queue), codecs.BYTES)
-        self._stored = job.value
+        self._queue = Scope(scope.key(queue + RECIPE_MARK), codecs.BYTES)
+        self._info = job
+        self._retries = retries
         self._decided = False
-        """Whether `complete` or `release` was called. Even if that failed or never ran, the block must not complete."""
+        """Whether a method was called to end the claim. Even if it failed or never ran, the block must not complete."""
         self._unanswered = False
         """Whether a request to complete the job got no response."""
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *details: object) -> None:
         """Complete the job as `complete` does, unless the block has raised an exception or ended the claim."""
+        error = details[0] if details else None
         try:
             if kind is None and not self._decided:
                 await self.complete()
+        except BaseException as failure:
+            error = failure
+            raise
         finally:
             with contextlib.suppress(ClientError):
-                await self.release()
+                if isinstance(error, BaseException):
+                    # Ctrl-C or a cancellation is not the fault of the job, so another worker may take it at once.
+                    delay = None if isinstance(error, Exception) else 0
+                    await self.release(delay=delay, error="".join(traceback.format_exception_only(error)).strip())
+                else:
+                    await self.release()
 
     @cached_property
     def value(self) -> V:
-        """The value of the job. It is decoded here, so that a worker can catch a `DecodeError` and discard the job."""
-        return self._scope.decode(self.id, self._stored)
+        """The value of the job. It is decoded here, so that a `DecodeError` fails only this attempt."""
+        return self._info.value
 
-    def complete(self, *, then: Iterable[Operation] = (), timeout: float | None = None) -> Coroutine[Any, Any, None]:
+    def complete(
+        self, *, then: Iterable[Operation[Value[V]]] = (), timeout: float | None = None
+    ) -> Coroutine[Any, Any, None]:
         """Remove the job from the queue, and run the operations of `then` in the same transaction: at most once.
 
-        The operations use the namespace of the queue. A request without a response is repeated for up to `timeout`
+        Plain keys belong to the namespace of the queue. A request without a response is repeated for up to `timeout`
         seconds; None: three times the timeout of the client.
 
         etcd RPCs: `KV.Txn`, then `Lease.LeaseRevoke`.
@@ -95,8 +112,26 @@ class AsyncJob(AsyncHolder[V]):
         self._decided = True
         return self._complete(then, timeout)
 
-    def release(self, *, timeout: float | None = None) -> Coroutine[Any, Any, None]:
-        """Return the job to its place in the queue. If this raises an error, it returns when the lease expires.
+    def release(
+        self, *, delay: float | None = None, error: str = "released", timeout: float | None = None
+    ) -> Coroutine[Any, Any, None]:
+        """End this attempt as failed. If this raises an error, the attempt ends when the lease expires.
+
+        The job is tried again after `delay` seconds; None: the backoff of the queue. After its last attempt, it is dead
+        instead. `AsyncQueue.jobs` shows the `error`.
+
+        etcd RPCs: `Lease.LeaseGrant` or `KV.Range`, then `KV.Txn` and `Lease.LeaseRevoke`.
+
+        Raises:
+            LeaseTTLTooLarge: the delay is above the server's maximum TTL.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+        """
+        self._decided = True
+        seconds = None if delay is None else delay_seconds("delay", delay)
+        return self._fail(*self._retries.after(self.attempt, str(error), seconds), timeout)
+
+    def reject(self, error: str, *, timeout: float | None = None) -> Coroutine[Any, Any, None]:
+        """Make the job dead at once, because no attempt can succeed. If the claim is lost first, it is tried again.
 
         etcd RPCs: `KV.Txn`, then `Lease.LeaseRevoke`.
 
@@ -104,15 +139,17 @@ class AsyncJob(AsyncHolder[V]):
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         self._decided = True
-        return self._release(timeout)
+        return self._fail(*replace(self._retries, max_attempts=1).after(self.attempt, str(error)), timeout)
 
-    async def _complete(self, then: Iterable[Operation], timeout: float | None) -> None:
+    async def _complete(self, then: Iterable[Operation[Value[V]]], timeout: float | None) -> None:
         # Skip the local check for `JobLost` after a call without a response. That call may have completed the job,
         # which only the server knows.
         if not self._unanswered:
             self.check()
         receipt = f"done/{self.id}/{self.lease.id:x}"
-        request = self._ending(Delete(f"jobs/{self.id}"), Put(receipt, b"", lease=self.lease.id))
+        request = self._ending(
+            Delete(f"reserved/{self.id}"), Delete(f"jobs/{self.id}"), Put(receipt, b"", lease=self.lease.id)
+        )
         request.success.extend(Txn(then=then).request(self._scope).success)
         request.failure.extend(Txn(then=[Get(receipt), Get(f"jobs/{self.id}")]).request(self._queue).success)
         try:
@@ -134,21 +171,35 @@ class AsyncJob(AsyncHolder[V]):
         with contextlib.suppress(ClientError):
             await super().release()
 
-    async def _release(self, timeout: float | None) -> None:
+    async def _fail(self, record: Record, delay: int, timeout: float | None) -> None:
+        """End the claim, and store the job's new record."""
         try:
             if not self.lost:
-                # Revoking the lease would suffice, but the next worker would have to search for the job.
+                # Revoking the lease would end the attempt too, but would record neither the error nor the delay.
                 seconds = min(self._session.timeout, max(self.lease.remaining, MIN_REQUEST_SECONDS))
+                seconds = seconds if timeout is None else timeout
                 self.lease.abandon()
-                request = self._ending(Put(f"waiting/{self.id}", str(self.attempt)))
-                await self._connections.call(rpcs.REPEATABLE_TXN, request, seconds if timeout is None else timeout)
+                try:
+                    await self._store(record, delay, seconds)
+                except errors.LeaseNotFound:
+                    # The delay is over already.
+                    await self._store(replace(record, state="waiting"), 0, seconds)
         finally:
             await super().release(timeout=timeout)
 
-    def _ending(self, *operations: Operation) -> rpc_pb2.TxnRequest:
+    async def _store(self, record: Record, delay: int, timeout: float) -> None:
+        keys, revision, timer = AsyncKeyspace(self._session, self._queue), 0, 0
+        if delay:
+            timer = (await keys.lease(delay, timeout=timeout)).id
+        elif record.state == "waiting":
+            revision = (await keys.range(prefix="barrier", timeout=timeout)).revision
+        unreserve = [] if delay else [Delete(f"reserved/{self.id}")]
+        request = self._ending(*unreserve, *record.writes(self.id, revision=revision, lease=timer))
+        await self._connections.call(rpcs.REPEATABLE_TXN, request, timeout)
+
+    def _ending(self, *operations: Operation[bytes]) -> rpc_pb2.TxnRequest:
         """Return the transaction that ends this claim and runs the operations. Sent again, it has no effect."""
-        claim = Delete(f"running/{self.id}"), Delete(f"owners/{self.id}/{self.lease.id:x}")
-        request = Txn(then=[*claim, *operations]).request(self._queue)
+        request = Txn(then=[Delete(f"owners/{self.id}/{self.lease.id:x}"), *operations]).request(self._queue)
         request.compare.append(self.fence())
         return request
 

@@ -1,23 +1,13 @@
 """A work queue: first in, first out, and each job is completed at most once.
 
-The keys under the name of the queue:
-
-    jobs/ID             the value, from the put until the completion
-    waiting/ID          the job can be claimed; the value is the number of claims so far
-    running/ID          the job was claimed; the value is the same number
-    owners/ID/LEASE     the claim, attached to the worker's lease
-    done/ID/LEASE       the receipt of a completion, attached to the same lease
-    barrier             written to stop a put that got no response from taking effect later
-
-An ID begins with a revision that was read before the put, so the order of the keys is the order of the jobs. A claim
-reads only the first waiting keys, and two counts. If there are fewer owners than running jobs, a worker has failed, and
-the next one to claim moves its job back to `waiting`.
+`raftkv.client._core.jobs` describes the keys. A claim reads only the first waiting keys, and two counts.
 """
 
 import contextlib
 import itertools
 import secrets
-from collections import Counter
+from collections.abc import AsyncGenerator
+from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
 from raftkv import errors
@@ -31,9 +21,11 @@ from raftkv.client._async.session import AsyncSession
 from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.failover import PAUSE_SECONDS
+from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, Record, Retries, delay_seconds, job_id
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn
-from raftkv.client._core.scope import AnyKey, Scope, key_bytes, key_text
-from raftkv.client._results import Event, Item
+from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
+from raftkv.client._results import Event, Item, Range
+from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, OutcomeUnknown, is_transient
 from raftkv.protocol.status import Code
 
@@ -41,50 +33,82 @@ V = TypeVar("V")
 
 CANDIDATES = 8
 """Number of waiting jobs that a claim tries in one transaction, because other workers may take the first ones."""
-RECOVERED = 32
-"""Maximum abandoned jobs that one transaction returns to the queue. Servers allow 128 operations by default."""
+BATCH = 32
+"""Maximum jobs that one transaction moves or lists. Servers allow 128 operations by default."""
+SEARCHED = 128
+"""Maximum reserved jobs that are read at once, in the search for those without an owner."""
+ABANDONED = "the claim ended without a result: the worker has died, or lost its lease"
 
 
 class AsyncQueue(Generic[V]):
-    """A queue of jobs with values of type `V`. Any number of tasks and processes may put and claim jobs."""
+    """A queue of jobs with values of type `V`. Any number of tasks and processes may put and claim jobs.
 
-    def __init__(self, session: AsyncSession, scope: Scope[V], name: AnyKey) -> None:
+    A job whose attempt fails is delayed, and then goes to the end of the queue. After its last attempt, it is dead: it
+    stays in the store until `retry` or `discard`.
+    """
+
+    def __init__(self, session: AsyncSession, scope: Scope[V], name: AnyKey, retries: Retries) -> None:
+        """Create a queue without sending a request. Programs use `AsyncClient.queue`.
+
+        Args:
+            session: the client's session.
+            scope: prefix and codec of the namespace.
+            name: name of the queue within the namespace.
+            retries: what happens to a job after a failed attempt.
+        """
         self._session = session
         self._scope = scope
-        self._prefix = key_bytes(name) + b"/"
-        self._keys = AsyncKeyspace(session, Scope(scope.key(self._prefix), codecs.BYTES))
+        self._name = key_bytes(name)
+        self._retries = retries
+        self._keys = AsyncKeyspace(session, Scope(scope.key(self._name + RECIPE_MARK), codecs.BYTES))
 
     def __repr__(self) -> str:
-        return f"<queue {key_text(self._prefix[:-1])!r}>"
+        return f"<queue {key_text(self._name)!r}>"
 
-    async def put(self, value: V | str, *, fence: AsyncHolder[Any] | None = None, timeout: float | None = None) -> str:
+    async def put(
+        self, value: Value[V], *, delay: float = 0, fence: AsyncHolder[Any] | None = None, timeout: float | None = None
+    ) -> str:
         """Append a job, and return its ID. After any error but `OutcomeUnknown`, the job was not added.
 
         If the request gets no response, this finds out whether it took effect, and sends it again only if it did not.
-        `timeout` limits all of that, in seconds; None: three times the timeout of the client.
 
-        etcd RPCs: `KV.Range` and `KV.Txn`; after a lost response, also `KV.Put` and `Watch.Watch`.
+        etcd RPCs: `KV.Range` and `KV.Txn`; `Lease.LeaseGrant` for a delay; after a lost response, also `KV.Put` and
+        `Watch.Watch`.
+
+        Args:
+            value: the value of the job.
+            delay: the minimum seconds until the job joins the queue.
+            fence: a held lock, a term or a job. The job is added only while it is held.
+            timeout: the time limit of all requests in seconds; None: three times the timeout of the client.
 
         Raises:
             OutcomeUnknown: the cluster did not recover in time. The job was added once or not at all.
             TimeoutError: no attempt took effect in time.
             Lost: `fence` is no longer held.
+            LeaseTTLTooLarge: the delay is above the server's maximum TTL.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         stored, deadline = self._scope.encode(value), self._session.deadline(timeout)
+        record, timer = Record(), 0
+        if ttl := delay_seconds("delay", delay):
+            lease = await self._session.repeat(lambda limit: self._keys.lease(ttl, timeout=limit), deadline)
+            record, timer = Record("delayed"), lease.id
         while True:
-            now = await self._session.repeat(lambda limit: self._keys.range("barrier", timeout=limit), deadline)
-            job = f"{now.revision:016x}-{secrets.token_hex(8)}"
-            writes = [Put(f"jobs/{job}", stored), Put(f"waiting/{job}", "0")]
+            now = await self._session.repeat(self._revision, deadline)
+            job = f"{now:016x}-{secrets.token_hex(8)}"
+            writes = [Put(f"jobs/{job}", stored), *record.writes(job, revision=now, lease=timer)]
             # Half of the time is left for finding out the outcome.
             seconds = deadline.request_seconds(min(self._session.timeout, max(deadline.remaining / 2, 1.0)))
             try:
-                unblocked = Key("barrier").revision <= now.revision
+                unblocked = Key("barrier").revision <= now
                 if await self._keys.txn(when=[unblocked], then=writes, fence=fence, timeout=seconds):
                     return job
             except OutcomeUnknown:
-                if await self._was_added(job, now.revision, deadline):
+                if await self._was_added(job, now, deadline):
                     return job
+            except errors.LeaseNotFound:
+                # The delay is over already.
+                record = Record()
             except ClientError as error:
                 if not is_transient(error) or not deadline.remaining:
                     raise
@@ -94,7 +118,7 @@ class AsyncQueue(Generic[V]):
 
     @opens
     async def claim(self, *, ttl: int = 10, timeout: float | None = None) -> AsyncJob[V]:
-        """Claim the oldest waiting job. Wait up to `timeout` seconds for one; 0: do not wait, None: no limit.
+        """Claim the first waiting job. Wait up to `timeout` seconds for one; 0: do not wait, None: no limit.
 
         The claim is kept alive for as long as the job takes. If the worker fails, it ends after `ttl` seconds. Outages
         only delay the claim.
@@ -111,11 +135,74 @@ class AsyncQueue(Generic[V]):
         return await self._session.repeat(lambda _: self._claim(ttl, deadline), deadline)
 
     async def count(self, *, timeout: float | None = None) -> int:
-        """Return the number of jobs that are not completed, including those that are claimed.
+        """Return the number of jobs that are waiting, delayed or running. Dead ones do not count.
 
-        etcd RPC: `KV.Range`.
+        etcd RPC: `KV.Txn`.
         """
-        return await self._keys.count("jobs/", timeout=timeout)
+        reads = [GetRange(prefix=folder, limit=1) for folder in ("waiting/", "reserved/")]
+        result = await self._keys.txn(then=reads, timeout=timeout)
+        return sum(result[read].count for read in reads)
+
+    async def jobs(
+        self, state: JobState | None = None, *, timeout: float | None = None
+    ) -> AsyncGenerator[JobInfo[V], None]:
+        """Yield the jobs in a state, or all jobs, beginning with the waiting ones in their order.
+
+        The states are those of one revision. After the end of a delay or the death of a worker, a job keeps its state
+        until any worker looks for a job. `timeout` applies to each request.
+
+        etcd RPCs: `KV.Range` and `KV.Txn`.
+
+        Raises:
+            Compacted: that revision was compacted before the last job was read.
+        """
+        if state is not None and state not in FOLDERS:
+            raise ValueError(f"there is no state {state!r}: use one of {', '.join(FOLDERS)}")
+        revision = await self._revision(timeout)
+        for folder in dict.fromkeys(FOLDERS.values()) if state is None else [FOLDERS[state]]:
+            async for page in self._keys.pages(prefix=folder, revision=revision, timeout=timeout):
+                records = [(job_id(item.key), Record.decode(item.value)) for item in page]
+                records = [(job, record) for job, record in records if state in (None, record.state)]
+                for first in range(0, len(records), BATCH):
+                    for info in await self._with_values(records[first : first + BATCH], timeout):
+                        yield info
+
+    async def retry(self, job: str, *, timeout: float | None = None) -> bool:
+        """Append the dead job with this ID to the queue, with all its attempts. Return False if there is none.
+
+        etcd RPCs: `KV.Range` and `KV.Txn`.
+
+        Raises:
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+        """
+        return await self._take_dead(job, [*Record().writes(job, revision=await self._revision(timeout))], timeout)
+
+    async def discard(self, job: str, *, timeout: float | None = None) -> bool:
+        """Delete the dead job with this ID. Return False if there is none.
+
+        etcd RPC: `KV.Txn`.
+        """
+        return await self._take_dead(job, [Delete(f"jobs/{job}")], timeout)
+
+    async def _take_dead(self, job: str, then: list[Operation[bytes]], timeout: float | None) -> bool:
+        if not isinstance(job, str):
+            raise TypeError(f"job must be the `id` of a job, not {job!r}")
+        key = f"dead/{job}"
+        return (await self._keys.txn(when=[Key(key).exists], then=[Delete(key), *then], timeout=timeout)).succeeded
+
+    async def _revision(self, timeout: float | None) -> int:
+        """Return the current revision of the store."""
+        return (await self._keys.range(prefix="barrier", timeout=timeout)).revision
+
+    async def _with_values(self, records: list[tuple[str, Record]], timeout: float | None) -> list[JobInfo[V]]:
+        """Read the values of jobs, and leave out those that have been completed in the meantime."""
+        reads = [Get(f"jobs/{job}") for job, _ in records]
+        result = await self._keys.txn(then=reads, timeout=timeout)
+        return [
+            JobInfo(job, record.state, record.attempts, record.error, item.value, self._scope)
+            for (job, record), read in zip(records, reads, strict=True)
+            if (item := result[read]) is not None
+        ]
 
     async def _was_added(self, job: str, after: int, deadline: Deadline) -> bool:
         """Return whether a put took effect after this revision, and make sure that it does not do so later.
@@ -146,56 +233,54 @@ class AsyncQueue(Generic[V]):
     async def _claim(self, ttl: int, deadline: Deadline) -> AsyncJob[V]:
         """Wait for a job and claim it. After an error, this can be called again."""
         reads = [GetRange(prefix="waiting/", limit=CANDIDATES)]
-        reads += [GetRange(prefix="running/", limit=1), GetRange(prefix="owners/", limit=1)]
+        reads += [GetRange(prefix="reserved/", limit=1), GetRange(prefix="owners/", limit=1)]
         # Retry lost races for at least the client's timeout. Otherwise a busy queue would look empty to a caller that
         # does not wait.
         conflicts, contention = itertools.count(), Deadline(max(deadline.remaining, self._session.timeout))
         while True:
             seconds = deadline.request_seconds(self._session.timeout)
             state = await self._keys.txn(then=reads, timeout=seconds)
-            waiting, running, owners = state.results
+            waiting, reserved, owners = (state[read] for read in reads)
             # After a compaction, the queue is read again.
             with contextlib.suppress(errors.Compacted):
-                if running.count > owners.count and await self._recover(state.revision, seconds):
+                if reserved.count > owners.count and await self._recover(state.revision, seconds):
                     continue
-                if not waiting.items:
+                if not waiting:
                     await self._wait_for_work(state.revision, deadline)
                     conflicts = itertools.count()
-                elif job := await self._take(waiting.items, ttl, seconds):
+                elif job := await self._take(waiting, ttl, seconds):
                     return job
                 else:
                     await back_off(next(conflicts), contention, f"other workers took each job of {self!r}")
 
-    async def _take(self, candidates: list[Item[bytes]], ttl: int, timeout: float) -> AsyncJob[V] | None:
+    async def _take(self, candidates: Range[bytes], ttl: int, timeout: float) -> AsyncJob[V] | None:
         """Claim the first of some waiting jobs that no other worker has claimed, if there is one."""
         lease = await AsyncLease.grant(self._session, ttl, timeout=timeout)
         try:
             await lease.__aenter__()
-            attempts: list[Operation] = []
-            for waiting in reversed(candidates):
-                job = waiting.key.removeprefix("waiting/")
-                claim = [
-                    Put(f"running/{job}", str(int(waiting.value) + 1)),
-                    Put(f"owners/{job}/{lease.id:x}", "", lease=lease.id),
-                ]
-                then: list[Operation] = [Get(f"jobs/{job}"), Delete(waiting.key), *claim]
+            attempts: list[Operation[bytes]] = []
+            claims = []
+            for waiting in reversed(candidates.items):
+                job, record = job_id(waiting.key), Record.decode(waiting.value)
+                read, record = Get(f"jobs/{job}"), Record("running", record.attempts + 1, record.error)
+                then = [read, Delete(waiting.key), *record.writes(job, lease=lease.id)]
                 attempts = [Txn(when=[Key(waiting.key).revision == waiting.revision], then=then, otherwise=attempts)]
+                claims.append((job, record, read))
             result = await self._keys.txn(then=attempts, timeout=timeout)
-            for waiting in candidates:
-                if result := result.results[0]:
-                    if result.results[0] is None:
-                        await self._discard(waiting.key.removeprefix("waiting/"), timeout)
-                        break
-                    attempt = int(waiting.value) + 1
+            for job, record, read in (claim for claim in claims if claim[2] in result):
+                if (item := result[read]) is not None:
+                    info = JobInfo(job, record.state, record.attempts, record.error, item.value, self._scope)
                     return AsyncJob(
                         self._session,
                         self._scope,
-                        self._prefix,
-                        result.results[0],
+                        self._name,
+                        info,
                         lease,
-                        attempt=attempt,
+                        retries=self._retries,
                         token=result.revision,
                     )
+                # Someone has deleted the value.
+                await self._keys.txn(then=[Delete(f"reserved/{job}"), Delete(prefix=f"owners/{job}/")], timeout=timeout)
         except errors.LeaseNotFound:
             pass
         except BaseException:
@@ -205,24 +290,48 @@ class AsyncQueue(Generic[V]):
         await lease.__aexit__()
         return None
 
-    async def _discard(self, job: str, timeout: float) -> None:
-        """Remove a claimed job whose value someone has deleted."""
-        await self._keys.txn(then=[Delete(f"running/{job}"), Delete(prefix=f"owners/{job}/")], timeout=timeout)
-
     async def _recover(self, revision: int, timeout: float) -> bool:
-        """Move the running jobs without an owner back to their places. Return whether there were any."""
-        owned = {key.split("/")[1] async for key in self._keys.keys("owners/", revision=revision, timeout=timeout)}
-        moves = []
-        async for running in self._keys.scan("running/", revision=revision, timeout=timeout):
-            if (job := running.key.removeprefix("running/")) not in owned:
-                move: list[Operation] = [Delete(running.key), Put(f"waiting/{job}", running.value)]
-                moves.append(Txn(when=[Key(running.key).revision == running.revision], then=move))
-        for first in range(0, len(moves), RECOVERED):
-            await self._keys.txn(then=moves[first : first + RECOVERED], timeout=timeout)
-        return bool(moves)
+        """Move on the reserved jobs without an owner, as of this recent revision. Return whether there were any."""
+        unowned = await self._unowned(0, None, revision, timeout)
+        for first in range(0, len(unowned), BATCH):
+            moves: list[Operation[bytes]] = []
+            timers = {0: 0}
+            for reserved in unowned[first : first + BATCH]:
+                record = Record.decode(reserved.value)
+                if record.state == "running":
+                    record, delay = self._retries.after(record.attempts, ABANDONED)
+                else:
+                    record, delay = replace(record, state="waiting"), 0
+                if delay not in timers:
+                    timers[delay] = (await self._keys.lease(delay, timeout=timeout)).id
+                move: list[Operation[bytes]] = [] if delay else [Delete(reserved.key)]
+                move += record.writes(job_id(reserved.key), revision=revision, lease=timers[delay])
+                moves.append(Txn(when=[Key(reserved.key).revision == reserved.revision], then=move))
+            # If a timer has expired already, the caller finds these jobs again.
+            with contextlib.suppress(errors.LeaseNotFound):
+                await self._keys.txn(then=moves, timeout=timeout)
+        return bool(unowned)
+
+    async def _unowned(self, low: int, high: int | None, revision: int, timeout: float) -> list[Item[bytes]]:
+        """Return the reserved jobs without an owner whose IDs begin with a revision in [low, high); None: no limit.
+
+        There may be very many delayed jobs, so this halves the range, and skips any part whose two counts are equal.
+        """
+        middle = (low + (revision + 1 if high is None else high)) // 2
+        first, end, limit = f"{low:016x}", "~" if high is None else f"{high:016x}", SEARCHED if middle > low else 0
+        reads = [GetRange(folder + first, folder + end, limit=limit) for folder in ("reserved/", "owners/")]
+        result = await self._keys.txn(then=reads, timeout=timeout)
+        reserved, owners = (result[read] for read in reads)
+        if reserved.count <= owners.count:
+            return []
+        if reserved.more:
+            earlier = await self._unowned(low, middle, revision, timeout)
+            return earlier + await self._unowned(middle, high, revision, timeout)
+        owned = {owner.key.split("/")[1] for owner in owners}
+        return [item for item in reserved if job_id(item.key) not in owned]
 
     async def _wait_for_work(self, after: int, deadline: Deadline) -> None:
-        """Wait until a job is added or returned after this revision, or a worker fails."""
+        """Wait until a job is added after this revision, a delay ends, or a worker fails."""
         if deadline.remaining:
             seconds = deadline.request_seconds(self._session.timeout)
             async with self._keys.watch("owners/", "waiting0", start_revision=after + 1, timeout=seconds) as changes:
@@ -233,9 +342,12 @@ class AsyncQueue(Generic[V]):
 
 
 def _offers_work(events: list[Event[bytes]]) -> bool:
-    """Return whether the events show a new waiting job, or a running job whose worker's lease has ended."""
-    added = (event.key.startswith("waiting/") for event in events if not event.deleted)
-    deleted = Counter(event.key.partition("/")[0] for event in events if event.deleted)
-    # An ended lease deletes a job's `owners/` key but leaves its `running/` key. `_recover` can even out the counts by
-    # deleting a `running/` key, but it also adds a waiting job.
-    return any(added) or deleted["owners"] > deleted["running"]
+    """Return whether the events show a new waiting job, or a reserved job whose lease has ended."""
+    # A worker that ends its claim also changes the job's record in that revision. A lease that ends does not.
+    recorded = {(job_id(event.key), event.revision) for event in events if event.key.startswith("reserved/")}
+    return any(
+        event.key.startswith("owners/") and (event.key.split("/")[1], event.revision) not in recorded
+        if event.deleted
+        else event.key.startswith("waiting/")
+        for event in events
+    )

@@ -19,6 +19,7 @@ from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.operations import Put
 from raftkv.client._core.scope import AnyKey, Scope, key_text
+from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, Conflict, Refused, WatchCompacted
 
 V = TypeVar("V")
@@ -51,7 +52,7 @@ class _Registrar(AsyncKeeper):
     async def write(self, timeout: float, *, replace: bool) -> int:
         """Make the key exist with the value, unless a successor has it. Return the revision at which that was so."""
         while True:
-            current = await self._keys.range(self._key, timeout=timeout)
+            current = await self._keys.range(self._key, self._key + b"\0", timeout=timeout)
             item = current.items[0] if current.items else None
             if item is None or all(lease.id != item.lease for lease in self._leases):
                 self._lease = None
@@ -155,7 +156,7 @@ class AsyncRegistration(Generic[V]):
 
     @classmethod
     async def start(
-        cls, session: AsyncSession, scope: Scope[V], key: AnyKey, value: V | str, ttl: int, timeout: float | None
+        cls, session: AsyncSession, scope: Scope[V], key: AnyKey, value: Value[V], ttl: int, timeout: float | None
     ) -> Self:
         """Return a registration once its key exists. Programs use `AsyncClient.register`, which lists the errors.
 
@@ -190,7 +191,7 @@ class AsyncRegistration(Generic[V]):
         """Whether the key exists and belongs to this registration, as far as this client knows."""
         return self._registrar.active
 
-    async def update(self, value: V | str, *, timeout: float | None = None) -> bool:
+    async def update(self, value: Value[V], *, timeout: float | None = None) -> bool:
         """Change the value. Return whether it was written; False: the key is missing, or another client has it.
 
         In both cases the new value is used from now on, and also after `Unavailable` or `OutcomeUnknown`. `timeout` is

@@ -20,6 +20,7 @@ from raftkv.client._sync.lease import valid_ttl
 from raftkv.client._sync.recipes.follower import Follower
 from raftkv.client._sync.runtime import sleep
 from raftkv.client._sync.session import Session
+from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, LeadershipLost, Lost, is_transient
 
 V = TypeVar("V")
@@ -33,7 +34,7 @@ class Term(Holder[V]):
     LOST = LeadershipLost
     NOUN = "leadership of"
 
-    def proclaim(self, value: V | str, *, timeout: float | None = None) -> None:
+    def proclaim(self, value: Value[V], *, timeout: float | None = None) -> None:
         """Change the value that observers see.
 
         etcd RPC: `KV.Txn`.
@@ -64,7 +65,7 @@ class Election(Generic[V]):
         self._name = name
         self._ttl = valid_ttl(ttl)
 
-    def campaign(self, value: V | str, *, timeout: float | None = None) -> Term[V]:
+    def campaign(self, value: Value[V], *, timeout: float | None = None) -> Term[V]:
         """Become a candidate with `value`, and wait up to `timeout` seconds to be elected; None: no limit.
 
         The term lasts until its `release`, or the end of a `with` block.
@@ -80,7 +81,7 @@ class Election(Generic[V]):
         """
         return (self._campaign(value, Deadline(timeout))).kept()
 
-    def terms(self, value: V | str, *, timeout: float | None = None) -> Generator[Term[V], None, None]:
+    def terms(self, value: Value[V], *, timeout: float | None = None) -> Generator[Term[V], None, None]:
         """Campaign again and again, and yield each term. It is released when the body of the loop ends.
 
         Outages and lost leases only delay the next term. `timeout` limits the wait for each one, in seconds.
@@ -124,7 +125,7 @@ class Election(Generic[V]):
             Unavailable: the cluster did not respond at the start, or until the timeout.
             DecodeError: the codec does not accept a stored value.
         """
-        follower = Follower(self._session, self._scope, key_bytes(self._name) + b"/")
+        follower = Follower(self._session, self._scope.showing_recipes(), key_bytes(self._name) + b"/")
         candidates = Candidates[V]()
         deadline = Deadline(timeout)
         update: Range[V] | Batch[V] | None = follower.read(deadline.request_seconds(self._session.timeout))
@@ -141,11 +142,11 @@ class Election(Generic[V]):
         finally:
             follower.close()
 
-    def _campaign(self, value: V | str, deadline: Deadline) -> Term[V]:
+    def _campaign(self, value: Value[V], deadline: Deadline) -> Term[V]:
         stored = self._scope.encode(value)
         return Term.acquire(self._session, self._scope, self._name, stored, self._ttl, deadline)
 
-    def _campaign_until_elected(self, value: V | str, deadline: Deadline) -> Term[V]:
+    def _campaign_until_elected(self, value: Value[V], deadline: Deadline) -> Term[V]:
         while True:
             try:
                 return self._campaign(value, deadline)

@@ -20,6 +20,7 @@ from raftkv.client._sync.lease import Lease
 from raftkv.client._sync.recipes.keeper import CHECK_SECONDS, DROPPED, Keeper
 from raftkv.client._sync.session import Session
 from raftkv.client._sync.watch import Watch
+from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, Conflict, Refused, WatchCompacted
 
 V = TypeVar("V")
@@ -52,7 +53,7 @@ class _Registrar(Keeper):
     def write(self, timeout: float, *, replace: bool) -> int:
         """Make the key exist with the value, unless a successor has it. Return the revision at which that was so."""
         while True:
-            current = self._keys.range(self._key, timeout=timeout)
+            current = self._keys.range(self._key, self._key + b"\0", timeout=timeout)
             item = current.items[0] if current.items else None
             if item is None or all(lease.id != item.lease for lease in self._leases):
                 self._lease = None
@@ -156,7 +157,7 @@ class Registration(Generic[V]):
 
     @classmethod
     def start(
-        cls, session: Session, scope: Scope[V], key: AnyKey, value: V | str, ttl: int, timeout: float | None
+        cls, session: Session, scope: Scope[V], key: AnyKey, value: Value[V], ttl: int, timeout: float | None
     ) -> Self:
         """Return a registration once its key exists. Programs use `Client.register`, which lists the errors.
 
@@ -191,7 +192,7 @@ class Registration(Generic[V]):
         """Whether the key exists and belongs to this registration, as far as this client knows."""
         return self._registrar.active
 
-    def update(self, value: V | str, *, timeout: float | None = None) -> bool:
+    def update(self, value: Value[V], *, timeout: float | None = None) -> bool:
         """Change the value. Return whether it was written; False: the key is missing, or another client has it.
 
         In both cases the new value is used from now on, and also after `Unavailable` or `OutcomeUnknown`. `timeout` is
