@@ -68,6 +68,7 @@ def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
 
 
 def _start(kind: type, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
+    from raftkv.client._process import defaults
     from raftkv.system.platforms import UnsupportedSystem
 
     marker = request.node.get_closest_marker(request.fixturename)
@@ -77,6 +78,8 @@ def _start(kind: type, request: pytest.FixtureRequest, monkeypatch: pytest.Monke
         raise pytest.fail.Exception(f"fixture {request.fixturename}: {error}", pytrace=False) from None
     for name, value in started.environment.items():
         monkeypatch.setenv(name, value)
+    # This is not undone: work that outlives the test must fail, rather than reach the developer's own store.
+    defaults.redirect(started.environment["ETCD_ENDPOINTS"])
     return started
 
 

@@ -36,7 +36,7 @@ def run_pytest(directory: Path, code: str, *wrapper: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize(("page", "tests"), [("docs/README.md", 1), ("docs/guides/testing.md", 11)])
+@pytest.mark.parametrize(("page", "tests"), [("docs/README.md", 1), ("docs/guides/testing.md", 12)])
 def test_the_examples_pass(page: str, tests: int, tmp_path: Path) -> None:
     blocks = re.findall(r"^```python\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
     output = run_pytest(tmp_path, "\n".join(block for block in blocks if "def test_" in block))
@@ -86,6 +86,25 @@ def test_no_rewriting():
     assert "@pytest_ar" not in vars(raftkv.protocol.status)
 """
     assert "\n2 passed" in run_pytest(tmp_path, code)
+
+
+def test_a_client_that_was_created_at_import_uses_the_fixture_of_each_test(tmp_path: Path) -> None:
+    code = """
+import pytest
+from raftkv.client import AsyncClient, Client, codecs
+
+client, asynchronous, explicit = Client(timeout=60), AsyncClient(timeout=60), Client("127.0.0.1:1")
+visits = client.namespace("visits/", codec=codecs.INTEGER)
+
+@pytest.mark.parametrize("run", [1, 2])
+async def test_application(raftkv, run):
+    assert (client.endpoints, explicit.endpoints) == ((raftkv.endpoints,), ("127.0.0.1:1",))
+    with visits.lock("lock"):
+        assert visits.update("home", lambda count: count + 1, default=0) == 1
+    assert (await asynchronous.get("visits/home")).value == raftkv.client().get("visits/home").value == b"1"
+"""
+    output = run_pytest(tmp_path, code)
+    assert "\n2 passed" in output, output
 
 
 def test_a_failure_is_reported_with_faults_and_logs(tmp_path: Path) -> None:
