@@ -17,7 +17,7 @@ from raftctl.printers import Printer
 from raftctl.progress import waiting
 from raftctl.ranges import Range, fetch
 from raftctl.session import MESSAGE_FORMATS, session
-from raftkv.client import Client
+from raftkv.client._sync.connections import Connections
 from raftkv.client.rpcs import COMPACT, DELETE_RANGE, PUT, RANGE_STREAM, range_rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.prefix import prefix_end
@@ -120,8 +120,8 @@ def put(*words: str, file: BinaryIO | None, lease: str, **switches: Any) -> None
         return
     request = put_request(sys.stdin.buffer.read, *words, lease=lease, **switches)
     printer = session().printer()
-    with session().client() as client:
-        printer.keys(client.call(PUT, request))
+    with session().connections() as connections:
+        printer.keys(connections.call(PUT, request))
 
 
 def range_request(
@@ -230,14 +230,14 @@ def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None
     request = range_request(*words, **flags)
     printer = range_printer(request, value_only=print_value_only)
     with contextlib.ExitStack() as stack:
-        with session().client() as client:
-            chunks = partial(_chunks, client) if stream else None
-            found = stack.enter_context(fetch(partial(client.call, range_rpc(request)), request, chunks))
+        with session().connections() as connections:
+            chunks = partial(_chunks, connections) if stream else None
+            found = stack.enter_context(fetch(partial(connections.call, range_rpc(request)), request, chunks))
         print_range(printer, request, found)
 
 
-def _chunks(client: Client, request: rpc_pb2.RangeRequest) -> Iterator[rpc_pb2.RangeResponse]:
-    for chunk in client.call_stream(RANGE_STREAM, request, timeout=client.timeout):
+def _chunks(connections: Connections, request: rpc_pb2.RangeRequest) -> Iterator[rpc_pb2.RangeResponse]:
+    for chunk in connections.call_stream(RANGE_STREAM, request, connections.settings.timeout):
         yield chunk.range_response
 
 
@@ -286,8 +286,8 @@ def delete(key: str, range_end: str | None = None, *, range: bool, **flags: bool
         warning = f"all keys from {key} up to {range_end} will be deleted in {DELETE_DELAY_SECONDS} s"
         print(f"Warning: {warning}: press Ctrl-C to cancel, or use --range to avoid this delay", file=sys.stderr)
         time.sleep(DELETE_DELAY_SECONDS)
-    with session().client() as client:
-        printer.keys(client.call(DELETE_RANGE, request))
+    with session().connections() as connections:
+        printer.keys(connections.call(DELETE_RANGE, request))
 
 
 def delete_request(

@@ -9,7 +9,6 @@ import traceback
 from typing import NamedTuple
 
 import click
-from click.shell_completion import get_completion_class
 
 from raftctl.failure import BAD_ARGUMENTS, INTERRUPTED, Failure
 from raftctl.flags import GLOBAL_OPTIONS, CommandGroup, program_name
@@ -159,6 +158,8 @@ def completion(*, shell: str) -> None:
       raftctl completion zsh > "${fpath[1]}/_raftctl"
       raftctl completion fish > ~/.config/fish/completions/raftctl.fish
     """
+    from click.shell_completion import get_completion_class
+
     found = get_completion_class(shell)
     assert found is not None
     print(found(raftctl, {}, "raftctl", "_RAFTCTL_COMPLETE").source())

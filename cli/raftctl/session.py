@@ -4,10 +4,11 @@ The client, the printers and DNS are imported on first use. Importing them here 
 completion several times slower.
 """
 
+import contextlib
 import os
 import shlex
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property, partial
 from getpass import GetPassWarning, getpass
 from pathlib import Path
@@ -23,6 +24,7 @@ from raftkv.protocol.duration import parse_duration
 if TYPE_CHECKING:
     from raftctl.printers import Printer
     from raftkv.client import AsyncClient, Client, ClientTls
+    from raftkv.client._sync.connections import Connections
 
 C = TypeVar("C")
 
@@ -136,7 +138,12 @@ class Session:
 
     @cached_property
     def endpoints(self) -> list[str]:
-        """The endpoints as the user wrote them, or those in the SRV records of --discovery-srv."""
+        """The endpoints as the user wrote them, or those in the SRV records of --discovery-srv.
+
+        Raises:
+            Failure: one contains credentials.
+        """
+        written = self._written_endpoints()
         if self["discovery-srv"]:
             from raftctl.discovery import discover
 
@@ -146,7 +153,19 @@ class Session:
                 secure=not self["insecure-discovery"],
                 seconds=self["dial-timeout"] if self["dial-timeout"] > 0 else self["command-timeout"],
             )
-        return [one.strip() for one in self["endpoints"].split(",") if one.strip()]
+        return written
+
+    def _written_endpoints(self) -> list[str]:
+        """Return --endpoints, which is safe to print once this has checked it."""
+        from raftkv.client._core.endpoints import have_credentials
+
+        text, source = self._find("endpoints")
+        written = [one.strip() for one in text.split(",") if one.strip()]
+        if have_credentials(written):
+            source = "DESTINATION" if self._prefix else source
+            remedy = f"remove them, and use --{self._prefix}user"
+            raise Failure(f"{source} contains credentials (USER:PASSWORD@): {remedy}", BAD_ARGUMENTS)
+        return written
 
     def client(self, endpoints: list[str] | None = None) -> "Client":
         """Create a client. It connects on first use.
@@ -157,6 +176,20 @@ class Session:
         from raftkv.client import Client
 
         return self._make(Client, endpoints)
+
+    @contextlib.contextmanager
+    def connections(self) -> "Iterator[Connections]":
+        """Open only the part of a client that sends raw calls. That spares a short command the import of the rest.
+
+        Raises:
+            Failure: the settings are invalid.
+        """
+        from raftkv.client._core.settings import configure
+        from raftkv.client._sync.connections import Connections
+
+        settings = self._make(partial(configure, follow_members=False), None)
+        with contextlib.closing(Connections(settings)) as connections:
+            yield connections
 
     def async_client(self, endpoints: list[str] | None = None) -> "AsyncClient":
         """Create a client for asyncio.
@@ -171,6 +204,7 @@ class Session:
     def _make(self, kind: Callable[..., C], endpoints: list[str] | None) -> C:
         # Refuse an unknown format, even if the command prints the same in all of them.
         self.printer(*FORMATS)
+        self._written_endpoints()
         if self["debug"]:
             for name in sorted(SETTINGS):
                 value, _ = self._find(name)
