@@ -1,9 +1,8 @@
 """The ASGI application: each HTTP request is one call.
 
 Every unary call is a `UnaryCall`. It needs no task if raftkv's server has received its whole request (`try_inline`);
-otherwise, the task of the request reads the message first. A streaming call has one more task, which reads the requests
-and cancels the handler when the client disconnects. That task is omitted if all requests have already arrived at
-raftkv's server, which cancels the handler itself.
+otherwise, the task of the request reads the message first. A streaming call may need one more task, which reads the
+requests and cancels the handler when the client disconnects (`Requests`).
 
 A unary handler is only cancelled after the client disconnects if the server cancels the request's task, as raftkv's
 does. Most handlers finish before that, and a proposal cannot be withdrawn.
@@ -29,7 +28,7 @@ from raftkv.transport.grpc.inflight import (
     with_body_deadline,
 )
 from raftkv.transport.grpc.method import Context, Kind, Method
-from raftkv.transport.grpc.requests import UNCOUNTED_BYTES, Requests
+from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.responses import (
     forward,
     send_error,
@@ -320,17 +319,7 @@ class App:
         deframer = Deframer(encoding, method.max_receive_bytes or self._max_receive_bytes)
         reservation = ByteReservation(self._load if method.limited else ServerLoad())
         requests = Requests(receive, deframer, cancel_scope, method.calls, direct, reservation)
-        reader = None
-        if (
-            direct is not None
-            and direct.request_ended
-            and direct.unread_bytes <= UNCOUNTED_BYTES
-            and not deframer.inflates
-        ):
-            # raftkv's server cancels this task when the client disconnects, so no reader is needed.
-            await requests.read_all_now()
-        else:
-            reader = asyncio.get_running_loop().create_task(requests.read())
+        requests.start()
         self._streams[cancel_scope] = None if direct is None else method
         try:
             if method.kind is Kind.CLIENT_STREAM:
@@ -342,10 +331,7 @@ class App:
                 await forward(method.handler(request, context), responses.send)
         finally:
             del self._streams[cancel_scope]
-            if reader is None:
-                requests.close()
-            else:
-                reader.cancel()
+            requests.close()
 
 
 def is_grpc(content_type: bytes) -> bool:

@@ -1,6 +1,6 @@
-"""The request messages of a streaming call, read ahead by a separate task unless all have arrived."""
+"""The request messages of a streaming call, read ahead by a separate task unless they are few and small."""
 
-from collections import deque
+import asyncio
 from collections.abc import Awaitable, Callable, MutableMapping
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, Protocol, Self
@@ -20,6 +20,10 @@ READ_AHEAD_MESSAGES = 1024
 UNCOUNTED_BYTES = 64 << 10
 """Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
 wasted work, because most are processed in the same event-loop iteration."""
+DIRECT_BYTES = 4 << 10
+"""Size of a chunk, or of the waiting messages, above which a stream needs a task."""
+DIRECT_MESSAGES = 64
+"""Number of waiting messages from which a stream needs a task."""
 
 
 class Incoming(Protocol):
@@ -37,8 +41,9 @@ class Incoming(Protocol):
 class Requests:
     """Iterates over the request messages of a stream.
 
-    `read` reads them in a task, which also notices when the client disconnects. `read_all_now` reads them without a
-    task if all have arrived.
+    `read` reads them in a task, which also notices when the client disconnects. On raftkv's own server, which cancels
+    the call itself, a stream needs that task only once a message is large or incomplete, or the handler falls behind.
+    Most watches and lease renewals never do.
 
     Flow control slows down a client that sends faster than the handler reads: nothing more is read while
     `READ_AHEAD_BYTES` or `READ_AHEAD_MESSAGES` wait. A single message may be larger.
@@ -52,7 +57,7 @@ class Requests:
     _direct: Stream | None = None
     _reservation: ByteReservation = field(default_factory=lambda: ByteReservation(ServerLoad()))
     """Counts the waiting messages as bytes in flight."""
-    _waiting: deque[bytes] = field(default_factory=deque)
+    _waiting: list[bytes] = field(default_factory=list)
     _waiting_bytes: int = 0
     _callback: Callable[[bytes], None] | None = None
     _ended: bool = False
@@ -61,22 +66,47 @@ class Requests:
     _error: Exception | None = None
     _arrived: Waiter = field(default_factory=Waiter)
     _taken: Waiter = field(default_factory=Waiter)
+    _reader: asyncio.Task[None] | None = None
 
-    async def read_all_now(self) -> None:
-        """Read a request stream that has arrived completely and is not compressed, without waiting.
-
-        Afterwards, nothing notices when the client disconnects. Call `close` in the end.
-        """
-        self._take_all((await self._receive()).get("body", b""), True)
+    def start(self) -> None:
+        """Begin to receive messages. Call `close` in the end."""
+        direct = self._direct
+        if direct is not None and not self._deframer.inflates and direct.unread_bytes <= UNCOUNTED_BYTES:
+            direct.on_body(self._take_small)
+        else:
+            self._start_reader(b"")
 
     def close(self) -> None:
-        """Stop counting the waiting messages as bytes in flight."""
+        """Stop receiving, and stop counting the waiting messages as bytes in flight."""
+        if self._reader is not None:
+            self._reader.cancel()
+            self._reader = None
+        if self._direct is not None:
+            self._direct.end_on_body()
         self._reservation.resize(0)
 
-    async def read(self) -> None:
-        """Read until the client disconnects, or until the task of the call cancels this."""
+    def _take_small(self, data: bytes, last: bool) -> None:
+        """Process a chunk of the body without a task, or leave it and all later ones to `read`."""
+        busy = len(self._waiting) >= DIRECT_MESSAGES or self._waiting_bytes > DIRECT_BYTES
+        if last or (not busy and len(data) <= DIRECT_BYTES):
+            self._take_all(data, last)
+            if self._deframer.waiting_bytes and self._error is None:
+                # The rest of the message needs a deadline.
+                self._update_reservation()
+                self._start_reader(b"")
+        else:
+            self._start_reader(data)
+
+    def _start_reader(self, first: bytes) -> None:
+        if self._direct is not None:
+            self._direct.end_on_body()
+        self._reader = asyncio.get_running_loop().create_task(self.read(first))
+
+    async def read(self, first: bytes = b"") -> None:
+        """Read until the client disconnects, or until `close` cancels this. `first` is a chunk that has arrived."""
+        event: MutableMapping[str, Any] = {"type": "http.request", "body": first, "more_body": True}
         try:
-            while (event := await self._next_event())["type"] != "http.disconnect":
+            while event["type"] != "http.disconnect":
                 for message in self._deframer.feed(event.get("body", b"")):
                     self._message_deadline = 0.0
                     self._take(message)
@@ -90,13 +120,14 @@ class Requests:
                     self._end()
                 elif self._callback is not None and self._direct is not None:
                     self._direct.on_body(self._take_all)
+                event = await self._next_event()
         except Exception as error:
             self._error = error
             self._arrived.wake()
         else:
             self._cancel(Disconnected())
         finally:
-            self.close()
+            self._reservation.resize(0)
 
     def _next_event(self) -> Awaitable[MutableMapping[str, Any]]:
         """Wait for the next ASGI event, with a deadline if a message has started."""
@@ -152,7 +183,7 @@ class Requests:
             if self._ended:
                 raise StopAsyncIteration
             await self._arrived.wait()
-        message = self._waiting.popleft()
+        message = self._waiting.pop(0)
         self._waiting_bytes -= len(message)
         if self._reservation.bytes:
             self._update_reservation()
@@ -164,7 +195,7 @@ class Requests:
 
         An exception of `callback` ends the iteration and is raised here.
         """
-        waiting, self._waiting = self._waiting, deque()
+        waiting, self._waiting = self._waiting, []
         self._waiting_bytes = 0
         for message in waiting:
             callback(message)

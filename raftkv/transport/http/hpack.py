@@ -3,7 +3,7 @@
 It is several times as fast as the hpack library, which provides the static table. The tests compare both.
 """
 
-from collections import deque
+from functools import lru_cache
 from typing import Final
 
 import hpack
@@ -26,6 +26,7 @@ _MAX_SIZE_UPDATES = 64
 read."""
 _MAX_NUMBER = 1 << 28
 _MAX_SHIFT = 28
+_CACHED_STRING_BYTES = 40
 
 
 class Decoder:
@@ -36,7 +37,7 @@ class Decoder:
     def __init__(self, max_list_bytes: int) -> None:
         """Limit the decoded headers of a block to `max_list_bytes`, counting `ENTRY_BYTES` extra for each header."""
         self._max_list_bytes = max_list_bytes
-        self._entries: deque[Header] = deque()
+        self._entries: list[Header] = []
         self._size = 0
         self._limit = DEFAULT_TABLE_BYTES
         self.version = 0
@@ -98,7 +99,7 @@ class Decoder:
     def _insert(self, header: Header) -> None:
         self.version += 1
         self._size += len(header[0]) + len(header[1]) + ENTRY_BYTES
-        self._entries.appendleft(header)
+        self._entries.insert(0, header)
         self._shrink()
 
     def _resize(self, size: int) -> None:
@@ -143,7 +144,15 @@ def _string(block: bytes, at: int) -> tuple[bytes, int]:
     data = block[at:end]
     if len(data) < size:
         raise _invalid("a string is truncated")
-    return (_decode_huffman(data) if huffman else data), end
+    if huffman:
+        data = _decode_short(data) if size <= _CACHED_STRING_BYTES else _decode_huffman(data)
+    return data, end
+
+
+@lru_cache(maxsize=1024)
+def _decode_short(data: bytes) -> bytes:
+    """Decode a string once for all connections: clients of one kind send the same names, paths and user agent."""
+    return _decode_huffman(data)
 
 
 def _decode_huffman(data: bytes) -> bytes:

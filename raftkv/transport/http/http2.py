@@ -29,7 +29,8 @@ class SendQueue:
         self.id = stream_id
         self.window_offset = 0
         """The stream's send window, relative to the connection's initial window."""
-        self.unsent: deque[memoryview] = deque()
+        self.unsent: list[memoryview] = []
+        """Not a deque, which needs 760 bytes even when it is empty, as it is in most streams."""
         self.unsent_bytes = 0
         self.counts_unsent = True
         """Whether `unsent_bytes` count as in flight. Those of a shared body are counted once for all streams."""
@@ -339,7 +340,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         data = stream.unsent[0]
         size = min(len(data), self._window, self._initial_window + stream.window_offset, max_bytes)
         if size == len(data):
-            stream.unsent.popleft()
+            del stream.unsent[0]
         else:
             stream.unsent[0] = data[size:]
         self._window -= size

@@ -122,7 +122,14 @@ class Stream(SendQueue):
         self._body_callback = callback
         if self._body or (self.request_ended and not self._body_delivered):
             callback(self._read_body(), self._body_delivered)
-        self._body_delivered = True
+        if self._body_callback is not None:
+            self._body_delivered = True
+
+    def end_on_body(self) -> None:
+        """Undo `on_body`, so that `receive` returns the rest of the body. The callback may call this."""
+        if self._body_callback is not None:
+            self._body_callback = None
+            self._body_delivered = self.request_ended
 
     @property
     def body(self) -> bytes:
