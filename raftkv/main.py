@@ -235,12 +235,12 @@ def _tune_interpreter() -> None:
 
     A full garbage collection stops the event loop for as long as it visits all objects: with a million of them, for
     longer than an election timeout. So objects that survive one full collection are exempt from later ones, like those
-    that exist at the start. The switch interval limits how long a thread that returns from fdatasync waits for the
-    interpreter lock.
+    that exist at the start, and a full collection runs after at most 400,000 new objects, the state of a few thousand
+    clients. The switch interval limits how long a thread that returns from fdatasync waits for the interpreter lock.
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(10_000, 10, 20)
+    gc.set_threshold(10_000, 10, 2)
     gc.callbacks.append(_set_aside)
     sys.setswitchinterval(0.0005)
     # Freeing a large block raises glibc's mmap and trim thresholds (mallopt(3)). Otherwise glibc would return the

@@ -379,7 +379,7 @@ def tuned() -> Iterator[None]:
     before = gc.get_threshold()
     gc.collect()
     gc.freeze()
-    gc.set_threshold(10_000, 10, 20)
+    gc.set_threshold(10_000, 10, 2)
     yield
     gc.set_threshold(*before)
 
