@@ -1,6 +1,5 @@
 """The queue of responses to one client, and the memory used by all queues and watchers."""
 
-from collections import deque
 from collections.abc import Callable
 
 QUEUE_BYTES = 256 << 10
@@ -86,7 +85,8 @@ class ResponseQueue:
         self._deep = deep
         self._memory = memory
         self._on_ready = on_ready
-        self._buffers: deque[bytes] = deque()
+        self._buffers: list[bytes] = []
+        """A list, because an empty deque takes more than 1 KiB once it has been used."""
         self._offset = 0
         """Bytes of the first buffer that were already taken."""
         self._shared = 0
@@ -143,20 +143,21 @@ class ResponseQueue:
             self.size = 0
             return data
         taken = []
-        size = 0
-        while size < max_bytes and buffers:
-            buffer = buffers[0]
+        size = done = 0
+        while size < max_bytes and done < len(buffers):
+            buffer = buffers[done]
             chunk = buffer[self._offset : self._offset + max_bytes]
             taken.append(chunk)
             size += len(chunk)
             self._offset += len(chunk)
             if self._offset < len(buffer):
                 break
-            buffers.popleft()
+            done += 1
             self._offset = 0
             if len(buffer) >= SHARED_BYTES:
                 self._shared -= 1
             memory.release(buffer)
+        del buffers[:done]
         self.size -= size
         return b"".join(taken)
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from itertools import count, pairwise
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -27,7 +28,7 @@ from raftkv.replica.requests.leases import MAX_EXPIRY_BATCH_KEYS
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.replica.state.membership import Membership
 from raftkv.server.api.watch import WatchService
-from raftkv.server.gateway import Gateway
+from raftkv.server.gateway import Gateway, json_events
 from raftkv.store.cooperative import Task
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
@@ -37,9 +38,10 @@ from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.transport.grpc import App, Method
 from raftkv.transport.grpc.framing import Deframer, frame
 from raftkv.transport.http import ServerLoad, frames
+from raftkv.transport.http.http1 import Http1
 from tests.support.replica.environment import make_environment
 from tests.support.store_steps import open_backend
-from tests.unit.transport.http.memory import POST, Client, run_iterations
+from tests.unit.transport.http.memory import POST, Client, Transport, run_iterations
 
 WATCH = "/etcdserverpb.Watch/Watch"
 HEADERS = [*POST[:2], (":path", WATCH), (":authority", "x"), ("content-type", "application/grpc")]
@@ -159,9 +161,9 @@ class Reader:
         """Last revision received by each watcher of all keys."""
         member.readers.append(self)
 
-    def watch(self, start: int, *, narrow: bool = False, prev_kv: bool = True) -> None:
+    def watch(self, start: int, *, narrow: bool = False, prev_kv: bool = True, progress_notify: bool = False) -> None:
         create = pb.WatchCreateRequest(key=b"k", range_end=b"k0001" if narrow else b"l", prev_kv=prev_kv)
-        create.start_revision, create.watch_id = start, next(self._ids)
+        create.start_revision, create.watch_id, create.progress_notify = start, next(self._ids), progress_notify
         if not narrow:
             self.revisions[create.watch_id] = start - 1
         request = frame(pb.WatchRequest(create_request=create).SerializeToString(), 1000)
@@ -327,6 +329,102 @@ def test_json_watchers_that_exceed_the_budget_do_not_starve_a_later_one(tmp_path
             assert all(reader.revision for reader in readers)
             for reader in readers:
                 reader.call.cancel()
+
+    asyncio.run(scenario())
+
+
+class JsonConnection:
+    """A watcher of all keys through the JSON gateway, on a connection of its own."""
+
+    def __init__(self, gateway: Gateway, http2: bool) -> None:
+        body = json.dumps({"create_request": {"key": "aw==", "range_end": "bA=="}}).encode()
+        self._client = Client(gateway) if http2 else None
+        self._received = b""
+        if self._client is not None:
+            self.transport = self._client.transport
+            headers = self._client.headers(1, [*POST[:2], (":path", "/v3/watch"), (":authority", "x")], end=False)
+            self._client.send(headers, frames.frame(frames.DATA, frames.END_STREAM, 1, body))
+        else:
+            self.transport = Transport()
+            self.transport.protocol = Http1(gateway, self.transport, lambda _: None, lambda _: None)
+            head = b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
+            self.transport.protocol.data_received(head + body)
+
+    def revisions(self) -> list[int]:
+        """Return the revisions of all events so far, and renew the flow-control window."""
+        if self._client is None:
+            self._received = bytes(self.transport.written)
+        elif data := b"".join(one.payload for one in self._client.received() if one.kind == frames.DATA):
+            self._received += data
+            self._client.send(*(frames.number_frame(frames.WINDOW_UPDATE, stream, len(data)) for stream in (0, 1)))
+        results = [json.loads(line)["result"] for line in self._received.split(b"\n")[:-1] if line.startswith(b"{")]
+        return [int(event["kv"]["mod_revision"]) for result in results for event in result.get("events", ())]
+
+
+@pytest.mark.parametrize("http2", [False, True])
+def test_json_watchers_share_a_conversion_and_need_no_task(
+    http2: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        async with running(tmp_path, Load(1, 1, 500)) as member:
+            gateway = Gateway(member.app, max_receive_bytes=1 << 20)
+            clients = [JsonConnection(gateway, http2) for _ in range(20)]
+            await run_iterations()
+            encode = Mock(wraps=json_events.encode_watch_response)
+            monkeypatch.setattr(json_events, "encode_watch_response", encode)
+            monkeypatch.delattr(json_events.WatchLines, "convert")
+            for _ in range(3):
+                await member.iterate()
+                await run_iterations()
+            assert [client.revisions() for client in clients] == [[2, 3, 4]] * 20
+            assert encode.call_count == 3
+            for client in clients:
+                client.transport.abort()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("http2", [False, True])
+def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(http2: bool, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with running(tmp_path, Load(1, 1, 20_000)) as member:
+            client = JsonConnection(Gateway(member.app, max_receive_bytes=1 << 20), http2)
+            await run_iterations()
+            client.transport.stuck = True
+            for _ in range(40):
+                await member.iterate()
+                await run_iterations(3)
+            assert len(client.transport.written) < 400_000
+            assert member.replica.api.hub.count().events == 40
+            client.transport.read()
+            for _ in range(25):
+                await member.iterate()
+                client.revisions()
+                await run_iterations(3)
+            for _ in range(20):
+                client.revisions()
+                await run_iterations(3)
+            assert client.revisions() == list(range(2, 67))
+            client.transport.abort()
+
+    asyncio.run(scenario())
+
+
+def test_only_streams_that_ask_for_progress_have_a_timer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Their timers also expire together, so that thousands of idle streams rarely wake the member."""
+
+    async def scenario() -> None:
+        async with running(tmp_path, Load(1, 1, 1)) as member:
+            loop = asyncio.get_running_loop()
+            call_at = Mock(wraps=loop.call_at)
+            monkeypatch.setattr(loop, "call_at", call_at)
+            for number in range(100):
+                Reader(member).watch(2, progress_notify=number % 2 == 0)
+            await run_iterations()
+            times = [call.args[0] for call in call_at.call_args_list if call.args[0] >= 1e6]
+            assert len(times) == 50
+            assert len(set(times)) <= 6
+            assert max(times) <= 1.1e6
 
     asyncio.run(scenario())
 

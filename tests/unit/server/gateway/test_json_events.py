@@ -1,10 +1,13 @@
 """The fast conversion of watch responses equals the general one."""
 
+import asyncio
+import tracemalloc
+
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.server.gateway.json_events import encode_watch_response
+from raftkv.server.gateway.json_events import CACHE_BYTES, WatchLines, encode_watch_response
 from raftkv.server.gateway.json_messages import encode
 
 numbers = st.integers(-(1 << 63), (1 << 63) - 1) | st.just(0)
@@ -30,3 +33,18 @@ responses = st.builds(
 def test_both_conversions_agree(response: rpc_pb2.WatchResponse) -> None:
     expected = encode(response)
     assert encode_watch_response(response) == expected
+
+
+def test_the_remembered_lines_are_bounded() -> None:
+    async def memory_after_many_responses() -> int:
+        lines = WatchLines()
+        event = kv_pb2.Event(kv=kv_pb2.KeyValue(value=bytes(100_000)))
+        for number in range(100):
+            await lines.convert(rpc_pb2.WatchResponse(watch_id=number, events=[event]).SerializeToString())
+        return tracemalloc.get_traced_memory()[0]
+
+    tracemalloc.start()
+    try:
+        assert asyncio.run(memory_after_many_responses()) < 1.25 * CACHE_BYTES
+    finally:
+        tracemalloc.stop()

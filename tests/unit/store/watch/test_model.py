@@ -6,7 +6,6 @@ Queues and batches are tiny, so that watchers often become unsynced and synced a
 import gc
 import shutil
 import tempfile
-from collections import deque
 from pathlib import Path
 
 import pytest
@@ -33,7 +32,7 @@ keys = st.sampled_from(KEYS)
 
 def held(stream: watch_hub.WatchStream) -> list[bytes]:
     """Return the buffers in a stream's queue, found through the garbage collector."""
-    queues = [thing for thing in gc.get_referents(stream.queue) if isinstance(thing, deque)]
+    queues = [thing for thing in gc.get_referents(stream.queue) if isinstance(thing, list)]
     return [chunk for chunk in gc.get_referents(*queues) if isinstance(chunk, bytes)]
 
 
