@@ -5,7 +5,6 @@ responses only delays itself: its queue is bounded, and further requests wait un
 """
 
 import asyncio
-import math
 from collections.abc import AsyncIterator
 
 from raftkv import errors
@@ -15,15 +14,13 @@ from raftkv.protocol.status import GO_NAMES, Code
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import authenticate
 from raftkv.server.api.messages import decode
+from raftkv.server.api.watch_progress import ProgressTimers
 from raftkv.server.api.watch_sender import Outlet, WatchSender
 from raftkv.store.watch import watched_interval
 from raftkv.transport.grpc import Context, FramedMessages, Incoming
 
-PROGRESS_SLOTS = 50
-"""Number of moments per interval at which progress notifications are sent, so that streams share a wakeup."""
 MEMORY_WAIT_SECONDS = 1.0
 """Time for which a new watcher waits for memory. It also spaces out the attempts of a client that resumes at once."""
-_GOLDEN_RATIO = 0.618034
 
 
 class WatchService:
@@ -32,23 +29,17 @@ class WatchService:
     def __init__(self, replica: ReplicaApi, *, progress_seconds: float) -> None:
         """`progress_seconds` is the interval of progress notifications."""
         self._replica = replica
-        self._progress_seconds = progress_seconds
-        self._jitter = 0.0
+        self._progress = ProgressTimers(progress_seconds)
         self._sender = WatchSender()
 
     async def watch(self, requests: Incoming, context: Context) -> AsyncIterator[FramedMessages]:
         """Create and cancel watchers as requested, and send their events."""
-        stream = _Stream(self._replica, requests, context, self._sender, self._progress_seconds, self._next_jitter())
+        stream = _Stream(self._replica, requests, context, self._sender, self._progress)
         try:
             while (responses := await stream.responses()) is not None:
                 yield responses
         finally:
             stream.close()
-
-    def _next_jitter(self) -> float:
-        """Return a fraction of up to 8% by which a stream's interval is longer, so that notifications spread out."""
-        self._jitter = (self._jitter + _GOLDEN_RATIO) % 1
-        return 0.08 * self._jitter
 
 
 class _Stream:
@@ -60,23 +51,18 @@ class _Stream:
         requests: AsyncIterator[bytes],
         context: Context,
         sender: WatchSender,
-        progress_seconds: float,
-        jitter: float,
+        progress: ProgressTimers,
     ) -> None:
         self._sender = sender
-        self._loop = asyncio.get_running_loop()
         self._replica = replica
         self._context = context
         self._user = ""
         """The user that created the latest watcher."""
         replica.state.auth.subscribe(self._recheck)
-        self._progress_seconds = progress_seconds
-        self._jitter = jitter
-        self._timer: asyncio.TimerHandle | None = None
-        """The timer of progress notifications, from the first watcher on that asks for them."""
+        self._progress = progress
         self._outlet = Outlet(replica.hub, sender, context)
         self._watches = self._outlet.watches
-        self._reader: asyncio.Task[None] | None = self._loop.create_task(self._read(requests))
+        self._reader: asyncio.Task[None] | None = asyncio.get_running_loop().create_task(self._read(requests))
         self._reader.add_done_callback(self._reader_done)
 
     def _reader_done(self, _: object) -> None:
@@ -110,8 +96,7 @@ class _Stream:
 
     def close(self) -> None:
         """Cancel the watchers and stop reading requests."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._progress.remove(self._watches)
         if self._reader is not None:
             self._reader.cancel()
             # Break the reference cycle with the exception of the task, so that both are freed immediately.
@@ -130,8 +115,8 @@ class _Stream:
                 if refusal is None:
                     await self._wait_for_memory(request)
                     code = self._watches.create(request.create_request)
-                    if request.create_request.progress_notify and self._timer is None:
-                        self._start_timer()
+                    if request.create_request.progress_notify:
+                        self._progress.add(self._watches)
                 else:
                     code = refusal.code
                     self._watches.reject(_go_text(refusal))
@@ -197,15 +182,6 @@ class _Stream:
                 auth.recheck_read(self._user, watcher.span)
             except errors.EtcdError as error:
                 self._watches.cancel(watcher.id, _go_text(error))
-
-    def _start_timer(self) -> None:
-        now, slot = self._loop.time(), self._progress_seconds / PROGRESS_SLOTS
-        due = math.ceil((now + self._progress_seconds * (1 + self._jitter)) / slot) * slot
-        self._timer = self._loop.call_at(due, self._notify_progress)
-
-    def _notify_progress(self) -> None:
-        self._start_timer()
-        self._watches.periodic_progress()
 
 
 def _go_text(error: errors.EtcdError) -> str:

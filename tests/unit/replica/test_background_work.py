@@ -161,9 +161,9 @@ class Reader:
         """Last revision received by each watcher of all keys."""
         member.readers.append(self)
 
-    def watch(self, start: int, *, narrow: bool = False, prev_kv: bool = True, progress_notify: bool = False) -> None:
+    def watch(self, start: int, *, narrow: bool = False, prev_kv: bool = True) -> None:
         create = pb.WatchCreateRequest(key=b"k", range_end=b"k0001" if narrow else b"l", prev_kv=prev_kv)
-        create.start_revision, create.watch_id, create.progress_notify = start, next(self._ids), progress_notify
+        create.start_revision, create.watch_id = start, next(self._ids)
         if not narrow:
             self.revisions[create.watch_id] = start - 1
         request = frame(pb.WatchRequest(create_request=create).SerializeToString(), 1000)
@@ -406,25 +406,6 @@ def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(http2:
                 await run_iterations(3)
             assert client.revisions() == list(range(2, 67))
             client.transport.abort()
-
-    asyncio.run(scenario())
-
-
-def test_only_streams_that_ask_for_progress_have_a_timer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Their timers also expire together, so that thousands of idle streams rarely wake the member."""
-
-    async def scenario() -> None:
-        async with running(tmp_path, Load(1, 1, 1)) as member:
-            loop = asyncio.get_running_loop()
-            call_at = Mock(wraps=loop.call_at)
-            monkeypatch.setattr(loop, "call_at", call_at)
-            for number in range(100):
-                Reader(member).watch(2, progress_notify=number % 2 == 0)
-            await run_iterations()
-            times = [call.args[0] for call in call_at.call_args_list if call.args[0] >= 1e6]
-            assert len(times) == 50
-            assert len(set(times)) <= 6
-            assert max(times) <= 1.1e6
 
     asyncio.run(scenario())
 
