@@ -35,8 +35,8 @@ def end_without_leader(replica: ReplicaApi, context: Context) -> None:
         context.cancel_scope.join(replica.leadership.calls)
 
 
-_AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
-"""Its handler waits for a leader."""
+AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
+"""The path of a login, whose handler waits for a leader."""
 _LEARNER_METHODS = ("/etcdserverpb.Maintenance/Status", "/etcdserverpb.Maintenance/Snapshot")
 
 
@@ -76,7 +76,7 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Ca
             raise unavailable(reason)
         if status.learner:
             check_learner_support(path, request)
-        if not status.leader and requires_leader(context) and path != _AUTHENTICATE:
+        if not status.leader and requires_leader(context) and path != AUTHENTICATE:
             raise errors.NoLeader
         if auth.enabled and restricted:
             return call_authorized(replica, rule, handler, request, context)

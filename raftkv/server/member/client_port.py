@@ -7,7 +7,7 @@ from functools import partial
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
 from raftkv.server.api.audit_log import AuditLog
-from raftkv.server.api.call_checks import unavailable
+from raftkv.server.api.call_checks import AUTHENTICATE, unavailable
 from raftkv.server.api.drain import served_when_joining, served_without_replica
 from raftkv.server.api.rate_limits import URGENT
 from raftkv.server.api.services import client_methods
@@ -125,7 +125,10 @@ class ClientPort:
     def _new_load(self) -> ServerLoad:
         config = self._config
         return ServerLoad(
-            config.max_inflight_bytes, config.max_connections or connections_allowed(), config.max_streams
+            config.max_inflight_bytes,
+            config.max_connections or connections_allowed(),
+            config.max_streams,
+            paced_paths=frozenset({AUTHENTICATE}),
         )
 
     def _render_metrics(self) -> bytes:

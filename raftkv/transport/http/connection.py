@@ -393,10 +393,10 @@ class Connection(Drainable):
         """Start the new requests, unless all are streams and many other connections are opening streams as well.
 
         After a member has failed, thousands of clients open their watches again at once. Unary calls, and messages on
-        open streams such as lease renewals, overtake them.
+        open streams such as lease renewals, overtake them. Calls of `ServerLoad.paced_paths` count as streams.
         """
-        new = self.new_requests
-        if len(new) > MAX_PACED_REQUESTS or any(stream.request_ended for stream in new):
+        new, paced = self.new_requests, self.load.paced_paths
+        if len(new) > MAX_PACED_REQUESTS or any(one.request_ended and one.scope["path"] not in paced for one in new):
             self.start_requests()
         elif not self._paced:
             self._paced = True

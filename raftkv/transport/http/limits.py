@@ -127,6 +127,8 @@ class ServerLoad:
     max_bytes: int = UNLIMITED
     max_connections: int = UNLIMITED
     max_streams: int = UNLIMITED
+    paced_paths: frozenset[str] = frozenset()
+    """Unary methods that arrive in storms, and whose calls therefore wait for `stream_pacer` like new streams."""
     bytes: int = 0
     connections: int = 0
     streams: int = 0

@@ -54,6 +54,20 @@ def test_complete_requests_overtake_waiting_streams() -> None:
     run(scenario)
 
 
+def test_complete_requests_wait_for_the_pacer_if_their_path_is_paced() -> None:
+    async def scenario() -> None:
+        app, load = App(), ServerLoad(paced_paths=frozenset({"/"}))
+        for _ in range(CLIENTS):
+            client = Client(app, load=load)
+            client.send(client.headers(1, GET))
+        await run_iterations(1)
+        assert len(app.requests) < CLIENTS
+        while len(app.requests) < CLIENTS:
+            await run_iterations(1)
+
+    run(scenario)
+
+
 def test_a_failing_job_does_not_strand_the_others() -> None:
     async def scenario() -> None:
         pacer, done, errors = Pacer(), asyncio.Event(), []
