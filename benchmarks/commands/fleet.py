@@ -36,9 +36,12 @@ SWEEP: dict[str, Any] = {
     "agents": (100, 300, 1000, 3000, 10_000),
     "steps": ("rest", "fanout"),
     "rate": 1,
-    "rest_seconds": 10.0,
+    "rest_seconds": 11.0,
 }
-"""The defaults of a sweep. At a higher rate, the largest fleet would saturate two cores."""
+"""The defaults of a sweep.
+
+At a higher rate, the largest fleet would saturate two cores. Each agent renews once at rest.
+"""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -53,7 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--ttl", type=count, help="TTL of the leases in seconds (30; 60 with passwords)")
     add("--rate", type=count, help="updates a second during fanout (10)")
     add("--seconds", type=float, help="duration of fanout (10)")
-    add("--rest-seconds", type=float, help="duration of rest (20)")
+    add("--rest-seconds", type=float, help="duration of rest; more than a third of the TTL (20)")
     add("--flags", type=shlex.split, default=[], help="further flags of the members, such as --flags='--bcrypt-cost 8'")
     add("--sweep", type=Path, metavar="SVG", help="plot 100 to 10,000 agents with TLS, at one update a second")
     add("--profile", type=Path, metavar="DIRECTORY", help="keep a `perf record` of the members for each step")

@@ -39,7 +39,7 @@ ROWS: tuple[tuple[str, str, dict[Measure, float]], ...] = (
     ("tls", "longest pause of another client's writes meanwhile", {PAUSE: 0.25}),
     ("tls", "CPU time for an agent to join", {JOIN: 0.7}),
     ("tls", "CPU time at rest, per renewal, with a TTL of {0.ttl} s", {RENEWAL: 0.5}),
-    ("tls", "CPU time per event, at {0.rate} updates a second", {EVENT: 0.5}),
+    ("tls", "CPU time per event, at {0.rate} updates/s", {EVENT: 0.5}),
     ("tls", "p99 of the delay of those events", {DELAY: 0.25}),
     ("tls", "anonymous memory after the join", {MEMORY: 0.5}),
     ("json", "JSON gateway, {0.agents:,} agents: CPU time per event; per list", {EVENT: 0.5, LIST: 0.33}),
