@@ -7,7 +7,6 @@ from typing import Any
 from google.protobuf.message import Message
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.protocol.overload import OVERLOAD_PREFIX
 from raftkv.protocol.status import Code, StatusError
 
 _MARK_TAG = b"\xc1\x3e"
@@ -16,7 +15,9 @@ defines this field, so protobuf preserves it as an unknown field, and it reaches
 MARK_BYTES = 10
 
 UNKNOWN_CODES = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.UNKNOWN, Code.ABORTED})
-"""Errors after which an operation may have taken effect, or may still do so. `Overloaded` is the exception."""
+"""Errors after which an operation may have taken effect, or may still do so."""
+_REFUSED_AT_LIMIT = "raftkv: too many "
+"""Beginning of the messages that promise that a request had no effect, although their code is UNAVAILABLE."""
 
 
 def marked(request: Message, number: int) -> bytes:
@@ -62,7 +63,7 @@ class ClientOperation:
     def refused(self) -> bool:
         """Whether the operation failed without any effect."""
         error = self.error
-        return error is not None and (error.code not in UNKNOWN_CODES or error.message.startswith(OVERLOAD_PREFIX))
+        return error is not None and (error.code not in UNKNOWN_CODES or error.message.startswith(_REFUSED_AT_LIMIT))
 
 
 @dataclass(slots=True)
