@@ -16,35 +16,23 @@ from raftkv.server.api.messages import decode
 from raftkv.store.cooperative import OPERATION_COST, Task, batches
 from raftkv.store.lease import MAX_TTL_SECONDS
 from raftkv.store.mvcc import validate
-from raftkv.transport.grpc import Context, Incoming
+from raftkv.transport.grpc import Context, FramedMessages, Incoming
+from raftkv.transport.grpc.framing import frame
+from raftkv.transport.grpc.requests import Requests
 
 _KEEP_ALIVE_ID: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "ID")
 _KEEP_ALIVE_TTL: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "TTL")
 _LEASES_LEASES: Final = field_tag(rpc_pb2.LeaseLeasesResponse, "leases")
 _STATUS_ID: Final = field_tag(rpc_pb2.LeaseStatus, "ID")
 
+Renewal = tuple[bytes, "asyncio.Future[int]"]
+"""A response without its last field, and a future for the TTL that belongs there."""
+
 MAX_RENEWALS_PER_BATCH = 1024
 """Maximum number of renewals on one stream that wait for the leader at the same time.
 
 Further requests are read afterwards.
 """
-
-
-class _Periods:
-    """Measures how often a stream renews its lease."""
-
-    __slots__ = ("_lease_id", "_renewed_at")
-
-    def __init__(self) -> None:
-        self._lease_id = 0
-        self._renewed_at = 0.0
-
-    def measure(self, lease_id: int) -> float:
-        """Note a renewal. Return the seconds since the stream's previous one; 0 unless that was of the same lease."""
-        now = asyncio.get_running_loop().time()
-        seconds = now - self._renewed_at if lease_id == self._lease_id else 0.0
-        self._lease_id, self._renewed_at = lease_id, now
-        return seconds
 
 
 class LeaseService:
@@ -78,14 +66,16 @@ class LeaseService:
 
         After NoLeader, Timeout or Stopped, it is not known whether a lease was renewed.
         """
-        renewals: deque[tuple[bytes, asyncio.Future[int]]] = deque()
+        renewals: deque[Renewal] = deque()
         failure: StatusError | None = None
         ended = False
-        periods = _Periods()
+        stream = _KeepAliveStream(self._replica, context)
+        if isinstance(requests, Requests):
+            requests.offer(stream.try_inline)
         try:
             while not ended:
                 try:
-                    renewals.append(await self._renew(await anext(requests), context, periods))
+                    renewals.append(await stream.renew(await anext(requests)))
                     if requests.available() and len(renewals) < MAX_RENEWALS_PER_BATCH:
                         continue
                 except StopAsyncIteration:
@@ -93,6 +83,7 @@ class LeaseService:
                 except StatusError as error:
                     # Respond to the earlier requests first.
                     failure, ended = error, True
+                await stream.wait_for_inline()
                 while renewals:
                     start, future = renewals[0]
                     ttl = await future
@@ -103,23 +94,9 @@ class LeaseService:
         finally:
             # Break the reference cycle between the exception and this frame, so that both are freed immediately.
             failure = None
+            stream.close()
             for _, future in renewals:
                 future.cancel()
-
-    async def _renew(self, request: bytes, context: Context, periods: _Periods) -> tuple[bytes, "asyncio.Future[int]"]:
-        """Start a renewal. Return the response without its last field, and a future for the TTL that belongs there."""
-        wanted = decode(rpc_pb2.LeaseKeepAliveRequest, request)
-        lease_id = wanted.ID
-        if self._auth.enabled:
-            try:
-                self._replica.state.authorizer.check_renewal(await authenticate(self._replica, context), lease_id)
-            except errors.EtcdError as error:
-                context.report_request(wanted, error.code)
-                raise
-        context.report_request(wanted, Code.OK)
-        # The header is encoded before the renewal, at a revision at which the lease existed.
-        start = self._replica.status.header() + int_field(_KEEP_ALIVE_ID, lease_id)
-        return start, self._leases.renew(lease_id, periods.measure(lease_id))
 
     async def lease_time_to_live(self, request: bytes, context: Context) -> list[bytes]:
         """Return the remaining time of a lease and, on request, its keys. The caller must be allowed to read them."""
@@ -158,3 +135,73 @@ class LeaseService:
             chunks.append(b"".join(statuses))
             yield 2 * len(some)
         return chunks
+
+
+class _KeepAliveStream:
+    """Starts the renewals of one call, and answers a lone renewal without waking the call's tasks."""
+
+    __slots__ = ("_closed", "_context", "_inline", "_lease_id", "_renewed_at", "_replica")
+
+    def __init__(self, replica: ReplicaApi, context: Context) -> None:
+        self._replica = replica
+        self._context = context
+        self._closed = False
+        self._lease_id = 0
+        self._renewed_at = 0.0
+        """Loop time (seconds) of the previous renewal, which was of `_lease_id`."""
+        self._inline: asyncio.Future[int] | None = None
+        """The renewal that `try_inline` has started and not answered yet."""
+
+    async def renew(self, request: bytes) -> Renewal:
+        """Authorize a renewal and start it."""
+        wanted, replica = decode(rpc_pb2.LeaseKeepAliveRequest, request), self._replica
+        if replica.state.auth.enabled:
+            try:
+                replica.state.authorizer.check_renewal(await authenticate(replica, self._context), wanted.ID)
+            except errors.EtcdError as error:
+                self._context.report_request(wanted, error.code)
+                raise
+        return self._start(wanted)
+
+    def _start(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> Renewal:
+        self._context.report_request(wanted, Code.OK)
+        lease_id, now = wanted.ID, asyncio.get_running_loop().time()
+        period_seconds = now - self._renewed_at if lease_id == self._lease_id else 0.0
+        self._lease_id, self._renewed_at = lease_id, now
+        # The header is encoded before the renewal, at a revision at which the lease existed.
+        start = self._replica.status.header() + int_field(_KEEP_ALIVE_ID, lease_id)
+        return start, self._replica.leases.renew(lease_id, period_seconds)
+
+    def try_inline(self, request: bytes) -> bool:
+        """Start a renewal whose response is pushed. Return False if it may have to wait for a token or the client."""
+        push = self._context.push
+        if push is None or push.congested or self._inline is not None or self._replica.state.auth.enabled:
+            return False
+        try:
+            start, self._inline = self._start(decode(rpc_pb2.LeaseKeepAliveRequest, request))
+        except Exception as error:
+            self._fail(error)
+        else:
+            self._inline.add_done_callback(partial(self._respond, start))
+        return True
+
+    def _respond(self, start: bytes, renewal: "asyncio.Future[int]") -> None:
+        self._inline = None
+        if isinstance(error := renewal.exception(), Exception):
+            self._fail(error)
+        elif self._context.push is not None and not self._closed:
+            response = start + int_field(_KEEP_ALIVE_TTL, renewal.result())
+            self._context.push(FramedMessages(frame(response, len(response))))
+
+    def _fail(self, error: Exception) -> None:
+        assert self._context.cancel_scope is not None
+        self._context.cancel_scope(error)
+
+    async def wait_for_inline(self) -> None:
+        """Wait until the renewal that `try_inline` has started is answered, because responses keep their order."""
+        if self._inline is not None:
+            await asyncio.wait([self._inline])
+
+    def close(self) -> None:
+        """Make sure that nothing is pushed after the end of the call."""
+        self._closed = True

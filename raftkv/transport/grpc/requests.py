@@ -60,6 +60,9 @@ class Requests:
     _waiting: list[bytes] = field(default_factory=list)
     _waiting_bytes: int = 0
     _callback: Callable[[bytes], None] | None = None
+    _try_take: Callable[[bytes], bool] | None = None
+    _idle: bool = False
+    """Whether the handler waits for the next message."""
     _ended: bool = False
     _message_deadline: float = 0.0
     """Loop time by which the current message must be complete; 0: none has started."""
@@ -158,6 +161,8 @@ class Requests:
         if self._callback is not None:
             self._callback(message)
             return
+        if self._idle and not self._waiting and self._try_take is not None and self._try_take(message):
+            return
         self._waiting.append(message)
         self._waiting_bytes += len(message)
         self._arrived.wake()
@@ -182,13 +187,24 @@ class Requests:
                 self._raise_error()
             if self._ended:
                 raise StopAsyncIteration
-            await self._arrived.wait()
+            self._idle = True
+            try:
+                await self._arrived.wait()
+            finally:
+                self._idle = False
         message = self._waiting.pop(0)
         self._waiting_bytes -= len(message)
         if self._reservation.bytes:
             self._update_reservation()
         self._taken.wake()
         return message
+
+    def offer(self, try_take: Callable[[bytes], bool]) -> None:
+        """Offer each message that the handler is already waiting for to `try_take`, which saves waking its task.
+
+        The iteration returns all messages that were not taken, with the usual flow control.
+        """
+        self._try_take = try_take
 
     async def for_each(self, callback: Callable[[bytes], None]) -> None:
         """Call `callback` with every message in the event-loop iteration that receives it. Return after the last one.

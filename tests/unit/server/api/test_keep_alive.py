@@ -1,0 +1,57 @@
+"""Renewals that are answered without a task keep their order and their errors."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.status import Code
+from raftkv.server.api.lease import LeaseService
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.transport.grpc import App, Method
+from raftkv.transport.grpc.framing import Deframer, frame
+from raftkv.transport.http import frames
+from tests.support import virtual
+from tests.support.replica.alone import settle
+from tests.support.replica.idle import leading_replica
+from tests.unit.transport.http.memory import POST, Client
+
+CALL = [*POST[:2], (":path", "/s/M"), *POST[3:], ("content-type", "application/grpc")]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("count", [1, 3])
+def test_responses_keep_their_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int, fails: bool) -> None:
+    async def main() -> None:
+        replica, renewals = await leading_replica(tmp_path, Store(Backend())), list[asyncio.Future[int]]()
+
+        def renew(lease_id: int, period_seconds: float) -> asyncio.Future[int]:
+            renewals.append(asyncio.get_running_loop().create_future())
+            return renewals[-1]
+
+        monkeypatch.setattr(replica.api.leases, "renew", renew)
+        client = Client(App({"/s/M": Method.bidi(LeaseService(replica.api).lease_keep_alive)}))
+        client.send(client.headers(1, CALL, end=False))
+        await settle()
+        for lease_id in range(1, count + 1):
+            request = frame(pb.LeaseKeepAliveRequest(ID=lease_id).SerializeToString(), 100)
+            client.send(frames.frame(frames.DATA, frames.END_STREAM if lease_id == count else 0, 1, request))
+            assert len(renewals) == 1, "only the first renewal starts without a task"
+        await settle()
+        for renewal in reversed(renewals):
+            if fails and renewal is renewals[0]:
+                renewal.set_exception(errors.NoLeader())
+            else:
+                renewal.set_result(10)
+            await settle()
+        sent = [one for one in client.received() if one.stream]
+        messages = Deframer(b"", 100).feed(b"".join(one.payload for one in sent if one.kind == frames.DATA))
+        answered = [pb.LeaseKeepAliveResponse.FromString(message).ID for message in messages]
+        assert answered == ([] if fails else list(range(1, count + 1)))
+        status = dict(client.decoder.decode(sent[-1].payload))["grpc-status"]
+        assert int(status) == (Code.UNAVAILABLE if fails else Code.OK)
+
+    virtual.run(main())
