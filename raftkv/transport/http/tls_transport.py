@@ -20,6 +20,9 @@ SMALL_RECORD_BYTES: Final = 4 << 10
 SMALL_RECORDS_UNTIL_BYTES: Final = 128 << 10
 """Bytes that a connection sends in small records, as in Go. OpenSSL's output buffer never shrinks, so a client that
 reads one list and then only events would otherwise keep the memory of a full record."""
+SINGLE_RECORDS_UNTIL_BYTES: Final = 4 << 20
+"""Bytes that a connection encrypts one record at a time, for the same reason. Afterwards it encrypts each write with
+one call, which takes a fifth less time."""
 
 
 class TlsTransport(asyncio.Protocol):
@@ -36,7 +39,7 @@ class TlsTransport(asyncio.Protocol):
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._protocol: asyncio.Protocol | None = None
-        self._small_bytes_left = SMALL_RECORDS_UNTIL_BYTES
+        self._sent_bytes = 0
         self._closing = False
         self._lingering_close: LingeringClose | None = None
 
@@ -124,11 +127,10 @@ class TlsTransport(asyncio.Protocol):
         """Encrypt and send data. It is discarded if the connection is closing."""
         if self._closing:
             return
-        size, step = len(data), RECORD_BYTES
-        if self._small_bytes_left > 0:
-            self._small_bytes_left -= size
-            step = SMALL_RECORD_BYTES
-        if size <= step:
+        size, sent = len(data), self._sent_bytes
+        self._sent_bytes = sent + size
+        step = SMALL_RECORD_BYTES if sent < SMALL_RECORDS_UNTIL_BYTES else RECORD_BYTES
+        if size <= step or sent >= SINGLE_RECORDS_UNTIL_BYTES:
             self._tls.write(data)
             self._socket.write(self._outgoing.read())
             return

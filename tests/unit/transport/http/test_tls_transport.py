@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.transport.http import Tls
-from raftkv.transport.http.tls_transport import SMALL_RECORD_BYTES, SMALL_RECORDS_UNTIL_BYTES, TlsTransport
+from raftkv.transport.http.tls_transport import SINGLE_RECORDS_UNTIL_BYTES, SMALL_RECORD_BYTES, TlsTransport
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.memory import Transport, run, run_iterations
 
@@ -64,8 +64,8 @@ def test_records_may_be_split_anywhere(tmp_path: Path, version: ssl.TLSVersion) 
 
 @VERSIONS
 def test_only_the_first_records_are_small(tmp_path: Path, version: ssl.TLSVersion) -> None:
-    session, data = Session(tmp_path, version), random.Random(1).randbytes(SMALL_RECORDS_UNTIL_BYTES + 1)
-    for largest in (SMALL_RECORD_BYTES, 16_384):
+    session, data = Session(tmp_path, version), random.Random(1).randbytes(SINGLE_RECORDS_UNTIL_BYTES // 2 + 1)
+    for largest in (SMALL_RECORD_BYTES, 16_384, 16_384):
         session.server.write(data)
         session.deliver()
         records = []
