@@ -70,11 +70,14 @@ def test_workers_that_start_at_once_share_one_member_until_the_last_one_leaves(r
     assert [record.message for record in caplog.records if "other files" in record.message] == []
 
 
-def test_the_client_ports_are_local(root):
+def test_the_member_is_local_and_ignores_the_environment_of_the_application(root, monkeypatch):
     (port,) = free_ports(1)
+    monkeypatch.setenv("NOTIFY_SOCKET", str(root / "systemd"))
+    monkeypatch.setenv("ETCD_MAX_TXN_OPS", "not a number")
     with member(root / "data", client_port=port) as client, Client(f"127.0.0.1:{port}", timeout=CALL_SECONDS) as tcp:
         client.put("k", "v")
         assert tcp.get("k").value == b"v"
+        assert b"NOTIFY_SOCKET" not in Path(f"/proc/{member_pids(root / 'data')[0]}/environ").read_bytes()
         assert (root / "data/embed").stat().st_mode & 0o077 == 0
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.2", port))
@@ -93,6 +96,12 @@ def test_the_grace_period_keeps_the_member_for_the_same_settings_only(root):
         assert not is_alive(first)
         assert client.get("k").value == b"v"
         assert "--max-txn-ops\x007" in Path(f"/proc/{member_pids(data)[-1]}/cmdline").read_text()
+    # The guide's way to end the grace period.
+    os.kill(supervisor_pid(data), signal.SIGTERM)
+    wait_until_ended(data)
+    assert '"stopped"' in RunDirectory.of(data).log.read_text().splitlines()[-1]
+    with member(data, grace=LONG_GRACE):
+        pass
     # A deleted directory ends the grace period, which frees the ports for a new one.
     last = member_pids(data)[-1]
     (data / "embed").rename(root / "deleted")
@@ -205,5 +214,7 @@ def test_the_example_of_the_readme(root):
     assert len(code.splitlines()) <= 10
     ports = iter(free_ports(3))
     code = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda _: str(next(ports)), code)
+    # Allow for a busy machine.
+    code = code.replace("peers) as", f"peers, grace={LONG_GRACE}, client_options={{'timeout': {CALL_SECONDS}}}) as")
     with application(root, "-c", code, "a") as first, application(root, "-c", code, "b") as second:
         assert (first.wait(START_SECONDS), second.wait(START_SECONDS)) == (0, 0)

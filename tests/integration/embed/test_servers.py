@@ -13,6 +13,7 @@ import pytest
 
 from raftkv.client import Client, codecs
 from raftkv.supervision.run_directory import RunDirectory
+from raftkv.system.processes import is_stopped
 from raftkv.testing import until
 from tests.integration.embed.observing import (
     application,
@@ -30,7 +31,17 @@ def children(pid):
     return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
-@pytest.mark.parametrize(("worker", "patched"), [("sync", False), ("gevent", True), ("gevent", False)])
+def freeze_outside_the_gate(process, data):
+    with contextlib.closing(RunDirectory.of(data)) as directory, directory.gate() as held:
+        if held:
+            process.send_signal(signal.SIGSTOP)
+            until(lambda: is_stopped(process.pid), "all threads have stopped")
+        return held
+
+
+@pytest.mark.parametrize(
+    ("worker", "patched"), [("sync", False), ("gevent", True), pytest.param("gevent", False, marks=pytest.mark.soak)]
+)
 def test_the_workers_of_gunicorn_keep_a_preloaded_member(root, worker, patched):
     data, (port,) = root / "data", free_ports(1)
     patch = "from gevent import monkey; monkey.patch_all()" if patched else ""
@@ -47,12 +58,12 @@ def test_the_workers_of_gunicorn_keep_a_preloaded_member(root, worker, patched):
         assert len(first) == 1
 
         # The master started the supervisor. While it is frozen, only a worker can replace that.
-        master.send_signal(signal.SIGSTOP)
+        until(lambda: freeze_outside_the_gate(master, data), "the master is frozen")
         os.kill(supervisor_pid(data), signal.SIGKILL)
         until(lambda: not is_alive(first[0]), "the member has ended")
         assert count() == 2
 
-        # The master alone keeps the member for longer than the grace period, for the workers that it starts next.
+        # The member outlives the worker that started it.
         master.send_signal(signal.SIGCONT)
         for pid in workers:
             os.kill(pid, signal.SIGKILL)
