@@ -26,8 +26,8 @@ logger = logging.getLogger(__name__)
 
 MAX_WAITING = 32_768
 """Maximum number of waiting calls that carry a password."""
-RESERVED_PER_HOST = 16
-"""Number of waiting calls that a host may have once half of `MAX_WAITING` is in use. One host cannot take all of it."""
+RESERVED_PER_CLIENT = 16
+"""Number of waiting calls after which a host may fill only half of `MAX_WAITING`, and a connection only a quarter."""
 MAX_PROPOSED_LOGINS = 64
 """Maximum number of logins on their way through the log, and therefore ahead of another client's write."""
 SIGNATURES_PER_ITERATION = 8
@@ -64,7 +64,8 @@ class Authenticator:
             SIGNATURES_PER_ITERATION if isinstance(tokens, JwtTokens) else MAX_PROPOSED_LOGINS
         )
         self._waiting = 0
-        self._waiting_by_host: Counter[str] = Counter()
+        self._waiting_by_client: Counter[str | Origin] = Counter()
+        """Number of waiting calls of each host, and of each connection."""
 
     # Callers
 
@@ -115,7 +116,7 @@ class Authenticator:
             NoPasswordUser: the user can only authenticate with a certificate.
             Overloaded: too many logins are waiting.
         """
-        with self._admitted(origin.host):
+        with self._admitted(origin):
             await self._linearizable()
             while True:
                 hashed = self._password_hash(name)
@@ -158,21 +159,26 @@ class Authenticator:
             Overloaded: too many logins are waiting.
             StatusError: the password is too long.
         """
-        with self._admitted(origin.host):
+        with self._admitted(origin):
             return await self._passwords.hash(password, origin)
 
     @contextmanager
-    def _admitted(self, host: str) -> Iterator[None]:
+    def _admitted(self, origin: Origin) -> Iterator[None]:
         """Count a call as waiting, or raise `Overloaded`."""
-        by_host = self._waiting_by_host
-        if self._waiting >= (MAX_WAITING if by_host[host] < RESERVED_PER_HOST else MAX_WAITING // 2):
+        by_client, clients = self._waiting_by_client, (origin.host, origin)
+        limit = MAX_WAITING
+        for client in clients:
+            if by_client[client] >= RESERVED_PER_CLIENT:
+                limit //= 2
+        if self._waiting >= limit:
             raise Overloaded("logins are waiting")
         self._waiting += 1
-        by_host[host] += 1
+        by_client.update(clients)
         try:
             yield
         finally:
             self._waiting -= 1
-            by_host[host] -= 1
-            if not by_host[host]:
-                del by_host[host]
+            for client in clients:
+                by_client[client] -= 1
+                if not by_client[client]:
+                    del by_client[client]

@@ -45,11 +45,15 @@ class _Job:
 
 
 class PasswordChecker:
-    """Checks and hashes passwords. Client hosts take turns, then the users of a host, then the connections of a user.
+    """Checks and hashes passwords. Client hosts take turns, and so do the users and the connections of a host.
+
+    Each job waits in two queues, which are served alternately. One groups a host's jobs by user first, and the other by
+    connection first. With only one of them, a client could gain turns by inventing user names or opening connections.
 
     Invariants:
     1. Jobs wait only while all threads are busy.
     2. `_missed` holds only users that are in `_valid`.
+    3. Both queues hold the same jobs.
     """
 
     def __init__(self, threads: Blocking, thread_count: int, bcrypt_cost: int) -> None:
@@ -63,7 +67,10 @@ class PasswordChecker:
         """The digest of each user's last successful check, oldest first."""
         self._missed: set[str] = set()
         """The users for which a login has missed the cache since bcrypt last ran for them."""
-        self._waiting: FairQueue[_Job] = FairQueue()
+        self._by_user: FairQueue[_Job] = FairQueue()
+        self._by_connection: FairQueue[_Job] = FairQueue()
+        self._waiting = self._by_user
+        """The queue that is served next."""
         self._running: set[bytes] = set()
         """The digests of the jobs in the threads."""
         self._equal: dict[bytes, dict[_Job, None]] = {}
@@ -108,14 +115,15 @@ class PasswordChecker:
     async def _run(self, work: Callable[[], T], origin: Origin, user: str | None, digest: bytes) -> T:
         result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         job = _Job(work, result, user, digest)
-        self._waiting.add(job, (origin.host, user, origin.port))
+        self._by_user.add(job, (origin.host, user, origin.port))
+        self._by_connection.add(job, (origin.host, origin.port, user))
         equal = self._equal.setdefault(digest, {})
         equal[job] = None
         try:
             self._dispatch()
             return await result
         finally:
-            self._waiting.discard(job)
+            self._dequeue(job)
             del equal[job]
             if not equal:
                 del self._equal[digest]
@@ -130,8 +138,13 @@ class PasswordChecker:
                 job.result.set_result(True)
             else:
                 self._waiting.end_turn()
+                self._waiting = self._by_connection if self._waiting is self._by_user else self._by_user
                 self._start(job)
-            self._waiting.discard(job)
+            self._dequeue(job)
+
+    def _dequeue(self, job: _Job) -> None:
+        self._by_user.discard(job)
+        self._by_connection.discard(job)
 
     def _start(self, job: _Job) -> None:
         results: list[Any] = []

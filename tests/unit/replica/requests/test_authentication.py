@@ -179,6 +179,15 @@ async def test_wrong_passwords_do_not_starve_other_logins(flood: Callable[[int],
 
 
 @in_virtual_time
+async def test_a_connection_gains_no_turns_by_inventing_users() -> None:
+    world = World(simple())
+    for n in range(100):
+        world.log_in(f"user {n}", "wrong", "host", "other port")
+    assert await world.outcomes([world.log_in("ann", "right", "host", "port")]) == [True]
+    assert world.bcrypts == 4, "the one that had started, one turn in each queue, and the valid login"
+
+
+@in_virtual_time
 async def test_a_remembered_password_needs_no_turn() -> None:
     world = World(simple())
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
@@ -233,14 +242,23 @@ async def test_few_tokens_are_signed_in_one_iteration() -> None:
 @in_virtual_time
 async def test_waiting_logins_are_limited_and_one_host_cannot_take_all_places(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_WAITING", 6)
-    monkeypatch.setattr(module, "RESERVED_PER_HOST", 2)
+    monkeypatch.setattr(module, "RESERVED_PER_CLIENT", 2)
     world = World(simple())
     for _ in range(2):
-        logins = [world.log_in("ann", "wrong", host) for host in "aaaabbbcc"]
+        logins = [world.log_in("ann", "wrong", host, str(port)) for port, host in enumerate("aaaabbbcc")]
         await settle()
         assert [login.done() for login in logins] == [False, False, False, True, False, False, True, False, True]
         assert all(isinstance(login.exception(), Overloaded) for login in logins if login.done())
         assert not any(await world.outcomes([login for login in logins if not login.done()]))
+
+
+@in_virtual_time
+async def test_one_connection_cannot_take_all_places_of_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_WAITING", 100)
+    world = World(simple())
+    wrong = [world.log_in("ann", f"wrong {n}", "proxy", "1") for n in range(100)]
+    assert await world.outcomes([world.log_in("ann", "right", "proxy", "2")]) == [True]
+    assert sum(not login.cancel() and isinstance(login.exception(), Overloaded) for login in wrong) == 75
 
 
 def test_a_login_fails_if_users_changed_before_it_is_applied() -> None:
