@@ -1,6 +1,7 @@
 """The interceptor that enforces `--rate-limit`."""
 
-from collections.abc import AsyncIterator, Callable, Iterable
+import asyncio
+from collections.abc import AsyncIterator, Iterable
 from functools import partial
 from typing import Any, Self
 
@@ -14,6 +15,11 @@ from raftkv.transport.grpc.rate_limits import EVERY, Rate, RateExceeded, RateLim
 
 EXCLUDED_FROM_TOTAL = ("LeaseKeepAlive", "LeaseRevoke")
 """Methods that do not count towards a limit on all methods, because delaying them would cost clients their leases."""
+
+TEMPORARY_REFUSAL = ("Authenticate", "Watch")
+"""Methods that are refused with UNAVAILABLE, because etcd's Go client gives up its watches after RESOURCE_EXHAUSTED."""
+WATCH_WAIT_SECONDS = 1.0
+"""Pause of a Watch request over the limit. It is long, so that thousands of waiting streams cost little."""
 
 URGENT = (
     "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -53,32 +59,40 @@ def with_rate_limit(replica: ReplicaApi, path: str, method: Method, rates: RateL
     handler = method.handler
 
     def single(request: bytes, context: Context) -> Any:
-        count(rates, name, context)
+        try:
+            _count(rates, name, context)
+        except RateExceeded as error:
+            raise _refusal(error, name, context) from None
         return handler(request, context)
 
     def bidi(requests: Incoming, context: Context) -> AsyncIterator[bytes | FramedMessages]:
-        counted = _CountedRequests(requests, lambda: count(rates, name, context))
+        counted = _CountedRequests(requests, rates, name, context)
         return respond_after(partial(_authenticate, replica, context), partial(handler, counted, context))
 
     return method.intercept(unary=single, server_stream=single, bidi=bidi)
 
 
-def count(rates: RateLimiter, method: str, context: Context) -> None:
+def _count(rates: RateLimiter, method: str, context: Context) -> None:
     """Count a call towards the limits of its caller.
 
     Raises:
-        StatusError: RESOURCE_EXHAUSTED if the call exceeds a limit.
+        RateExceeded: the call exceeds a limit.
     """
+    rates.acquire(*_user_and_name(context), method)
+
+
+def _user_and_name(context: Context) -> tuple[str, str]:
     user = caller(context).user or context.certificate_user
     # Callers without a user name are distinguished by their IP addresses.
-    name = user or context.peer.rpartition(":")[0]
-    try:
-        rates.acquire(user, name, method)
-    except RateExceeded as error:
-        rate = error.rate
-        what = "calls" if rate.method == EVERY else f"calls of {rate.method}"
-        text = f"raftkv: rate limit exceeded: {what} of {name} are limited to {rate.per_second:g} a second"
-        raise StatusError(Code.RESOURCE_EXHAUSTED, f"{text}; try again in {error.seconds:.3f}s") from None
+    return user, user or context.peer.rpartition(":")[0]
+
+
+def _refusal(error: RateExceeded, method: str, context: Context) -> StatusError:
+    rate, (_, name) = error.rate, _user_and_name(context)
+    what = "calls" if rate.method == EVERY else f"calls of {rate.method}"
+    text = f"raftkv: rate limit exceeded: {what} of {name} are limited to {rate.per_second:g} a second"
+    code = Code.UNAVAILABLE if method in TEMPORARY_REFUSAL else Code.RESOURCE_EXHAUSTED
+    return StatusError(code, f"{text}; try again in {error.seconds:.3f}s")
 
 
 async def _authenticate(replica: ReplicaApi, context: Context) -> None:
@@ -94,11 +108,17 @@ async def _authenticate(replica: ReplicaApi, context: Context) -> None:
 
 
 class _CountedRequests:
-    """The requests of a stream, with a callback for each."""
+    """The requests of a stream, each of which counts as a call.
 
-    def __init__(self, requests: Incoming, on_request: Callable[[], None]) -> None:
+    A Watch request waits unless the rate is below one per second. If its stream ended instead, the client would create
+    all its watchers again, and would never finish if it has more of them than a burst allows.
+    """
+
+    def __init__(self, requests: Incoming, rates: RateLimiter, method: str, context: Context) -> None:
         self._requests = requests
-        self._on_request = on_request
+        self._rates = rates
+        self._method = method
+        self._context = context
 
     def available(self) -> bool:
         return self._requests.available()
@@ -108,5 +128,12 @@ class _CountedRequests:
 
     async def __anext__(self) -> bytes:
         request = await anext(self._requests)
-        self._on_request()
-        return request
+        while True:
+            try:
+                _count(self._rates, self._method, self._context)
+            except RateExceeded as error:
+                if self._method != "Watch" or error.rate.per_second < 1:
+                    raise _refusal(error, self._method, self._context) from None
+            else:
+                return request
+            await asyncio.sleep(WATCH_WAIT_SECONDS)

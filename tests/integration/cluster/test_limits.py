@@ -98,7 +98,7 @@ def test_each_request_of_a_stream_counts_towards_the_rate_limit(member: Process)
     token = token_of(member.endpoint, "ann")
     assert call(member.endpoint, "/etcdserverpb.Watch/Watch", token, create)[0] is grpc.StatusCode.OK
     code, text = call(member.endpoint, "/etcdserverpb.Watch/Watch", token, create)
-    assert (code, "calls of Watch of ann" in text) == (grpc.StatusCode.RESOURCE_EXHAUSTED, True)
+    assert (code, "calls of Watch of ann" in text) == (grpc.StatusCode.UNAVAILABLE, True)
 
 
 def test_failed_logins_are_limited(tmp_path: Path) -> None:
@@ -112,10 +112,10 @@ def test_failed_logins_are_limited(tmp_path: Path) -> None:
         for _ in range(8):
             guess = pb.AuthenticateRequest(name="ann", password="s3cret").SerializeToString()
             codes.append(call(member.endpoint, "/etcdserverpb.Auth/Authenticate", "", guess)[0])
-        wrong, late = grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.RESOURCE_EXHAUSTED
+        wrong, late = grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNAVAILABLE
         assert codes == [wrong] * 6 + [late] * 2
         with Client(member.endpoint, user="ann", password=PASSWORD) as ann, pytest.raises(ClientError):
-            ann.get("/ann/a")
+            ann.get("/ann/a", timeout=2)
 
 
 @pytest.mark.parametrize(

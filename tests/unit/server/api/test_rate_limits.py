@@ -14,6 +14,7 @@ from raftkv.server.api.rate_limits import with_rate_limit
 from raftkv.store.auth import Caller
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.grpc.rate_limits import RateLimiter, parse_rate
+from tests.support.replica.alone import in_virtual_time
 
 PUT = "/etcdserverpb.KV/Put"
 
@@ -107,6 +108,23 @@ def test_each_request_of_a_stream_counts_for_its_user_or_address(known: bool) ->
             await anext(answers)
 
     asyncio.run(scenario())
+
+
+@in_virtual_time
+async def test_a_stream_can_create_more_watchers_than_a_burst_allows() -> None:
+    async def each(requests: AsyncIterator[bytes], context: Context) -> AsyncIterator[bytes]:
+        async for request in requests:
+            yield request
+
+    async def requests() -> AsyncIterator[bytes]:
+        for _ in range(5):
+            yield b"x"
+
+    clock = asyncio.get_running_loop().time
+    replica = SimpleNamespace(state=SimpleNamespace(auth=SimpleNamespace(enabled=False)))
+    rates, start = RateLimiter([parse_rate("*=3:2")], clock), clock()
+    method = with_rate_limit(cast(ReplicaApi, replica), "/etcdserverpb.Watch/Watch", Method.bidi(each), rates)
+    assert [round(clock() - start) async for _ in method.handler(requests(), context("h"))] == [0, 0, 1, 1, 2]
 
 
 def test_client_streams_cannot_be_limited() -> None:
