@@ -27,6 +27,8 @@ MAX_SIMPLE_TOKENS = 500_000
 """Maximum number of simple tokens. Beyond it, the one that has been unused for longest expires early."""
 JWT_CACHE_SIZE = 16_384
 """Number of JSON web tokens whose signatures are remembered after they were made, and likewise after a check."""
+MAX_CACHED_JWT_CHARACTERS = 2048
+"""Length above which a token is checked every time. Older versions of PyJWT accept any padding in a signature."""
 DEFAULT_JWT_TTL_SECONDS = 300.0
 METHODS = (
     *("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
@@ -157,7 +159,7 @@ class JwtTokens:
         import jwt
 
         try:
-            claims = self._decode(token)
+            claims = self._decode(token) if len(token) <= MAX_CACHED_JWT_CHARACTERS else self._decode_uncached(token)
         except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
             return None
         if not self._is_current(claims):

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
+from unittest import mock
 
 import jwt
 import pytest
@@ -62,6 +63,15 @@ def test_a_remembered_signature_does_not_outlive_its_token() -> None:
     clock.now = 300.0
     assert tokens.caller(token) is None
     assert tokens.caller(tokens.sign("a", 1)) == Caller("a", 1)
+
+
+@pytest.mark.parametrize(("user", "checks"), [("a", 1), ("a" * 2000, 2)], ids=["short", "long"])
+def test_only_short_tokens_are_remembered(user: str, checks: int) -> None:
+    tokens = JwtTokens(method="HS256", private=bytes(64), public=bytes(64), ttl_seconds=300, now=Clock())
+    token = tokens.sign(user, 1)
+    with mock.patch("jwt.decode", wraps=jwt.decode) as decode:
+        assert tokens.caller(token) == tokens.caller(token) == Caller(user, 1)
+    assert decode.call_count == checks
 
 
 def test_revoking_the_tokens_of_one_user_or_of_all() -> None:
