@@ -213,7 +213,7 @@ class Launcher:
         rejoiner = Rejoiner(config, call, lambda: self._peers.announced)
 
         def known_voters() -> Sequence[rpc_pb2.Member]:
-            return self._with_announced_urls([one for one in members or initial_members if not one.isLearner])
+            return [one for one in members or initial_members if not one.isLearner]
 
         async def current_voters() -> Sequence[rpc_pb2.Member]:
             nonlocal members
@@ -222,7 +222,9 @@ class Launcher:
             if own := next((one for one in listed if self.identity.member_id == one.ID), None):
                 join.check_never_started(config, own)
                 members = listed
-            return known_voters()
+                # The leader's URLs are current. Any other may be that of a copy, left at a member's former address.
+                return known_voters()
+            return self._with_announced_urls(known_voters())
 
         await rejoin_check.check_rejoin(config, self.identity, known_voters(), call, also_check, current_voters)
 
