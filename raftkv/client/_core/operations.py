@@ -183,8 +183,12 @@ class GetRange(Operation[Never], Generic[V]):
         """Describe the read.
 
         Args:
-            key, end, prefix: the range; or only `key`, if that is a `BoundKey`.
-            limit, sort_by, descending: as for `Client.range`.
+            key: the first key of the range, or a `BoundKey` for the whole range.
+            end: the end of the range, which is excluded.
+            prefix: selects all keys that begin with it, instead of `key` and `end`.
+            limit: the maximum number of keys, applied after sorting; 0: no limit.
+            sort_by: the field to sort by.
+            descending: reverse the order.
         """
         self.key, self.end, self.prefix = key, end, prefix
         self.limit, self.sort_by, self.descending = limit, sort_by, descending
@@ -223,7 +227,8 @@ class Put(Operation[W_co]):
         """Describe the write.
 
         Args:
-            key, value: what to write.
+            key: the key to write.
+            value: the new value.
             lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
             keep_lease: leave the key's lease as it is.
         """
