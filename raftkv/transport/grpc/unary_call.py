@@ -25,6 +25,8 @@ _TRAILERS: Final = header_block(OK)
 
 DIRECT_SHARED_BYTES: Final = 1 << 20
 """Size up to which a shared response is queued at once. A larger one gets a task, which pauses between chunks."""
+TASK_BYTES: Final = 8 << 10
+"""Estimated memory of such a task and its stream. It counts as in flight, which limits their number."""
 
 Outcome = FramedResponse | StatusError
 """The framed response of a call, or its error."""
@@ -187,6 +189,8 @@ class UnaryCall(CancelScope):
             self._stream.respond_shared(_HEADERS, response, _TRAILERS)
             self._end(Code.OK, None)
             return
+        if self._stream is not None and not self._stream.closed:
+            self._stream.share(response.body, TASK_BYTES)
         self._end(Code.OK, response)
         # As for other large responses, the task that sends it takes over in the next iteration.
         self._load.hold(response.body)

@@ -300,13 +300,24 @@ class Stream(SendQueue):
         self._connection.response_sent(self)
         return True
 
+    def share(self, body: SharedBody, overhead_bytes: int = 0) -> None:
+        """Count a shared body as in flight until the stream closes, in place of the data that the stream queues.
+
+        Call it on an open stream, before its response starts. `overhead_bytes` count for this stream alone.
+        """
+        load = self._connection.load
+        self.counts_unsent, self._shared = False, body
+        load.hold(body)
+        self.counted_bytes += overhead_bytes
+        load.bytes += overhead_bytes
+
     def respond_shared(self, headers: bytes, message: SharedMessage, trailers: bytes) -> None:
         """Send a complete response, with blocks as for `try_respond`. What must wait is queued without a copy."""
         if self.closed:
             return
         connection = self._connection
-        self.started, self.counts_unsent, self._shared = True, False, message.body
-        connection.load.hold(message.body)
+        self.share(message.body)
+        self.started = True
         connection.write_frames(header_frames(connection.header_prefix() + headers, self.id, 0))
         for chunk in message:
             self.write(chunk)

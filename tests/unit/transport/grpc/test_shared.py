@@ -11,6 +11,7 @@ from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.grpc.framing import frame
 from raftkv.transport.grpc.unary_call import DIRECT_SHARED_BYTES
 from raftkv.transport.http import ServerLoad, frames
+from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES
 from tests.unit.transport.http.memory import Client, run_iterations
 
 CALL = [
@@ -56,9 +57,10 @@ def test_each_client_receives_its_own_head_and_the_whole_body(size: int) -> None
     asyncio.run(scenario())
 
 
-def test_slow_clients_hold_one_body() -> None:
+@pytest.mark.parametrize("chunks", [10, 20], ids=["queued at once", "sent by a task"])
+def test_slow_clients_hold_one_body(chunks: int) -> None:
     async def scenario() -> None:
-        body, load = SharedBody([bytes(100_000)] * 10), ServerLoad(max_bytes=2_000_000)
+        body, load = SharedBody([bytes(100_000)] * chunks), ServerLoad(max_bytes=chunks * 200_000)
         tracemalloc.start()
         try:
             clients = waiting_clients(50, body, load)
@@ -66,7 +68,7 @@ def test_slow_clients_hold_one_body() -> None:
             assert tracemalloc.get_traced_memory()[1] < 3 * body.bytes
         finally:
             tracemalloc.stop()
-        assert body.bytes <= load.bytes < 1.5 * body.bytes
+        assert body.bytes + 50 * UNREAD_STREAM_BYTES <= load.bytes < 1.5 * body.bytes
         assert not load.refused_calls
         for client in clients:
             client.transport.abort()
