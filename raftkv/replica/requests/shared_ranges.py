@@ -14,7 +14,8 @@ from typing import Final
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
-from raftkv.protocol.chunked import ChunkedMessage
+from raftkv.protocol.chunked import CHUNK_BYTES, ChunkedMessage
+from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.protocol.status import StatusError
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
@@ -26,7 +27,10 @@ from raftkv.transport.grpc import Response
 MAX_RANGES = 256
 """Maximum number of ranges that are shared at a time."""
 MAX_KEPT_BYTES = 32 << 20
-"""Maximum size of the bodies that are kept for later calls. A larger one is shared only within its round."""
+"""Maximum size of the bodies that are kept for later calls. A larger one is shared only while calls wait for it."""
+MAX_BUSY_BYTES = 256 << 20
+"""Size of the bodies with waiting calls above which the calls for another large body are refused. A body does not count
+as in flight before its responses are sent."""
 MAX_REMEMBERED: Final = 1024
 """Maximum number of requests that are remembered in order to notice a repetition."""
 MAX_REQUEST_BYTES: Final = 1024
@@ -243,18 +247,18 @@ class SharedRanges:
                 self._take_result(shared, shared.reading)
             else:
                 shared.reading.add_done_callback(partial(self._read_ended, shared))
-                self._cancel_if_unwanted(shared, None)
+                self._cancel_if_unwanted(shared, shared.reading, None)
 
-    def _cancel_if_unwanted(self, shared: _Range, _: object) -> None:
+    def _cancel_if_unwanted(self, shared: _Range, reading: "asyncio.Future[SharedBody]", _: object) -> None:
         """End a read once all calls of its round are cancelled. Watching one of them at a time is enough."""
-        if shared.reading is None:
+        if reading.done():
             return
         while shared.admitted and shared.admitted[-1].future.done():
             shared.admitted.pop()
         if shared.admitted:
-            shared.admitted[-1].future.add_done_callback(partial(self._cancel_if_unwanted, shared))
+            shared.admitted[-1].future.add_done_callback(partial(self._cancel_if_unwanted, shared, reading))
         else:
-            shared.reading.cancel()
+            reading.cancel()
 
     def _is_current(self, shared: _Range) -> bool:
         """Return whether a new read would certainly return the same body."""
@@ -290,11 +294,17 @@ class SharedRanges:
             # After a snapshot, the scheduler has read the new store, which matches neither header nor permissions.
             shared.arrived = [call for call in [*shared.admitted, *shared.arrived] if not call.future.done()]
             shared.admitted.clear()
-        elif error is None:
+        elif error is None and self._has_room(reading.result()):
             shared.body = reading.result()
         else:
             while shared.admitted:
-                shared.admitted.popleft().fail(error)
+                shared.admitted.popleft().fail(error or Overloaded("bytes of responses wait to be sent"))
+
+    def _has_room(self, body: SharedBody) -> bool:
+        """Return whether a new body may wait beside those of the ready ranges. `MAX_RANGES` limits the small ones."""
+        if body.bytes <= CHUNK_BYTES:
+            return True
+        return sum([other.body.bytes for other in self._ready if other.body is not None]) <= MAX_BUSY_BYTES
 
     def _respond(self, shared: _Range) -> None:
         """Answer the next call of the round, if there is one."""

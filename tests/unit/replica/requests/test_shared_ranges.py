@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.shared import SharedMessage
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.requests import shared_ranges
@@ -199,3 +200,35 @@ async def test_calls_end_when_the_member_stops() -> None:
     calls = [world.call(), world.call()]
     world.shared.close()
     assert all(isinstance(call.exception(), errors.Stopped) for call in calls)
+
+
+@in_virtual_time
+async def test_bodies_that_wait_to_be_sent_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
+    monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
+    world = World(keys=2, value=bytes(100_000))
+    requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
+    calls = [world.call(request) for request in requests * 300]
+    outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert len({one.body for one in outcomes if isinstance(one, SharedMessage)}) == 2
+    assert sum(isinstance(one, Overloaded) for one in outcomes) == 3 * 300
+    assert decoded(await world.call(requests[-1])).count == 2
+
+
+@in_virtual_time
+async def test_rounds_in_a_row_leave_no_callbacks_behind() -> None:
+    class Counting(asyncio.Future[Any]):
+        callbacks = 0
+
+        def add_done_callback(self, *arguments: Any, **options: Any) -> None:
+            self.callbacks += 1
+            super().add_done_callback(*arguments, **options)
+
+    world, calls = World(keys=200), list[Counting]()
+    while world.shared.reads < 10:
+        world.put(b"k")
+        calls.append(Counting())
+        world.shared.serve(b"", ALL, RangeCall(calls[-1], lambda: None, lambda *_: None))
+        await asyncio.sleep(0)
+    assert max(call.callbacks for call in calls) == 1
+    await asyncio.gather(*calls)
