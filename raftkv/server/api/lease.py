@@ -69,9 +69,7 @@ class LeaseService:
         renewals: deque[Renewal] = deque()
         failure: StatusError | None = None
         ended = False
-        stream = _KeepAliveStream(self._replica, context)
-        if isinstance(requests, Requests):
-            requests.offer(stream.try_inline)
+        stream = _KeepAliveStream(self._replica, requests, context)
         try:
             while not ended:
                 try:
@@ -83,6 +81,7 @@ class LeaseService:
                 except StatusError as error:
                     # Respond to the earlier requests first.
                     failure, ended = error, True
+                # Responses keep the order of their requests.
                 await stream.wait_for_inline()
                 while renewals:
                     start, future = renewals[0]
@@ -140,17 +139,23 @@ class LeaseService:
 class _KeepAliveStream:
     """Starts the renewals of one call, and answers a lone renewal without waking the call's tasks."""
 
-    __slots__ = ("_closed", "_context", "_inline", "_lease_id", "_renewed_at", "_replica")
+    __slots__ = ("_context", "_error", "_inline", "_lease_id", "_renewed_at", "_replica", "_requests")
 
-    def __init__(self, replica: ReplicaApi, context: Context) -> None:
+    def __init__(self, replica: ReplicaApi, requests: Incoming, context: Context) -> None:
         self._replica = replica
         self._context = context
-        self._closed = False
+        self._requests: Requests | None = None
+        """The requests, for as long as `_try_inline` may answer them."""
+        self._error: Exception | None = None
+        """The error of such a request. The handler raises it, so that interceptors such as the audit log see it."""
         self._lease_id = 0
         self._renewed_at = 0.0
         """Loop time (seconds) of the previous renewal, which was of `_lease_id`."""
         self._inline: asyncio.Future[int] | None = None
-        """The renewal that `try_inline` has started and not answered yet."""
+        """The renewal that `_try_inline` has started and not answered yet."""
+        if isinstance(requests, Requests):
+            self._requests = requests
+            requests.offer(self._try_inline)
 
     async def renew(self, request: bytes) -> Renewal:
         """Authorize a renewal and start it."""
@@ -172,8 +177,11 @@ class _KeepAliveStream:
         start = self._replica.status.header() + int_field(_KEEP_ALIVE_ID, lease_id)
         return start, self._replica.leases.renew(lease_id, period_seconds)
 
-    def try_inline(self, request: bytes) -> bool:
+    def _try_inline(self, request: bytes) -> bool:
         """Start a renewal whose response is pushed. Return False if it may have to wait for a token or the client."""
+        if self._requests is None:
+            # The call is ending, so it must not renew any more.
+            return True
         push = self._context.push
         if push is None or push.congested or self._inline is not None or self._replica.state.auth.enabled:
             return False
@@ -189,19 +197,22 @@ class _KeepAliveStream:
         self._inline = None
         if isinstance(error := renewal.exception(), Exception):
             self._fail(error)
-        elif self._context.push is not None and not self._closed:
+        elif self._context.push is not None and self._requests is not None:
             response = start + int_field(_KEEP_ALIVE_TTL, renewal.result())
             self._context.push(FramedMessages(frame(response, len(response))))
 
     def _fail(self, error: Exception) -> None:
-        assert self._context.cancel_scope is not None
-        self._context.cancel_scope(error)
+        if self._requests is not None:
+            self._requests.stop()
+            self._requests, self._error = None, error
 
     async def wait_for_inline(self) -> None:
-        """Wait until the renewal that `try_inline` has started is answered, because responses keep their order."""
+        """Wait until the renewal that `_try_inline` has started is answered, and raise its error if it has one."""
         if self._inline is not None:
             await asyncio.wait([self._inline])
+        if self._error is not None:
+            raise self._error
 
     def close(self) -> None:
-        """Make sure that nothing is pushed after the end of the call."""
-        self._closed = True
+        """Make sure that nothing is pushed after the end of the call, and break the reference cycles."""
+        self._requests = self._error = None

@@ -172,8 +172,7 @@ class Requests:
 
     def _end(self) -> None:
         self._deframer.finish()
-        self._ended = True
-        self._arrived.wake()
+        self.stop()
 
     def available(self) -> bool:
         return bool(self._waiting)
@@ -205,6 +204,11 @@ class Requests:
         The iteration returns all messages that were not taken, with the usual flow control.
         """
         self._try_take = try_take
+
+    def stop(self) -> None:
+        """End the iteration after the messages that wait, although the client may send more."""
+        self._ended = True
+        self._arrived.wake()
 
     async def for_each(self, callback: Callable[[bytes], None]) -> None:
         """Call `callback` with every message in the event-loop iteration that receives it. Return after the last one.

@@ -1,17 +1,18 @@
 """Renewals that are answered without a task keep their order and their errors."""
 
 import asyncio
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.protocol.status import Code
+from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.lease import LeaseService
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.transport.grpc import App, Method
+from raftkv.transport.grpc import App, Context, Incoming, Method
 from raftkv.transport.grpc.framing import Deframer, frame
 from raftkv.transport.http import frames
 from tests.support import virtual
@@ -53,5 +54,38 @@ def test_responses_keep_their_order(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         assert answered == ([] if fails else list(range(1, count + 1)))
         status = dict(client.decoder.decode(sent[-1].payload))["grpc-status"]
         assert int(status) == (Code.UNAVAILABLE if fails else Code.OK)
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize("malformed", [False, True])
+def test_interceptors_see_the_error_and_nothing_is_renewed_after_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, malformed: bool
+) -> None:
+    async def main() -> None:
+        replica, renewed, seen = await leading_replica(tmp_path, Store(Backend())), [], []
+
+        def renew(lease_id: int, period_seconds: float) -> asyncio.Future[int]:
+            renewed.append(lease_id)
+            future = asyncio.get_running_loop().create_future()
+            future.set_exception(errors.NoLeader())
+            return future
+
+        async def intercepted(requests: Incoming, context: Context) -> AsyncIterator[bytes]:
+            try:
+                async for response in LeaseService(replica.api).lease_keep_alive(requests, context):
+                    yield response
+            except StatusError as error:
+                seen.append(error.code)
+                raise
+
+        monkeypatch.setattr(replica.api.leases, "renew", renew)
+        client = Client(App({"/s/M": Method.bidi(intercepted)}))
+        client.send(client.headers(1, CALL, end=False))
+        await settle()
+        request = frame(pb.LeaseKeepAliveRequest(ID=7).SerializeToString(), 100)
+        client.send(frames.frame(frames.DATA, 0, 1, frame(b"\xff", 100) + request if malformed else request))
+        await settle()
+        assert (seen, renewed) == (([Code.INTERNAL], []) if malformed else ([Code.UNAVAILABLE], [7]))
 
     virtual.run(main())
