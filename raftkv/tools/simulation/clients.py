@@ -6,6 +6,7 @@ another operation. Watchers, lease holders and lock users are clients too.
 
 import asyncio
 import random
+from collections import deque
 from collections.abc import Coroutine
 from typing import Any
 
@@ -97,6 +98,8 @@ class Clients:
             self.run(Renewer(self, 250 + number).run())
         for number in range(options.listers):
             self.run(Lister(self, 270 + number).run())
+        for number in range(options.agents):
+            self.run(Agent(self, 280 + number).run())
         if options.roles:
             self.run(RoleClient(self, 260).run())
         if MEMBER_CHANGES in options.faults:
@@ -455,6 +458,41 @@ class Renewer(_Client):
                 await asyncio.sleep(0.2 + 0.3 * self.rng.random())
                 self.member = member
                 gone = await self.renew(lease_id, timeout=0.6) == 0 and self.rng.random() < 0.2
+
+
+class Agent(_Client):
+    """Renews a lease on one stream, at about the same moments as all other agents."""
+
+    PERIOD_SECONDS = 1.25
+
+    async def run(self) -> None:
+        """Renew leases until `Clients.stop`."""
+        while not self.clients.stopping:
+            if lease_id := await self.grant(3):
+                await self._keep_alive(lease_id)
+            await asyncio.sleep(0.1)
+
+    async def _keep_alive(self, lease_id: int) -> None:
+        """Renew a lease until its stream ends or it has expired, without waiting for the responses."""
+        asked: deque[int] = deque()
+        ended = asyncio.Event()
+
+        def on_message(message: bytes) -> None:
+            if ttl := rpc_pb2.LeaseKeepAliveResponse.FromString(message).TTL:
+                self.clients.history.renewals.append((lease_id, asked.popleft(), ttl))
+            else:
+                ended.set()
+                stream.close()
+
+        stream = Exchange(self.caller, self.member, KEEP_ALIVE, on_message, lambda code, details: ended.set())
+        try:
+            while not ended.is_set() and not self.clients.stopping:
+                asked.append(self.now())
+                stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
+                phase = asyncio.get_running_loop().time() % self.PERIOD_SECONDS
+                await asyncio.sleep(self.PERIOD_SECONDS - phase + 0.001 + 0.1 * self.rng.random())
+        finally:
+            stream.close()
 
 
 class RoleClient(_Client):

@@ -74,6 +74,8 @@ class Options:
     lockers: int = 1
     renewers: int = 0
     """Number of clients that keep a lease alive at a single member."""
+    agents: int = 0
+    """Number of clients that renew leases periodically on open streams, so that members collect their renewals."""
     listers: int = 0
     """Number of clients that list the same few keys again and again, so that members share their responses."""
     roles: bool = False

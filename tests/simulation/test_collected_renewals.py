@@ -1,0 +1,38 @@
+"""Renewals that wait for each other keep the guarantees of leases while leaders are paused and replaced."""
+
+import pytest
+
+from raftkv.replica.requests.leases import LeaseManager
+from raftkv.tools.simulation.faults import KINDS
+from raftkv.tools.simulation.options import draw
+from raftkv.tools.simulation.run import run
+
+
+def violation(seed: int) -> str:
+    options = draw(seed, kinds=KINDS, faults=frozenset({"paused-leader"}), nodes=3, seconds=12.0, rate=2.0)
+    options.agents = 9
+    return run(options).violation
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_no_lease_expires_early(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    end_collecting, collected = LeaseManager._end_collecting, []
+
+    def counted(self: LeaseManager) -> None:
+        collected.extend(self._collected)
+        end_collecting(self)
+
+    monkeypatch.setattr(LeaseManager, "_end_collecting", counted)
+    assert violation(seed) == ""
+    assert len(collected) >= 5
+
+
+def test_collected_renewals_that_skip_the_leader_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    def answer(self: LeaseManager) -> None:
+        collected, self._collected = self._collected, []
+        for _, future in collected:
+            if not future.done():
+                future.set_result(3)
+
+    monkeypatch.setattr(LeaseManager, "_end_collecting", answer)
+    assert any(violation(seed).startswith("I16") for seed in range(1, 6))
