@@ -55,7 +55,7 @@ MIN_PERIOD_SECONDS = 1.0
 """Minimum time between two renewals of a lease for the second to count as periodic. A client that renews more often may
 be waiting for each response."""
 ARRIVAL_ITERATIONS = 6
-"""Number of event loop iterations that a renewal may need from its socket to the lessor, on a new stream."""
+"""Number of event loop iterations from a socket to the lessor, for a renewal on a new stream that is not paced."""
 
 
 class LeaseManager:

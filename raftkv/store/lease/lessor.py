@@ -185,7 +185,7 @@ class Lessor:
         return ranking
 
     def postpone_renewed(self) -> None:
-        """Reschedule the first entries of both heaps, as far as they are due only because of a later renewal."""
+        """Reschedule the first entries of both heaps if they are due, but their leases have been renewed since."""
         if not self.term:
             return
         now = self.now()
