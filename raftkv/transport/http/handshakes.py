@@ -31,6 +31,8 @@ MAX_INCOMPLETE = 8192
 """Maximum handshakes of a listener in all stages. It is lowered to a quarter of the limit on open files."""
 SILENT_SECONDS = 4.0
 """Time for which a client must have kept the server waiting before its handshake is dropped in favour of another."""
+MAX_WAITING_BYTES = 2 * RECORD_BYTES
+"""Maximum received data that waits for a step. No ClientHello is that large; later in the handshake, reading pauses."""
 _RECORD_HEADER_BYTES = 5
 _HANDSHAKE_RECORD = 22
 _CHECK_SECONDS = 0.1
@@ -98,8 +100,12 @@ class Handshakes:
 
     def await_client(self, handshake: "Handshake") -> None:
         """Note that it is the client's turn. If it already was, the time continues: single bytes gain nothing."""
-        since = self._silent.setdefault(handshake, asyncio.get_running_loop().time())
-        if handshake in self._slots:
+        now = asyncio.get_running_loop().time()
+        since = self._silent.setdefault(handshake, now)
+        if now - since > self._timeout_seconds():
+            # `_check` never finds a client that always has another byte waiting for the pacer.
+            handshake.abort()
+        elif handshake in self._slots:
             self._silent_in_slot.setdefault(handshake, since)
 
     def client_responded(self, handshake: "Handshake") -> None:
@@ -193,14 +199,17 @@ class Handshake(asyncio.Protocol):
             self._socket.abort()
 
     def data_received(self, data: bytes) -> None:
-        """Schedule the next step, and read nothing more until it has run."""
+        """Schedule the next step. Reading continues, so a step sees all that the client has sent by then."""
+        assert self._socket is not None
         self._received += data
-        if self._socket is None or self.scheduled or (self._tls is None and _is_partial_record(self._received)):
-            return
-        self.scheduled = True
-        self._handshakes.schedule(self)
-        if self.scheduled:
+        if len(self._received) > MAX_WAITING_BYTES:
+            if self._tls is None:
+                self.abort()
+                return
             self._socket.pause_reading()
+        if not self.scheduled and (self._tls is not None or not _is_partial_record(self._received)):
+            self.scheduled = True
+            self._handshakes.schedule(self)
 
     def step(self) -> float:
         """Process the received data, and return how many seconds that took."""
@@ -220,6 +229,7 @@ class Handshake(asyncio.Protocol):
         data, self._received = bytes(self._received), bytearray()
         try:
             self._tls = tls = self._tls or TlsTransport(socket, self._handshakes.tls.current_context())
+            flights = tls.flights
             complete = tls.handshake(data)
         except ssl.SSLError as error:
             self._handshakes.log_failure(error)
@@ -230,8 +240,10 @@ class Handshake(asyncio.Protocol):
             self._protocol = None
             self._handshakes.remove(self)
             tls.start(protocol)
-        else:
-            self._handshakes.await_client(self)
+            return
+        if tls.flights > flights:
+            self._handshakes.client_responded(self)
+        self._handshakes.await_client(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._handshakes.remove(self)

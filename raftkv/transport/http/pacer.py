@@ -33,6 +33,10 @@ class Pacer:
         """Return whether a job would run immediately."""
         return self._left > 0 and not self._jobs
 
+    def has_jobs(self) -> bool:
+        """Return whether any job waits for a later iteration."""
+        return bool(self._jobs)
+
     def run(self, job: Job) -> None:
         """Run a job now if there is room, and otherwise in a later iteration."""
         if self.has_room():

@@ -165,9 +165,10 @@ class HttpServer:
     def _accept(self) -> None:
         """Accept connections while the pacer has room. If more are waiting, the next iteration calls this again."""
         load, handshakes = self.load, self._handshakes
-        if not load.connection_pacer.has_room():
+        # The first connection needs no room, because a flood at another listener may use it up in every iteration.
+        if load.connection_pacer.has_jobs():
             return
-        # Make room only for the first connection, because it is not known whether another one is waiting.
+        # Drop a handshake only for the first connection, because it is not known whether another one is waiting.
         if handshakes and not handshakes.make_room(self._at_limit()):
             self._pause(_FULL_SECONDS)
             return

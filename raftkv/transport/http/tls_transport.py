@@ -1,7 +1,7 @@
 """The TLS layer of an accepted connection, between the socket's transport and HTTP.
 
-The event loops have their own, but it runs a handshake as soon as its data arrives, and keeps buffers of several
-hundred KiB for each connection. docs/explanations/transport.md has the measurements.
+It only moves bytes to and from an `ssl.SSLObject`, which does all of TLS. docs/decisions/0008 explains why the event
+loop's own layer is not used.
 """
 
 import asyncio
@@ -39,6 +39,8 @@ class TlsTransport(asyncio.Protocol):
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._protocol: asyncio.Protocol | None = None
+        self.flights = 0
+        """Number of times that the server has answered the client during the handshake."""
         self._sent_bytes = 0
         self._closing = False
         self._lingering_close: LingeringClose | None = None
@@ -55,6 +57,8 @@ class TlsTransport(asyncio.Protocol):
         except ssl.SSLWantReadError:
             return False
         finally:
+            if self._outgoing.pending:
+                self.flights += 1
             self._flush()
         return True
 
@@ -69,6 +73,11 @@ class TlsTransport(asyncio.Protocol):
     def _flush(self) -> None:
         if self._outgoing.pending:
             self._socket.write(self._outgoing.read())
+
+    def _fail(self, reason: str) -> None:
+        logger.debug("closing a TLS connection: %s", reason)
+        self._flush()
+        self.abort()
 
     # Called by the socket's transport
 
@@ -87,12 +96,16 @@ class TlsTransport(asyncio.Protocol):
                 records.append(record)
                 ended = not record
         except ssl.SSLWantReadError:
-            self._flush()
+            pass
         except ssl.SSLError as error:
-            logger.debug("closing a TLS connection: %s", error)
-            self._flush()
-            self.abort()
+            self._fail(str(error))
             return
+        if self._outgoing.pending:
+            if self._tls.version() != "TLSv1.3":
+                # OpenSSL refuses each attempt with an alert, and they would pile up for a client that does not read.
+                self._fail("the client tried to renegotiate")
+                return
+            self._flush()
         plaintext = b"".join(records)
         if plaintext and self._protocol is not None:
             self._protocol.data_received(plaintext)

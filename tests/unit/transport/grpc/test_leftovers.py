@@ -3,11 +3,13 @@
 import asyncio
 import gc
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 
-from raftkv.transport.http import HttpServer, frames, listen
+from raftkv.transport.http import HttpServer, Tls, frames, listen
 from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
+from tests.support.certificates import Authority, trusting
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import message
 from tests.unit.transport.http.memory import GET, POST, plain, read_all, wait
@@ -61,14 +63,24 @@ def garbage() -> Iterator[list[object]]:
     gc.garbage.clear()
 
 
-@pytest.mark.parametrize("name", TALKS)
-def test_connections_are_freed_without_the_garbage_collector(name: str, garbage: list[object]) -> None:
+@pytest.mark.parametrize(
+    ("name", "secure"),
+    [*((name, False) for name in TALKS), ("a stream of calls", True), ("ended for what it sent", True)],
+)
+def test_connections_are_freed_without_the_garbage_collector(
+    name: str, secure: bool, garbage: list[object], tmp_path: Path
+) -> None:
     app, said, hears = TALKS[name]
+    tls = context = None
+    if secure:
+        authority = Authority(tmp_path)
+        certificate, key = authority.issue("server")
+        tls, context = Tls(certificate=certificate, key=key), trusting(authority.file)
 
     async def scenario() -> None:
-        server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=5.0)
+        server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=5.0, tls=tls)
         await server.start()
-        reader, writer = await asyncio.open_connection(*server.address.split(":"))
+        reader, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
         writer.write(said)
         if hears:
             await reader.read(1)

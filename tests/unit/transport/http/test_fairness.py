@@ -143,6 +143,26 @@ def test_requests_of_a_disconnected_client_do_not_start(reset: bool) -> None:
     run(scenario)
 
 
+def test_a_listener_that_uses_up_the_pacer_does_not_starve_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.transport.http.server.ACCEPT_SECONDS", MAX_SLICE_SECONDS)
+
+    async def scenario() -> None:
+        load = ServerLoad()
+        servers = [HttpServer(App(), listen("127.0.0.1", 0), load=load) for _ in range(2)]
+        async with contextlib.AsyncExitStack() as stack:
+            for server in servers:
+                stack.push_async_callback(server.stop)
+            for server in servers * 3:
+                await stack.enter_async_context(connect(server))
+            for server in servers:
+                await server.start()
+            while not load.connections:
+                await run_iterations(1)
+            assert load.connections == len(servers)
+
+    run(scenario)
+
+
 def test_few_connections_are_accepted_per_iteration() -> None:
     async def scenario() -> None:
         async with serving(App()) as server, contextlib.AsyncExitStack() as stack:

@@ -76,6 +76,21 @@ def test_only_the_first_records_are_small(tmp_path: Path, version: ssl.TLSVersio
 
 
 @VERSIONS
+def test_a_reply_of_openssl_ends_the_connection_only_before_tls_1_3(tmp_path: Path, version: ssl.TLSVersion) -> None:
+    """There it refuses a renegotiation. Python's client cannot ask for one, so the test supplies the reply."""
+
+    async def scenario() -> None:
+        session = Session(tmp_path, version)
+        session.client.write(b"data")
+        session.server._outgoing.write(b"reply")
+        session.server.data_received(session.outgoing.read())
+        assert session.socket.written == b"reply"
+        assert session.socket.closing == (version is ssl.TLSVersion.TLSv1_2)
+
+    run(scenario)
+
+
+@VERSIONS
 @pytest.mark.parametrize("ending", ["close_notify", "damage", "server"])
 def test_a_connection_ends_once(tmp_path: Path, version: ssl.TLSVersion, ending: str) -> None:
     async def scenario() -> None:
