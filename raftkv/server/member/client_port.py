@@ -129,6 +129,7 @@ class ClientPort:
             config.max_connections or connections_allowed(),
             config.max_streams,
             paced_paths=frozenset({AUTHENTICATE}),
+            urgent_paths=frozenset(URGENT),
         )
 
     def _render_metrics(self) -> bytes:

@@ -90,8 +90,8 @@ class App:
         self._load = load or ServerLoad()
         self._urgent = frozenset(urgent)
         self._deadlines = Deadlines()
-        self._streams: dict[TaskCancelScope, Method | None] = {}
-        """The streaming calls, each with its method if it came directly from an HTTP/2 connection."""
+        self._streams: dict[TaskCancelScope, str] = {}
+        """The streaming calls, each with its path if it came directly from an HTTP/2 connection."""
         self._stopping = False
 
     def stop_streams(self) -> None:
@@ -101,20 +101,19 @@ class App:
         UNAVAILABLE, clients resume them on another member.
         """
         self._stopping = True
-        for cancel in tuple(self._streams):
-            self._load.stream_pacer.run(partial(_end_stream, cancel, _stopping))
+        for cancel, path in tuple(self._streams.items()):
+            self._load.pacer_for(path).run(partial(_end_stream, cancel, _stopping))
 
     def end_streams(self, paths: Collection[str], error: Callable[[], StatusError]) -> None:
         """End the current calls of these streaming methods, except for those that came through the JSON gateway."""
-        methods = [self._methods[path] for path in paths]
-        self._end_streams(methods, error)
+        self._end_streams(paths, error)
         # Repeat in the next event-loop iteration, for calls that have arrived but whose tasks have not started.
-        asyncio.get_running_loop().call_soon(self._end_streams, methods, error)
+        asyncio.get_running_loop().call_soon(self._end_streams, paths, error)
 
-    def _end_streams(self, methods: list[Method], error: Callable[[], StatusError]) -> None:
-        for cancel, method in tuple(self._streams.items()):
-            if method in methods:
-                self._load.stream_pacer.run(partial(_end_stream, cancel, error))
+    def _end_streams(self, paths: Collection[str], error: Callable[[], StatusError]) -> None:
+        for cancel, path in tuple(self._streams.items()):
+            if path in paths:
+                self._load.pacer_for(path).run(partial(_end_stream, cancel, error))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":
@@ -320,7 +319,7 @@ class App:
         reservation = ByteReservation(self._load if method.limited else ServerLoad())
         requests = Requests(receive, deframer, cancel_scope, method.calls, direct, reservation)
         requests.start()
-        self._streams[cancel_scope] = None if direct is None else method
+        self._streams[cancel_scope] = "" if direct is None else direct.scope["path"]
         try:
             if method.kind is Kind.CLIENT_STREAM:
                 await responses.send(await method.handler(requests, context))

@@ -94,8 +94,7 @@ class Requests:
         if last or (not busy and len(data) <= DIRECT_BYTES):
             self._take_all(data, last)
             if self._deframer.waiting_bytes and self._error is None:
-                # The rest of the message needs a deadline.
-                self._update_reservation()
+                # The rest of the message needs a deadline, and must count as in flight.
                 self._start_reader(b"")
         else:
             self._start_reader(data)

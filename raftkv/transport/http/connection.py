@@ -10,6 +10,7 @@ This module handles frames, flow control and the life of streams. `connection_dr
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from raftkv.protocol.drain import FAILOVER_HEADER_BYTES
 from raftkv.transport.http import frames, limits
@@ -19,7 +20,7 @@ from raftkv.transport.http.drain import DrainPolicy
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.transport.http.limits import BATCH_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
-from raftkv.transport.http.pacer import STREAM_SECONDS
+from raftkv.transport.http.pacer import STREAM_SECONDS, Pacer
 from raftkv.transport.http.requests import SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
 from raftkv.transport.http.stream import Stream
 from raftkv.transport.http.unread_responses import UnreadResponses
@@ -39,6 +40,8 @@ FIRST_READ_WORK = 16
 get a new budget by opening a new connection."""
 MAX_PACED_REQUESTS = 8
 """Maximum streaming requests of a connection that wait for the pacer. More start at once, within the work budget."""
+MAX_PACED_BYTES = 4 << 10
+"""Maximum body of a request that waits for the pacer. Until a request starts, its body does not count as in flight."""
 GRPC_GO_BDP_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
 BDP_PING_SECONDS = 0.05
@@ -116,8 +119,8 @@ class Connection(Drainable):
         """Bytes of data that were sent before the last response to a BDP ping."""
         self._bdp_sample_small = False
         """Whether a BDP ping waits for `BDP_SAMPLE_BYTES`."""
-        self._paced = False
-        """Whether `new_requests` wait for the pacer."""
+        self._pacers: list[Pacer] = []
+        """The pacers that have a job to start `new_requests`."""
         self._header_reader = HeaderReader(connection_scope(transport, user))
         self._last_started = 0
         """Last stream that the application may have seen, for GOAWAY."""
@@ -201,11 +204,10 @@ class Connection(Drainable):
         except ProtocolError as error:
             self._fail(error)
         drain = self._drain
-        if drain is None:
-            if self.new_requests:
-                self._start_or_pace()
-        else:
+        if drain is not None and drain.has_policy():
             drain.after_read(self._last_stream > 0, self._output_bytes)
+        elif self.new_requests:
+            self._start_or_pace()
         if drain is None or not drain.delays_output():
             self._corked = False
             self._write_output()
@@ -394,23 +396,33 @@ class Connection(Drainable):
 
         After a member has failed, thousands of clients open their watches again at once. Unary calls, and messages on
         open streams such as lease renewals, overtake them. Calls of `ServerLoad.paced_paths` count as streams.
-        """
-        new, paced = self.new_requests, self.load.paced_paths
-        if len(new) > MAX_PACED_REQUESTS or any(one.request_ended and one.scope["path"] not in paced for one in new):
-            self.start_requests()
-        elif not self._paced:
-            self._paced = True
-            self.load.stream_pacer.run(self._start_paced)
 
-    def _start_paced(self) -> float:
-        self._paced = False
+        The requests of a connection start in order, so one that overtakes the others takes the earlier ones along.
+        """
+        new = self.new_requests
+        if len(new) > MAX_PACED_REQUESTS or not all(self._may_wait(stream) for stream in new):
+            self.start_requests()
+            return
+        for stream in new:
+            pacer = self.load.pacer_for(stream.scope["path"])
+            if self.new_requests and pacer not in self._pacers:
+                self._pacers.append(pacer)
+                pacer.run(partial(self._start_paced, pacer))
+
+    def _may_wait(self, stream: Stream) -> bool:
+        if stream.request_ended and stream.scope["path"] not in self.load.paced_paths:
+            return False
+        return stream.unread_bytes <= MAX_PACED_BYTES
+
+    def _start_paced(self, pacer: Pacer) -> float:
+        self._pacers.remove(pacer)
         cost = STREAM_SECONDS * sum(not stream.closed for stream in self.new_requests)
         if self.closed:
             self.new_requests = []
-        elif self._drain is None:
-            self.start_requests()
-        else:
+        elif self._drain is not None and self._drain.has_policy():
             self._drain.after_read(True, self._output_bytes)
+        else:
+            self.start_requests()
         return cost
 
     def start_requests(self) -> None:

@@ -72,6 +72,10 @@ class ConnectionDrain:
         self._delay_timer: asyncio.TimerHandle | None = None
         self._grace_timer: asyncio.TimerHandle | None = None
 
+    def has_policy(self) -> bool:
+        """Return whether the drain is still in progress."""
+        return self._policy is not None
+
     def delays_output(self) -> bool:
         """Return whether the connection must hold back all output, beginning with its SETTINGS."""
         return self._delay_timer is not None
@@ -95,14 +99,12 @@ class ConnectionDrain:
             self._go_away(self._connection.new_requests, policy)
 
     def after_read(self, has_requested: bool, output_bytes: int) -> None:
-        """Handle the new requests after the connection has processed received data.
+        """Handle the new requests after the connection has processed received data. Call it only if `has_policy`.
 
         `has_requested` is whether the client has ever sent a request, and `output_bytes` the size of unwritten output.
         """
         policy = self._policy
-        if policy is None:
-            self._connection.start_requests()
-            return
+        assert policy is not None
         # End the delay of our SETTINGS for a client that does not wait for them, such as a health probe.
         if has_requested or self._connection.fails_over() or output_bytes > MAX_DELAYED_BYTES:
             self._end_delay()

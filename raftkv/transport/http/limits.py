@@ -129,6 +129,8 @@ class ServerLoad:
     max_streams: int = UNLIMITED
     paced_paths: frozenset[str] = frozenset()
     """Unary methods that arrive in storms, and whose calls therefore wait for `stream_pacer` like new streams."""
+    urgent_paths: frozenset[str] = frozenset()
+    """Methods whose streams use `urgent_pacer`, such as lease renewals."""
     bytes: int = 0
     connections: int = 0
     streams: int = 0
@@ -139,7 +141,13 @@ class ServerLoad:
     """Paces accepts and TLS handshakes."""
     stream_pacer: Pacer = field(default_factory=Pacer)
     """Paces the start and the end of streaming calls."""
+    urgent_pacer: Pacer = field(default_factory=Pacer)
+    """Paces those of `urgent_paths`. Unlike a priority, a second pacer cannot starve the other streams."""
     _senders: dict[SharedBody, int] = field(default_factory=dict)
+
+    def pacer_for(self, path: str) -> Pacer:
+        """Return the pacer that starts and ends the streams of a method."""
+        return self.urgent_pacer if path in self.urgent_paths else self.stream_pacer
 
     def hold(self, body: SharedBody) -> None:
         """Count a shared body as in flight, until each call of this has been followed by `release`."""

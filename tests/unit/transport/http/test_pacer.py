@@ -1,8 +1,16 @@
 """Streams that many connections open or lose at once are spread over iterations, and other requests overtake them."""
 
 import asyncio
+from unittest.mock import Mock
 
+import pytest
+
+from raftkv import errors
+from raftkv.protocol.drain import FAILOVER_HEADER_BYTES
+from raftkv.transport.grpc import App as GrpcApp
+from raftkv.transport.grpc import Context, Incoming, Method
 from raftkv.transport.http import ServerLoad, frames
+from raftkv.transport.http.connection import MAX_PACED_BYTES
 from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, STREAM_SECONDS, Pacer
 from tests.unit.transport.http.memory import GET, POST, App, Client, run, run_iterations, wait
 
@@ -50,6 +58,86 @@ def test_complete_requests_overtake_waiting_streams() -> None:
         assert len(app.requests) < len(clients)
         while len(app.requests) < CLIENTS:
             await run_iterations(1)
+
+    run(scenario)
+
+
+def call(path: str) -> list[tuple[str, str]]:
+    return [*POST[:2], (":path", path), *POST[3:], ("content-type", "application/grpc")]
+
+
+async def read_forever(requests: Incoming, context: Context) -> bytes:
+    async for _ in requests:
+        pass
+    return b""
+
+
+@pytest.mark.parametrize("second", ["urgent", "large"])
+def test_an_urgent_or_large_request_overtakes_waiting_streams_and_keeps_its_order(second: str) -> None:
+    async def scenario() -> None:
+        load, app = ServerLoad(urgent_paths=frozenset({"/urgent"})), App(wait)
+        crowd(App(wait), load)
+        client = Client(app, load=load)
+        client.send(client.headers(1, call("/first"), end=False))
+        client.send(client.headers(3, call(f"/{second}"), end=False))
+        if second == "large":
+            client.send(frames.frame(frames.DATA, 0, 3, bytes(MAX_PACED_BYTES + 1)))
+        await run_iterations(1)
+        assert [scope["path"] for scope in app.requests] == ["/first", f"/{second}"]
+        while load.stream_pacer.has_jobs():
+            await run_iterations(1)
+        assert len(app.requests) == 2
+
+    run(scenario)
+
+
+def test_a_drain_ends_urgent_streams_without_waiting_for_the_others() -> None:
+    async def scenario() -> None:
+        load = ServerLoad(urgent_paths=frozenset({"/s/Urgent"}))
+        methods = {path: Method.client_stream(read_forever) for path in ("/s/Plain", "/s/Urgent")}
+        app = GrpcApp(methods, load=load)
+        client = Client(app, load=load)
+        client.send(client.headers(1, call("/s/Plain"), end=False), client.headers(3, call("/s/Urgent"), end=False))
+        await run_iterations()
+        for _ in range(20):
+            load.stream_pacer.run(lambda: MAX_SLICE_SECONDS)
+        app.end_streams(methods, errors.LeaderChanged)
+        await run_iterations()
+        assert client.resets() == [(3, 0)]
+        await run_iterations(25)
+        assert client.resets() == [(1, 0)]
+
+    run(scenario)
+
+
+def test_streams_are_paced_again_after_a_drain() -> None:
+    async def scenario() -> None:
+        load, app = ServerLoad(), App(wait)
+        # This kind of client gets no GOAWAY, so its connection outlasts the drain.
+        client = Client(app, settings=[(frames.MAX_HEADER_LIST_SIZE, FAILOVER_HEADER_BYTES)], load=load)
+        client.connection.set_drain_policy(Mock(reason="test"))
+        client.connection.set_drain_policy(None)
+        crowd(App(wait), load)
+        client.send(client.headers(1, POST, end=False))
+        await run_iterations(1)
+        assert not app.requests
+        while not app.requests:
+            await run_iterations(1)
+
+    run(scenario)
+
+
+def test_a_partial_message_at_the_limit_ends_only_its_stream() -> None:
+    async def scenario() -> None:
+        load = ServerLoad(max_bytes=1000)
+        client = Client(GrpcApp({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
+        client.send(client.headers(1, call("/s/Plain"), end=False))
+        await run_iterations()
+        load.bytes += 1 << 20
+        client.send(frames.frame(frames.DATA, 0, 1, b"\0" + (4000).to_bytes(4, "big") + bytes(3000)))
+        await run_iterations()
+        assert client.resets() == [(1, 0)]
+        assert load.bytes == 1 << 20
 
     run(scenario)
 
