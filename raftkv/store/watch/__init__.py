@@ -4,7 +4,8 @@ The package does not depend on an event loop or on gRPC. The replica passes comm
 sync watchers with history; the server's Watch service sends the queued responses.
 
 Modules, in reading order:
-- `hub`: `WatchHub`, its streams and their watchers.
+- `stream`: `WatchStream`, the watchers and requests of one client.
+- `hub`: `WatchHub`, which sends changes and history to the watchers.
 - `index`: finds the watchers of a key.
 - `event`: encodes responses.
 - `backlog`: the recent events of a large group of watchers.
@@ -12,7 +13,8 @@ Modules, in reading order:
 - `queue`: the response queue of a stream, and the memory limits.
 """
 
-from raftkv.store.watch.hub import WatchHub, WatchStream, watched_interval
+from raftkv.store.watch.hub import WatchHub
 from raftkv.store.watch.queue import SEND_BYTES
+from raftkv.store.watch.stream import WatchStream, watched_interval
 
 __all__ = ["SEND_BYTES", "WatchHub", "WatchStream", "watched_interval"]

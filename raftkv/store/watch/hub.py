@@ -25,21 +25,20 @@ The other starts at the farthest watcher, and takes the others along as it reach
 import random
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, count, filterfalse, islice
+from itertools import chain, filterfalse, islice
 from typing import NamedTuple
 
-from raftkv import errors
-from raftkv.pb import rpc_pb2
-from raftkv.protocol.status import GO_NAMES, Code, StatusError
+from raftkv.protocol.status import StatusError
 from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, Task, batches
 from raftkv.store.mvcc import Events, Store
-from raftkv.store.mvcc.interval import EVERYTHING, Interval, interval
+from raftkv.store.mvcc.interval import Interval
 from raftkv.store.watch import event as wire
 from raftkv.store.watch.backlog import Backlog
-from raftkv.store.watch.event import MAX_HEAD_BYTES, NO_DELETE, NO_PUT, PREV_KV, EventBatch, next_batch
+from raftkv.store.watch.event import MAX_HEAD_BYTES, EventBatch, next_batch
 from raftkv.store.watch.history import BATCH_SECONDS, CatchUpShare, HistoryBatch
 from raftkv.store.watch.index import WatcherGroup, WatcherIndex
-from raftkv.store.watch.queue import ResponseQueue, WatchMemory
+from raftkv.store.watch.queue import WatchMemory
+from raftkv.store.watch.stream import StreamHub, Watcher, WatchStream, cancel_reason
 
 BATCH_WATCHERS = 500
 """Maximum number of watchers per batch of history."""
@@ -53,196 +52,6 @@ WRITE_COST = 25
 """Cost of sending a queue to its client."""
 MATCH_COST = 1024
 """Cost after which a step of finding the watchers of changes ends. A key may have thousands of groups."""
-WATCHER_BYTES = 1 << 10
-"""Memory of a watcher without its keys. Measured with many watchers on one stream: 0.9 KiB."""
-
-_FILTERS: dict[int, int] = {
-    rpc_pb2.WatchCreateRequest.NOPUT: NO_PUT,
-    rpc_pb2.WatchCreateRequest.NODELETE: NO_DELETE,
-}
-
-EMPTY_RANGE = "mvcc: watcher range is empty"
-DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
-
-
-def _reason(code: Code, message: str) -> str:
-    """Return a status as the reason for which a watcher is cancelled, in the words of Go's gRPC."""
-    return f"rpc error: code = {GO_NAMES[code]} desc = {message}"
-
-
-TOO_MANY = _reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory that --max-watch-bytes allows")
-
-
-class Watcher:
-    """One watcher of a stream."""
-
-    __slots__ = (
-        "fragment",
-        "group",
-        "id",
-        "next_revision",
-        "options",
-        "progress_notify",
-        "quiet",
-        "span",
-        "start_revision",
-        "stream",
-    )
-
-    def __init__(self, stream: "WatchStream", watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
-        self.stream = stream
-        self.id = watch_id
-        self.span = watched_interval(request)
-        self.options = PREV_KV if request.prev_kv else 0
-        for unwanted in request.filters:
-            self.options |= _FILTERS.get(unwanted, 0)
-        self.group = (self.span, self.options)
-        self.fragment = request.fragment
-        self.progress_notify = request.progress_notify
-        self.quiet = True
-        """Whether it has received nothing since the last periodic progress notification."""
-        self.next_revision = 0
-        """First revision whose events it still needs. For a synced watcher, only a lower bound."""
-        self.start_revision = request.start_revision
-
-    @property
-    def held_bytes(self) -> int:
-        """Estimated memory of this watcher, including the bounds of its interval."""
-        first, end = self.span
-        return WATCHER_BYTES + len(first) + len(end or b"")
-
-
-class WatchStream:
-    """The watchers of one client, and the queue of its responses.
-
-    Invariants:
-    1. A watcher is either in `unsynced` or in the hub's index.
-    """
-
-    __slots__ = ("_hub", "_ids", "_send_now", "events_sent", "queue", "unsynced", "watcher_bytes", "watchers")
-
-    def __init__(
-        self, hub: "WatchHub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
-    ) -> None:
-        """Create a stream without watchers. Call `WatchHub.open` instead.
-
-        Args:
-            hub: the hub that serves the stream.
-            on_ready: called when the queue is no longer empty.
-            send_now: called while the queue fills up, to send what the client accepts; None if that is not possible.
-            deep: whether the queue may grow to `DEEP_QUEUE_BYTES`, for a stream that cannot send at once.
-        """
-        self._hub = hub
-        self._ids = count()
-        self._send_now = send_now
-        self.queue = ResponseQueue(hub.memory, on_ready, deep=deep)
-        self.watchers: dict[int, Watcher] = {}
-        self.unsynced: dict[Watcher, None] = {}
-        self.events_sent = 0
-        self.watcher_bytes = 0
-        """Memory of this stream's watchers."""
-
-    # Requests of the client
-
-    def create(self, request: rpc_pb2.WatchCreateRequest, *, bounded: bool = True) -> Code:
-        """Create a watcher and return the status. If it is rejected, queue a response with the reason.
-
-        With `bounded`, watchers are rejected while all of them together use their maximum of memory.
-        """
-        code, reason = self._check(request, bounded)
-        if code is not Code.OK:
-            self.reject(reason)
-            return code
-        watch_id = request.watch_id or next(filterfalse(self.watchers.__contains__, self._ids))
-        watcher = Watcher(self, watch_id, request)
-        self.watchers[watcher.id] = watcher
-        self._hub.memory.add_watcher(watcher.held_bytes)
-        self.watcher_bytes += watcher.held_bytes
-        self.queue.add(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
-        self._hub.join(watcher, request.start_revision)
-        return Code.OK
-
-    def reject(self, reason: str) -> None:
-        """Tell the client why a watcher was not created."""
-        self.queue.add(wire.encode_canceled(self._hub.header(), wire.NO_ID, created=True, reason=reason))
-
-    def _check(self, request: rpc_pb2.WatchCreateRequest, bounded: bool) -> tuple[Code, str]:
-        if request.start_revision < 0:
-            return errors.Compacted.CODE, errors.Compacted.TEXT
-        first, end = watched_interval(request)
-        if end is not None and end <= first:
-            return Code.INVALID_ARGUMENT, EMPTY_RANGE
-        if request.watch_id in self.watchers and request.watch_id:
-            return Code.INVALID_ARGUMENT, DUPLICATE_ID
-        if bounded and not self._hub.admit_watcher():
-            return Code.RESOURCE_EXHAUSTED, TOO_MANY
-        return Code.OK, ""
-
-    def cancel(self, watch_id: int, reason: str = "", compact_revision: int = 0) -> None:
-        """Cancel a watcher, and ignore an unknown ID. `reason` is empty if the client asked for it."""
-        watcher = self.watchers.get(watch_id)
-        if watcher is not None:
-            self._remove(watcher)
-            # When history is compacted, etcd omits the revision from the header.
-            header = self._hub.header(0 if compact_revision else None)
-            self.queue.add(wire.encode_canceled(header, watch_id, compact_revision=compact_revision, reason=reason))
-
-    def request_progress(self) -> None:
-        """Report the store's revision as soon as all watchers are synced."""
-        self._hub.request_progress(self)
-
-    def periodic_progress(self) -> None:
-        """Send progress notifications to watchers that asked for them and have received nothing since the last call."""
-        if self._hub.postpones(self):
-            return
-        for watcher in self.watchers.values():
-            if not watcher.progress_notify:
-                continue
-            if watcher.quiet and not self.queue.full and self._hub.is_synced(watcher):
-                self.queue.add(wire.encode_response(self._hub.header(), watcher.id))
-            watcher.quiet = True
-
-    def close(self) -> None:
-        """Remove all watchers and drop all responses."""
-        self.queue.close()
-        self._send_now = None
-        for watcher in list(self.watchers.values()):
-            self._remove(watcher)
-        self._hub.closed(self)
-
-    def _remove(self, watcher: Watcher) -> None:
-        del self.watchers[watcher.id]
-        self._hub.memory.remove_watcher(watcher.held_bytes)
-        self.watcher_bytes -= watcher.held_bytes
-        self._hub.leave(watcher)
-
-    # Responses
-
-    def send(self, watcher: Watcher, batch: EventBatch) -> None:
-        """Queue events for a watcher. The queue must not be full."""
-        watcher.quiet = False
-        self.events_sent += batch.count
-        if watcher.fragment and len(batch.chunks) > 1:
-            for number, chunk in enumerate(batch.chunks):
-                self.queue.add(chunk, batch.fragment_head(watcher.id, number))
-        else:
-            self.queue.add(batch.chunks[0], batch.head(watcher.id))
-            for chunk in batch.chunks[1:]:
-                self.queue.extend(chunk)
-
-    def make_room(self) -> None:
-        """Send what the client accepts if the queue is filling up. Within `take`, this would reorder the data."""
-        if self._send_now is not None and not self.queue.has_room:
-            self._send_now()
-
-    def take(self, max_bytes: int = 0) -> bytes:
-        """Remove and return the next messages to send, as `ResponseQueue.take` does. Unsynced watchers may then
-        continue."""
-        data = self.queue.take(max_bytes)
-        if self.unsynced:
-            self._hub.resume(self)
-        self._hub.answer_progress(self)
-        return data
 
 
 class WatchCounters(NamedTuple):
@@ -254,7 +63,7 @@ class WatchCounters(NamedTuple):
     events: int
 
 
-class WatchHub:
+class WatchHub(StreamHub):
     """All watchers of one member.
 
     Invariants:
@@ -287,6 +96,7 @@ class WatchHub:
             on_unsynced: called when `sync` has work.
             clock: returns seconds, to limit the duration of a history batch.
         """
+        super().__init__(WatchMemory(max_bytes))
         self._store = store
         self._header = header
         self._on_unsynced = on_unsynced
@@ -294,7 +104,6 @@ class WatchHub:
         self._share = CatchUpShare(store)
         self._unsynced = 0
         self.fragment_bytes = fragment_bytes
-        self.memory = WatchMemory(max_bytes)
         self.revision = store.revision
         self._position = store.position
         """The position in the history (a record number) of the first change after `revision`."""
@@ -701,13 +510,8 @@ class WatchHub:
 def _cancel(watcher: Watcher, error: StatusError) -> None:
     """Cancel a watcher whose next events cannot be sent, unless its client has done so."""
     if watcher.stream.watchers.get(watcher.id) is watcher:
-        watcher.stream.cancel(watcher.id, _reason(error.code, error.message))
+        watcher.stream.cancel(watcher.id, cancel_reason(error.code, error.message))
 
 
 def _position(watcher: Watcher) -> int:
     return watcher.next_revision
-
-
-def watched_interval(request: rpc_pb2.WatchCreateRequest) -> Interval:
-    """Return the interval that a request asks to watch."""
-    return interval(request.key or EVERYTHING, request.range_end)

@@ -9,6 +9,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
+from raftkv.store.watch.stream import TOO_MANY, WATCHER_BYTES
 from tests.support.store_steps import apply_put
 from tests.unit.store.watch.world import World, flat, overflow, revisions, watching
 
@@ -323,16 +324,16 @@ def test_the_queue_of_a_paused_reader_is_bounded(world: World) -> None:
 
 
 def test_the_memory_of_all_watchers_is_bounded(tmp_path: Path) -> None:
-    world = World(tmp_path / "few", max_bytes=10 * watch_hub.WATCHER_BYTES)
+    world = World(tmp_path / "few", max_bytes=10 * WATCHER_BYTES)
     clients = [world.client() for _ in range(4)]
     many = [client.create(watching(b"k%d" % number)) for client in clients for number in range(20)]
     for client in clients:
         client.read_all()
     refused = [watcher for watcher in many if watcher.canceled]
     assert len(refused) == 70
-    assert world.hub.memory.watcher_bytes < 11 * watch_hub.WATCHER_BYTES
+    assert world.hub.memory.watcher_bytes < 11 * WATCHER_BYTES
     reasons = {answer.cancel_reason for client in clients for answer in client.responses if answer.canceled}
-    assert reasons == {watch_hub.TOO_MANY}
+    assert reasons == {TOO_MANY}
     # A closed stream makes room for others.
     clients.pop(0).stream.close()
     world.clients.pop(0)
@@ -346,7 +347,7 @@ def test_the_memory_of_all_watchers_is_bounded(tmp_path: Path) -> None:
     assert world.hub.memory.watcher_bytes == 0
     # All bytes of a long key count.
     long = world.client()
-    created = [long.create(watching(bytes(3 * watch_hub.WATCHER_BYTES) + b"%d" % number)) for number in range(5)]
+    created = [long.create(watching(bytes(3 * WATCHER_BYTES) + b"%d" % number)) for number in range(5)]
     long.read_all()
     assert [watcher.canceled for watcher in created] == [False, False, True, True, True]
     world.close()
@@ -395,11 +396,11 @@ def test_a_value_in_many_queues_counts_once(tmp_path: Path) -> None:
 
 
 def test_the_limits_of_queues_and_watchers_are_independent(tmp_path: Path) -> None:
-    world = World(tmp_path / "both", max_bytes=50 * watch_hub.WATCHER_BYTES)
+    world = World(tmp_path / "both", max_bytes=50 * WATCHER_BYTES)
     slow, other = world.client(), world.client()
     slow.create(watching(b"k"))
     slow.read_all()
-    world.put(b"k", bytes(51 * watch_hub.WATCHER_BYTES))
+    world.put(b"k", bytes(51 * WATCHER_BYTES))
     late = other.create(watching(b"other"))
     other.read_all()
     assert late.created

@@ -18,6 +18,7 @@ from raftkv.store.watch import event as watch_event
 from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
+from raftkv.store.watch.stream import WATCHER_BYTES, WatchStream
 from tests.unit.store.watch.world import World
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"b\xff", b"c/x", b"c/y", b"\xff\xff"]
@@ -30,7 +31,7 @@ values = st.binary(max_size=12)
 keys = st.sampled_from(KEYS)
 
 
-def held(stream: watch_hub.WatchStream) -> list[bytes]:
+def held(stream: WatchStream) -> list[bytes]:
     """Return the buffers in a stream's queue, found through the garbage collector."""
     queues = [thing for thing in gc.get_referents(stream.queue) if isinstance(thing, list)]
     return [chunk for chunk in gc.get_referents(*queues) if isinstance(chunk, bytes)]
@@ -39,7 +40,7 @@ def held(stream: watch_hub.WatchStream) -> list[bytes]:
 class Watching(RuleBasedStateMachine):
     """Writes, compactions and flushes; clients that create and cancel watchers, pause and disconnect."""
 
-    @initialize(max_bytes=st.sampled_from([1 << 62, 4 * watch_hub.WATCHER_BYTES, 1]))
+    @initialize(max_bytes=st.sampled_from([1 << 62, 4 * WATCHER_BYTES, 1]))
     def begin(self, max_bytes: int) -> None:
         self.directory = tempfile.mkdtemp()
         self.world = World(Path(self.directory), fragment_bytes=160, max_bytes=max_bytes)

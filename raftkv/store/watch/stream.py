@@ -1,0 +1,262 @@
+"""A watch stream: the watchers of one client, its requests, and the responses that enter its queue."""
+
+from abc import abstractmethod
+from collections.abc import Callable
+from itertools import count, filterfalse
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import GO_NAMES, Code
+from raftkv.store.mvcc.interval import EVERYTHING, Interval, interval
+from raftkv.store.watch import event as wire
+from raftkv.store.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch
+from raftkv.store.watch.queue import ResponseQueue, WatchMemory
+
+WATCHER_BYTES = 1 << 10
+"""Memory of a watcher without its keys. Measured with many watchers on one stream: 0.9 KiB."""
+
+_FILTERS: dict[int, int] = {
+    rpc_pb2.WatchCreateRequest.NOPUT: NO_PUT,
+    rpc_pb2.WatchCreateRequest.NODELETE: NO_DELETE,
+}
+
+EMPTY_RANGE = "mvcc: watcher range is empty"
+DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
+
+
+def cancel_reason(code: Code, message: str) -> str:
+    """Return a status as the reason for which a watcher is cancelled, in the words of Go's gRPC."""
+    return f"rpc error: code = {GO_NAMES[code]} desc = {message}"
+
+
+TOO_MANY = cancel_reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory that --max-watch-bytes allows")
+
+
+class Watcher:
+    """One watcher of a stream."""
+
+    __slots__ = (
+        "fragment",
+        "group",
+        "id",
+        "next_revision",
+        "options",
+        "progress_notify",
+        "quiet",
+        "span",
+        "start_revision",
+        "stream",
+    )
+
+    def __init__(self, stream: "WatchStream", watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
+        self.stream = stream
+        self.id = watch_id
+        self.span = watched_interval(request)
+        self.options = PREV_KV if request.prev_kv else 0
+        for unwanted in request.filters:
+            self.options |= _FILTERS.get(unwanted, 0)
+        self.group = (self.span, self.options)
+        self.fragment = request.fragment
+        self.progress_notify = request.progress_notify
+        self.quiet = True
+        """Whether it has received nothing since the last periodic progress notification."""
+        self.next_revision = 0
+        """First revision whose events it still needs. For a synced watcher, only a lower bound."""
+        self.start_revision = request.start_revision
+
+    @property
+    def held_bytes(self) -> int:
+        """Estimated memory of this watcher, including the bounds of its interval."""
+        first, end = self.span
+        return WATCHER_BYTES + len(first) + len(end or b"")
+
+
+class WatchStream:
+    """The watchers of one client, and the queue of its responses.
+
+    Invariants:
+    1. A watcher is either in `unsynced` or in the hub's index.
+    """
+
+    __slots__ = ("_hub", "_ids", "_send_now", "events_sent", "queue", "unsynced", "watcher_bytes", "watchers")
+
+    def __init__(
+        self, hub: "StreamHub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
+    ) -> None:
+        """Create a stream without watchers. Call `WatchHub.open` instead.
+
+        Args:
+            hub: the hub that serves the stream.
+            on_ready: called when the queue is no longer empty.
+            send_now: called while the queue fills up, to send what the client accepts; None if that is not possible.
+            deep: whether the queue may grow to `DEEP_QUEUE_BYTES`, for a stream that cannot send at once.
+        """
+        self._hub = hub
+        self._ids = count()
+        self._send_now = send_now
+        self.queue = ResponseQueue(hub.memory, on_ready, deep=deep)
+        self.watchers: dict[int, Watcher] = {}
+        self.unsynced: dict[Watcher, None] = {}
+        self.events_sent = 0
+        self.watcher_bytes = 0
+        """Memory of this stream's watchers."""
+
+    # Requests of the client
+
+    def create(self, request: rpc_pb2.WatchCreateRequest, *, bounded: bool = True) -> Code:
+        """Create a watcher and return the status. If it is rejected, queue a response with the reason.
+
+        With `bounded`, watchers are rejected while all of them together use their maximum of memory.
+        """
+        code, reason = self._check(request, bounded)
+        if code is not Code.OK:
+            self.reject(reason)
+            return code
+        watch_id = request.watch_id or next(filterfalse(self.watchers.__contains__, self._ids))
+        watcher = Watcher(self, watch_id, request)
+        self.watchers[watcher.id] = watcher
+        self._hub.memory.add_watcher(watcher.held_bytes)
+        self.watcher_bytes += watcher.held_bytes
+        self.queue.add(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
+        self._hub.join(watcher, request.start_revision)
+        return Code.OK
+
+    def reject(self, reason: str) -> None:
+        """Tell the client why a watcher was not created."""
+        self.queue.add(wire.encode_canceled(self._hub.header(), wire.NO_ID, created=True, reason=reason))
+
+    def _check(self, request: rpc_pb2.WatchCreateRequest, bounded: bool) -> tuple[Code, str]:
+        if request.start_revision < 0:
+            return errors.Compacted.CODE, errors.Compacted.TEXT
+        first, end = watched_interval(request)
+        if end is not None and end <= first:
+            return Code.INVALID_ARGUMENT, EMPTY_RANGE
+        if request.watch_id in self.watchers and request.watch_id:
+            return Code.INVALID_ARGUMENT, DUPLICATE_ID
+        if bounded and not self._hub.admit_watcher():
+            return Code.RESOURCE_EXHAUSTED, TOO_MANY
+        return Code.OK, ""
+
+    def cancel(self, watch_id: int, reason: str = "", compact_revision: int = 0) -> None:
+        """Cancel a watcher, and ignore an unknown ID. `reason` is empty if the client asked for it.
+
+        As in etcd, events that have not entered the queue are dropped.
+        """
+        watcher = self.watchers.get(watch_id)
+        if watcher is not None:
+            self._remove(watcher)
+            # When history is compacted, etcd omits the revision from the header.
+            header = self._hub.header(0 if compact_revision else None)
+            self.queue.add(wire.encode_canceled(header, watch_id, compact_revision=compact_revision, reason=reason))
+
+    def request_progress(self) -> None:
+        """Report the store's revision as soon as all watchers are synced."""
+        self._hub.request_progress(self)
+
+    def periodic_progress(self) -> None:
+        """Send progress notifications to watchers that asked for them and have received nothing since the last call."""
+        if self._hub.postpones(self):
+            return
+        for watcher in self.watchers.values():
+            if not watcher.progress_notify:
+                continue
+            if watcher.quiet and not self.queue.full and self._hub.is_synced(watcher):
+                self.queue.add(wire.encode_response(self._hub.header(), watcher.id))
+            watcher.quiet = True
+
+    def close(self) -> None:
+        """Remove all watchers and drop all responses."""
+        self.queue.close()
+        self._send_now = None
+        for watcher in list(self.watchers.values()):
+            self._remove(watcher)
+        self._hub.closed(self)
+
+    def _remove(self, watcher: Watcher) -> None:
+        del self.watchers[watcher.id]
+        self._hub.memory.remove_watcher(watcher.held_bytes)
+        self.watcher_bytes -= watcher.held_bytes
+        self._hub.leave(watcher)
+
+    # Responses
+
+    def send(self, watcher: Watcher, batch: EventBatch) -> None:
+        """Queue events for a watcher. The queue must not be full."""
+        watcher.quiet = False
+        self.events_sent += batch.count
+        if watcher.fragment and len(batch.chunks) > 1:
+            for number, chunk in enumerate(batch.chunks):
+                self.queue.add(chunk, batch.fragment_head(watcher.id, number))
+        else:
+            self.queue.add(batch.chunks[0], batch.head(watcher.id))
+            for chunk in batch.chunks[1:]:
+                self.queue.extend(chunk)
+
+    def make_room(self) -> None:
+        """Send what the client accepts if the queue is filling up. Within `take`, this would reorder the data."""
+        if self._send_now is not None and not self.queue.has_room:
+            self._send_now()
+
+    def take(self, max_bytes: int = 0) -> bytes:
+        """Remove and return the next messages to send, as `ResponseQueue.take` does. Unsynced watchers may then
+        continue."""
+        data = self.queue.take(max_bytes)
+        if self.unsynced:
+            self._hub.resume(self)
+        self._hub.answer_progress(self)
+        return data
+
+
+class StreamHub:
+    """A stream's interface to the hub.
+
+    This is a base class instead of a protocol, because mypyc looks up the methods of a protocol by name at each call.
+    """
+
+    def __init__(self, memory: WatchMemory) -> None:
+        self.memory = memory
+
+    @abstractmethod
+    def header(self, revision: int | None = None) -> bytes:
+        """Return an encoded response header, by default with the store's revision."""
+
+    @abstractmethod
+    def admit_watcher(self) -> bool:
+        """Return whether there is memory for another watcher, and count the rejection otherwise."""
+
+    @abstractmethod
+    def join(self, watcher: Watcher, start_revision: int) -> None:
+        """Start a new watcher at a revision; 0: with the next change."""
+
+    @abstractmethod
+    def leave(self, watcher: Watcher) -> None:
+        """Stop a watcher."""
+
+    @abstractmethod
+    def is_synced(self, watcher: Watcher) -> bool:
+        """Return whether the watcher has started and its queue has received all its events."""
+
+    @abstractmethod
+    def resume(self, stream: WatchStream) -> None:
+        """Let the unsynced watchers of a stream continue, if its queue has room."""
+
+    @abstractmethod
+    def request_progress(self, stream: WatchStream) -> None:
+        """Record a stream's progress request, and answer it now if possible."""
+
+    @abstractmethod
+    def answer_progress(self, stream: WatchStream) -> None:
+        """Answer the stream's progress request, if it has one and is synced."""
+
+    @abstractmethod
+    def postpones(self, stream: WatchStream) -> bool:
+        """Return whether a stream's periodic progress notifications must wait. `notify` then sends them."""
+
+    @abstractmethod
+    def closed(self, stream: WatchStream) -> None:
+        """Forget a stream, which has no watchers left."""
+
+
+def watched_interval(request: rpc_pb2.WatchCreateRequest) -> Interval:
+    """Return the interval that a request asks to watch."""
+    return interval(request.key or EVERYTHING, request.range_end)
