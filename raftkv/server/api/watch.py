@@ -111,9 +111,11 @@ class _Stream:
                 await self._outlet.space.wait()
             kind = request.WhichOneof("request_union")
             if kind == "create_request":
-                refusal = await self._refusal(request.create_request) if self._replica.state.auth.enabled else None
+                refusal = await self._refusal(request.create_request)
+                if refusal is None and await self._wait_for_memory(request):
+                    # Permissions may have changed during the wait, and `_recheck` sees only existing watchers.
+                    refusal = await self._refusal(request.create_request)
                 if refusal is None:
-                    await self._wait_for_memory(request)
                     code = self._watches.create(request.create_request)
                     if request.create_request.progress_notify:
                         self._progress.add(self._watches)
@@ -128,8 +130,8 @@ class _Stream:
                 self._watches.request_progress()
         self._outlet.half_close()
 
-    async def _wait_for_memory(self, request: rpc_pb2.WatchRequest) -> None:
-        """Wait briefly while the watchers of other streams leave no memory for a new one.
+    async def _wait_for_memory(self, request: rpc_pb2.WatchRequest) -> bool:
+        """Wait briefly if the watchers of other streams leave no memory for a new one. Return whether it waited.
 
         etcd's clients give up a rejected watcher, but resume a stream that has ended, perhaps on another member. That
         would not help a stream that holds most of the memory itself, so its watcher is left to be rejected.
@@ -138,11 +140,13 @@ class _Stream:
             Overloaded: there is still no memory.
         """
         hub = self._replica.hub
-        if hub.memory.watchers_full and 2 * self._watches.watcher_bytes < hub.memory.watcher_bytes:
-            await asyncio.sleep(MEMORY_WAIT_SECONDS)
-            if not hub.admit_watcher():
-                self._record(request, Code.UNAVAILABLE)
-                raise Overloaded("watchers exist: they use all the memory that --max-watch-bytes allows")
+        if not hub.memory.watchers_full or 2 * self._watches.watcher_bytes >= hub.memory.watcher_bytes:
+            return False
+        await asyncio.sleep(MEMORY_WAIT_SECONDS)
+        if not hub.admit_watcher():
+            self._record(request, Code.UNAVAILABLE)
+            raise Overloaded("watchers exist: they use all the memory that --max-watch-bytes allows")
+        return True
 
     def _record(self, request: rpc_pb2.WatchRequest, code: Code) -> None:
         self._context.report_request(request, code)
@@ -153,6 +157,8 @@ class _Stream:
         Raises:
             EtcdError: UNAVAILABLE if the member cannot tell yet. This ends the stream, which clients resume.
         """
+        if not self._replica.state.auth.enabled:
+            return None
         try:
             try:
                 await self._check(request)

@@ -1,0 +1,39 @@
+"""The Watch handler, called directly."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from pathlib import Path
+from typing import Any
+
+from raftkv.pb import auth_pb2
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.server.api.watch import MEMORY_WAIT_SECONDS, WatchService
+from raftkv.transport.grpc import Context
+from raftkv.transport.grpc.framing import PREFIX_BYTES
+from tests.support.replica.alone import in_virtual_time
+from tests.support.replica.controlled import follower
+
+CREATE = pb.WatchCreateRequest(key=b"secret")
+
+
+async def create_request() -> AsyncIterator[bytes]:
+    yield pb.WatchRequest(create_request=CREATE).SerializeToString()
+
+
+@in_virtual_time
+async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: Path) -> None:
+    async with follower(tmp_path, max_watch_bytes=1) as member:
+        auth = member.state.auth
+        auth.user_add(pb.AuthUserAddRequest(name="root", options=auth_pb2.UserAddOptions(no_password=True)), b"")
+        auth.user_grant_role("root", "root")
+        other = member.api.hub.open(lambda: None)
+        other.create(CREATE)
+        for change in (auth.enable, other.close):
+            asyncio.get_running_loop().call_later(MEMORY_WAIT_SECONDS / 2, change)
+        requests: Any = create_request()
+        call: Any = WatchService(member.api, progress_seconds=5).watch(requests, Context([], None, None))
+        async with aclosing(call):
+            response = pb.WatchResponse.FromString((await anext(call)).data[PREFIX_BYTES:])
+            assert (response.created, response.canceled) == (True, True)
+            assert member.api.hub.count().watchers == 0
