@@ -322,8 +322,8 @@ class WatchHub(StreamHub):
                     del self._backlogs[group]
                     break
                 cost += 1
-                batch = backlog.since(watcher.next_revision)
-                if batch is not None and watcher in backlog.watchers:
+                batch = backlog.since(watcher.next_revision) if watcher in backlog.watchers else None
+                if batch is not None:
                     cost += batch.size // BYTES_PER_UNIT + (0 if watcher.stream.queue.size else WRITE_COST)
                     self._send(watcher, batch)
                     watcher.stream.make_room()

@@ -153,3 +153,23 @@ def test_the_backlog_precedes_an_error(world: World, monkeypatch: pytest.MonkeyP
     world.settle()
     assert flat(first) == [2]
     assert first.watchers[0].canceled
+
+
+def test_a_canceled_watcher_and_its_successor_receive_nothing_of_the_backlog(world: World) -> None:
+    *_, last = group(world)
+    world.put(b"k")
+    world.hub.fan_out(1)
+    last.stream.cancel(0)
+    last.create(watching(b"k", b"l"))
+    world.put(b"k")
+    world.settle()
+    assert flat(last) == [3]
+
+
+def test_a_compaction_loses_nothing_of_the_backlog(world: World) -> None:
+    first, *_ = group(world, prev_kv=True)
+    for value in (b"1", b"2", b"3"):
+        world.put(b"k", value)
+    world.compact(world.store.revision)
+    world.settle()
+    assert flat(first) == [2, 3, 4]
