@@ -27,7 +27,7 @@ PAGE = """\
 ## Fault types
 
 Each seed draws each type with the chance in the table, and adds the types that those need. Seeds up to {no_backup:,}
-draw no backup. `raftkv sim --faults crash,partition` selects types instead.
+draw no backup and no watch backlog. `raftkv sim --faults crash,partition` selects types instead.
 
 | fault type | chance | what happens |
 |---|---|---|
@@ -48,7 +48,7 @@ one of the listed violations. Where random faults do not reveal a bug, the table
 def main() -> int:
     """Write or check the page, and return the exit status."""
     text = PAGE.format(
-        no_backup=options.SEEDS_WITHOUT_BACKUP,
+        no_backup=options.RECORDED_SEEDS,
         faults="\n".join(fault_rows()),
         count=len(MUTANTS),
         mutants="\n".join(mutant_rows()),

@@ -16,7 +16,7 @@ from raftkv.tools.simulation.archivers import DIRECTORY, Archivers
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.tools.simulation.faults import KINDS
-from raftkv.tools.simulation.options import BACKUP, BACKUP_FAULTS, SEEDS_WITHOUT_BACKUP, Options, draw
+from raftkv.tools.simulation.options import BACKUP, BACKUP_FAULTS, RECORDED_SEEDS, Options, draw
 from tests.simulation.calls import call, put
 from tests.simulation.searching import sim
 
@@ -143,7 +143,7 @@ def test_an_archive_that_another_writer_is_creating_is_not_reported_as_lost(monk
 def test_faults_of_the_backup_imply_one_only_if_they_are_given() -> None:
     others = tuple(kind for kind in KINDS if kind not in BACKUP_FAULTS)
     drawn: set[str] = set()
-    for seed in range(SEEDS_WITHOUT_BACKUP, SEEDS_WITHOUT_BACKUP + 60):
+    for seed in range(RECORDED_SEEDS, RECORDED_SEEDS + 60):
         before, after = draw(seed, kinds=others).faults, draw(seed, kinds=KINDS).faults
         assert before == (after.difference(BACKUP_FAULTS) if BACKUP in before else after)
         drawn |= after
@@ -156,4 +156,4 @@ def test_only_later_seeds_draw_a_backup() -> None:
     def drawn(first: int) -> int:
         return sum(BACKUP in draw(seed, kinds=KINDS).faults for seed in range(first, first + 40))
 
-    assert drawn(1) == 0 < drawn(SEEDS_WITHOUT_BACKUP + 1) < 20
+    assert drawn(1) == 0 < drawn(RECORDED_SEEDS + 1) < 20

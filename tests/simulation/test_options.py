@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from raftkv.tools.simulation.faults import KINDS, plan_faults
-from raftkv.tools.simulation.options import REJOINS, SEEDS_WITHOUT_BACKUP, Options, draw
+from raftkv.tools.simulation.options import RECORDED_SEEDS, REJOINS, Options, draw
 
 SEEDS = range(1, 60)
 MORE_KINDS = (*KINDS[:3], "meteorite", *KINDS[3:])
@@ -50,12 +50,13 @@ FEATURES: dict[str, Callable[[Options], bool]] = {
     "the leader's death": lambda options: options.faults & {"leader-death", "long-stall"} == {"leader-death"},
     "a backup": lambda options: "backup" in options.faults,
     "overlapping read rounds": lambda options: "LONG_ROUNDS" in options.limits,
+    "watch backlogs": lambda options: options.watchers > 0 and "SMALL_GROUP" in options.limits,
     "short iterations": lambda options: options.apply_budget <= 10,
 }
 """Whether a run has each feature."""
 
 
 def test_seeds_have_each_feature_often_but_not_always() -> None:
-    drawn = [draw(SEEDS_WITHOUT_BACKUP + seed, kinds=KINDS) for seed in range(1, 1001)]
+    drawn = [draw(RECORDED_SEEDS + seed, kinds=KINDS) for seed in range(1, 1001)]
     found = {name: sum(map(has, drawn)) / len(drawn) for name, has in FEATURES.items()}
     assert all(0.08 < share < 0.75 for share in found.values()), found

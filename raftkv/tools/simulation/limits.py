@@ -1,14 +1,15 @@
-"""Small limits, so that a few hundred operations split pages, merge segments, flush often and overlap read rounds."""
+"""Small limits, so that a few hundred operations reach rare paths: split pages, merged segments, watch backlogs."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import ModuleType
 
-from raftkv.replica.driver import reads
+from raftkv.replica.driver import fan_out, reads
 from raftkv.replica.persistence import flush
 from raftkv.replica.requests import shared_ranges
 from raftkv.store.engine import history, reclaim, segment_file
 from raftkv.store.mvcc import index
+from raftkv.store.watch import hub
 
 LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "PAGE_KEYS": (index, (2, 5)),
@@ -22,6 +23,9 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "MAX_ROUNDS": (reads, (2,)),
     "MAX_KEPT_BYTES": (shared_ranges, (2000,)),
     "ITERATION_BYTES": (shared_ranges, (1,)),
+    "SMALL_GROUP": (hub, (0,)),
+    "BACKLOG_BYTES": (hub, (2000,)),
+    "COST_PER_SECOND": (fan_out, (100,)),
 }
 """The module of each constant, and the values that a seed may choose instead of the real one.
 

@@ -47,10 +47,10 @@ FAILING_ARCHIVE = "failing-archive"
 """Fault type that needs a backup."""
 BACKUP_FAULTS = {"wrong-clock": 0.5, "damaged-object": 0.5, "foreign-writer": 0.3, "copied-writer": 0.15}
 """Fault types that only seeds with a backup draw, and their probabilities among those seeds."""
-SEEDS_WITHOUT_BACKUP = 2000
-"""Highest seed that never draws a backup.
+RECORDED_SEEDS = 2000
+"""Highest seed that never draws a backup or a watch backlog.
 
-A backup adds log entries, which would change the runs that are known to find the mutants (deliberate bugs).
+Both add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
 """
 SECONDS = 20.0
 """Default duration of the phase with faults."""
@@ -216,7 +216,7 @@ def draw(
             for kind in kinds
             if generator(seed, f"with/{kind}").random() < PROBABILITIES.get(kind, DEFAULT_PROBABILITY)
         )
-        if seed <= SEEDS_WITHOUT_BACKUP:
+        if seed <= RECORDED_SEEDS:
             faults -= {BACKUP, FAILING_ARCHIVE}
         if not faults & {BACKUP, FAILING_ARCHIVE}:
             faults = faults.difference(BACKUP_FAULTS)
@@ -244,6 +244,8 @@ def draw(
         label = "PIECE_BYTES" if name == "CHUNK_BYTES" else name
         if (value := choose(label, (*small, None))) is not None:
             options.limits[name] = value
+    if seed <= RECORDED_SEEDS:
+        options.limits.pop("SMALL_GROUP", None)
     if rate is not None:
         options.rate = rate
     if CLOCK_SKEW in faults:
