@@ -63,7 +63,12 @@ def plan(
         raise ValueError(f"grace={grace}: pass a finite number of seconds, at least 0")
     urls = _peer_urls(name, peers, "https" if tls else "http")
     client_urls = _client_urls(data_dir, client_port)
-    defaults = _words({"auto-compaction-retention": _RETENTION, "listen-peer-urls": _listen_url(urls.get(name))})
+    defaults = {
+        "auto-compaction-retention": _RETENTION,
+        "listen-peer-urls": _listen_url(urls.get(name)),
+        # A client sees only its own member, so it would not notice that the other copies are another cluster.
+        "strict-initial-cluster": "true",
+    }
     fixed = {
         "name": name,
         "data-dir": str(data_dir),
@@ -81,10 +86,15 @@ def plan(
         for flag, file in (("trusted-ca", tls.ca), ("cert", tls.certificate), ("key", tls.key)):
             fixed[f"peer-{flag}-file"] = os.fspath(file)
     _check_not_overridden(fixed, flags)
-    arguments = [*defaults, *_words(fixed), *flags]
+    arguments = [*_words(defaults | fixed), *flags]
     # The process that restarts the member may have another working directory.
     arguments += _words(_absolute_files(_parse(arguments)))
     config = _parse(arguments)
+    if config.force_new_cluster:
+        raise ValueError(
+            "flags has --force-new-cluster, which every automatic restart would repeat: remove it, and start `raftkv` "
+            "with it once instead"
+        )
     if not insecure_peers:
         _check_peers_are_protected(config, mutual_tls=tls is not None)
     settings = {f"--{flag}": _text(config, flag) for flag in SETTINGS if flag not in _PATH_SETTINGS}

@@ -108,6 +108,9 @@ class Config:
     initial_cluster_token: str = _setting(
         DEFAULT_TOKEN, "Part of the cluster's ID; distinguishes clusters with the same URLs."
     )
+    strict_initial_cluster: bool = _setting(
+        False, "Refuse a data directory whose cluster lacks a majority of --initial-cluster."
+    )
     strict_reconfig_check: bool = _setting(True, "Refuse membership changes that could cost the quorum.")
     max_learners: int = _setting(1, "Maximum number of learners.", kinds.COUNT)
     auto_rejoin: bool = _setting(

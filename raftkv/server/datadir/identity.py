@@ -7,6 +7,7 @@ durable as the log.
 After the first start, the data directory determines the identity, and the --initial-... settings are ignored: members
 come and go, clusters are restored and machines are replaced. Settings that differ cause a warning. Only the name and
 URL of another member of the same cluster are refused, because two processes would then act as one member.
+--strict-initial-cluster also refuses a list whose other members could found a second cluster.
 """
 
 import hashlib
@@ -102,7 +103,7 @@ def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2
     Default values are not compared.
 
     Raises:
-        StartError: the settings are those of another one of `members`.
+        StartError: the settings are those of another one of `members`, or fail --strict-initial-cluster.
     """
     ignored = f"is ignored: it only applies to the first start. According to {config.data_dir},"
     found = [f"ignored, because this is not the first start: {problem}" for problem in config.first_start_problems]
@@ -119,6 +120,8 @@ def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2
     given = {*named.get(config.name, ()), *config.initial_advertise_peer_urls}
     # A member that has just joined does not find itself until it has caught up.
     own = next((member for member in members if identity.member_id == member.ID), None)
+    if own is not None and config.strict_initial_cluster:
+        _check_no_second_cluster(config, identity, members)
     if own is None or not given.isdisjoint(own.peerURLs):
         return found
     other = next((member for member in members if not given.isdisjoint(member.peerURLs)), None)
@@ -130,6 +133,20 @@ def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2
     update = f"raftctl member update {own.ID:x} --peer-urls {','.join(config.initial_advertise_peer_urls)}"
     moved = f"this member is at {', '.join(own.peerURLs)}. If it has moved, run `{update}`"
     return [*found, f"--initial-advertise-peer-urls {ignored} {moved}"]
+
+
+def _check_no_second_cluster(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> None:
+    """Raise StartError if --initial-cluster has changed, and most of it is unknown by both name and URL."""
+    listed = config.initial_cluster
+    if cluster_id(member_id(urls, config.initial_cluster_token) for _, urls in listed) == identity.cluster_id:
+        return
+    names, known = {member.name for member in members}, {url for member in members for url in member.peerURLs}
+    strangers = [name for name, urls in listed if name not in names and known.isdisjoint(urls)]
+    if 2 * len(strangers) > len(listed):
+        raise StartError(
+            f"{config.data_dir} belongs to a cluster without {', '.join(strangers)}, which could found a second one: "
+            f"list the current members ({', '.join(sorted(known))}), or use an empty data directory"
+        )
 
 
 def member_id(peer_urls: Iterable[str], cluster_token: str) -> int:

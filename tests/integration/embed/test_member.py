@@ -218,3 +218,13 @@ def test_the_example_of_the_readme(root):
     code = code.replace("peers) as", f"peers, grace={LONG_GRACE}, client_options={{'timeout': {CALL_SECONDS}}}) as")
     with application(root, "-c", code, "a") as first, application(root, "-c", code, "b") as second:
         assert (first.wait(START_SECONDS), second.wait(START_SECONDS)) == (0, 0)
+
+
+def test_the_data_of_a_single_member_is_refused_as_one_of_three(root):
+    peers = three_peers()
+    with member(root / "a") as client:
+        client.put("k", "v")
+    with pytest.raises(EmbedError, match="cluster without b, c, which could found a second one"):
+        member(root / "a", peers).__enter__()
+    with member(root / "a", {"a": peers["a"]}) as client:
+        assert client.get("k").value == b"v"
