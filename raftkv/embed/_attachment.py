@@ -105,7 +105,6 @@ class Attachment:
         try:
             deadline = real_monotonic() + timeout
             late = f"is still not ready after {timeout:g} s"
-            self._directory.create()
             while not self._try_to_attach():
                 self._pause(deadline, f"{late}: its previous run has not ended")
             self._wait_for("/version", deadline, f"{late}: it has not started")
@@ -237,7 +236,8 @@ class _UnixConnection(http.client.HTTPConnection):
     def connect(self) -> None:
         self.sock = socket.socket(sockets.unix_family())
         self.sock.settimeout(_PROBE_SECONDS)
-        self.sock.connect(self._path)
+        with sockets.ShortPath(self._path) as path:
+            self.sock.connect(path)
 
 
 _attachments: set[Attachment] = set()

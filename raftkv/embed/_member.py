@@ -6,12 +6,13 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from raftkv.client import AsyncClient, Client
 from raftkv.embed._attachment import Attachment
 from raftkv.embed._settings import PeerTls, plan
 from raftkv.supervision.run_directory import RunDirectory
-from raftkv.system import platforms
+from raftkv.system import platforms, sockets
 
 
 class EmbeddedMember:
@@ -92,14 +93,17 @@ class EmbeddedMember:
 
     @property
     def endpoint(self) -> str:
-        """The member's Unix socket, for `raftctl --endpoints` and other clients that run as the same user."""
-        return f"unix://{RunDirectory.of(self._data_dir).socket}"
+        """The member's Unix socket, for `raftctl --endpoints` and other clients that run as the same user.
+
+        They cannot connect if its path has more than about 100 bytes. Give them a relative path, or use `client_port`.
+        """
+        return _endpoint(str(RunDirectory.of(self._data_dir).socket))
 
     def __enter__(self) -> Client:
         """Attach to the member, wait until it is ready, and return a client of it."""
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._using())
-            client = Client(self.endpoint, **self._client_options)
+            client = Client(self._prepare(stack), **self._client_options)
             attachment = self._attach()
             stack.callback(attachment.close)
             stack.enter_context(client)
@@ -114,7 +118,7 @@ class EmbeddedMember:
         """Attach to the member, wait until it is ready without blocking the event loop, and return a client of it."""
         async with contextlib.AsyncExitStack() as stack:
             stack.enter_context(self._using())
-            client = AsyncClient(self.endpoint, **self._client_options)
+            client = AsyncClient(self._prepare(stack), **self._client_options)
             attachment = self._attach()
             stack.push_async_callback(asyncio.to_thread, attachment.close)
             await stack.enter_async_context(client)
@@ -124,6 +128,12 @@ class EmbeddedMember:
 
     async def __aexit__(self, *_: object) -> None:
         await self._async_exit.aclose()
+
+    def _prepare(self, stack: contextlib.ExitStack | contextlib.AsyncExitStack) -> str:
+        """Create the run directory, and return an endpoint that is valid until `stack` is closed."""
+        directory = RunDirectory.of(self._data_dir)
+        directory.create()
+        return _endpoint(stack.enter_context(sockets.ShortPath(str(directory.socket))))
 
     def _attach(self) -> Attachment:
         directory = RunDirectory.of(self._data_dir)
@@ -138,3 +148,8 @@ class EmbeddedMember:
             yield
         finally:
             self._in_use = False
+
+
+def _endpoint(path: str) -> str:
+    # gRPC reads an endpoint as a URI, in which %, ? and # have a meaning.
+    return f"unix://{quote(os.fsencode(path))}"

@@ -13,14 +13,13 @@ from raftkv.server.config import Config, ConfigError, flag_types
 from raftkv.server.config.flags import FLAGS, SETTINGS, HelpRequested, VersionRequested, parse
 from raftkv.server.config.settings import check_first_start
 from raftkv.supervision.run_directory import Launch, RunDirectory
+from raftkv.system import sockets
 from raftkv.system.build_info import VERSION
 
 File = str | os.PathLike[str]
 
 _RETENTION = "1h"
 """History that an embedded member keeps by default."""
-_MAX_SOCKET_BYTES = 103
-"""Longest path of a Unix socket on macOS. Linux allows 107 bytes."""
 _PATH_SETTINGS = ("data-dir", "listen-client-urls", "advertise-client-urls")
 """Settings that contain the data directory, which processes may reach by different paths."""
 
@@ -162,8 +161,8 @@ def _listen_url(own_url: str | None) -> str:
 
 def _client_urls(data_dir: Path, port: int | None) -> list[str]:
     socket = RunDirectory.of(data_dir).socket
-    if (excess := len(os.fsencode(socket)) - _MAX_SOCKET_BYTES) > 0 or "," in str(socket):
-        problem = f"is {excess} bytes too long" if excess > 0 else "has a comma"
+    if (excess := sockets.excess_path_bytes(str(socket))) or "," in str(socket):
+        problem = f"is {excess} bytes too long" if excess else "has a comma"
         raise ValueError(
             f"data_dir {data_dir} {problem} for the address of a Unix socket: pass another path, such as that of a "
             "symbolic link to it"

@@ -92,7 +92,10 @@ class Listeners:
             self._servers.append(server)
             server.set_drain_policy(self._drain_policy)
             await server.start()
-        self.addresses = tuple(server.address for server in self._servers)
+        # A Unix socket with a long path was bound under another name.
+        self.addresses = tuple(
+            url if socket_path(url) else server.address for url, server in zip(self._urls, self._servers, strict=True)
+        )
 
     def _tls_of(self, url: str) -> ListenerTls | None:
         rules = listener_tls(self._config, self._port, url)

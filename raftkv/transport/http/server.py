@@ -346,7 +346,7 @@ def listen_unix(path: str) -> socket.socket:
     """
     # Without the lock, two members that start at once could both find a dead socket, and one remove the other's. Only
     # its owner may read the lock file, because everyone who can read the file could hold the lock.
-    with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock:
+    with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock, sockets.ShortPath(path) as short:
         try:
             files.lock(lock.fileno())
         except BlockingIOError:
@@ -354,17 +354,22 @@ def listen_unix(path: str) -> socket.socket:
         if Path(path).is_socket():
             with socket.socket(sockets.unix_family()) as probe:
                 probe.setblocking(False)
-                if probe.connect_ex(path) == errno.ECONNREFUSED:
+                if probe.connect_ex(short) == errno.ECONNREFUSED:
                     os.unlink(path)
-        return _bind(_UnixListener(sockets.unix_family()), path)
+        return _bind(_UnixListener(path), short)
 
 
 class _UnixListener(socket.socket):
+    def __init__(self, path: str) -> None:
+        super().__init__(sockets.unix_family())
+        self._path = path
+
     def close(self) -> None:
         """Remove the socket's file, then close the socket. After the close, another process could own the path."""
-        if self.fileno() >= 0:
-            with contextlib.suppress(OSError):
-                os.unlink(self.getsockname())
+        with contextlib.suppress(OSError):
+            # A socket that is not bound has no name, and the file is that of another process.
+            if self.getsockname():
+                os.unlink(self._path)
         super().close()
 
 

@@ -11,7 +11,7 @@ from tests.integration.embed.observing import is_supervised, supervisor_pid, wai
 
 @pytest.fixture
 def root() -> Iterator[Path]:
-    """A parent for data directories, whose path is short enough for a socket. No member outlives it."""
+    """A parent for data directories, whose path is short enough for any client. No member outlives it."""
     with tempfile.TemporaryDirectory(prefix="raftkv-") as directory:
         yield Path(directory)
         for data in Path(directory).iterdir():

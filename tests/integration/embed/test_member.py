@@ -228,3 +228,17 @@ def test_the_data_of_a_single_member_is_refused_as_one_of_three(root):
         member(root / "a", peers).__enter__()
     with member(root / "a", {"a": peers["a"]}) as client:
         assert client.get("k").value == b"v"
+
+
+@pytest.mark.parametrize("name", ["long" * 50, "a b%2F?#é"], ids=["long", "odd"])
+def test_a_data_directory_may_have_an_awkward_path(root, name):
+    data, path = root / name, RunDirectory.of(root / name).socket
+    with member(data) as client:
+        client.put("k", "v")
+        # The next member must replace the socket that this one leaves behind.
+        (old,) = member_pids(data)
+        os.kill(old, signal.SIGKILL)
+        until(lambda: not is_alive(old), "the member has ended")
+        assert client.get("k").value == b"v"
+    assert not path.exists()
+    assert "/proc/" not in RunDirectory.of(data).log.read_text()

@@ -1,3 +1,4 @@
+import sys
 from pathlib import Path
 
 import pytest
@@ -61,7 +62,7 @@ def test_the_spelling_of_settings_does_not_matter():
         ({"peers": "a=127.0.0.1:1,a=127.0.0.1:2"}, "each member once"),
         ({"peers": "a=127.0.0.1:1,b=127.0.0.1:1"}, "duplicate url"),
         ({"peers": ["127.0.0.1:1"]}, "must map names to addresses"),
-        ({"data_dir": "/" + "d" * 86}, "2 bytes too long"),
+        ({"data_dir": "/a,b"}, "has a comma"),
         ({"data_dir": ""}, "data_dir is empty"),
         ({"client_port": 0}, "from 1 to 65535"),
         ({"grace": -1}, "at least 0"),
@@ -71,3 +72,9 @@ def test_the_spelling_of_settings_does_not_matter():
 def test_an_invalid_setting_is_refused_before_anything_starts(options, message):
     with pytest.raises((ValueError, TypeError), match=message):
         EmbeddedMember(**{"name": "a", "data_dir": "/data"} | options)
+
+
+def test_a_long_path_is_refused_on_macos(monkeypatch):
+    monkeypatch.setattr(sys, "platform", "darwin")
+    with pytest.raises(ValueError, match="2 bytes too long"):
+        EmbeddedMember("a", "/" + "d" * 86)
