@@ -21,7 +21,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from raftkv.system import files
+from raftkv.system import disk, files
 
 
 @dataclasses.dataclass(frozen=True)
@@ -63,8 +63,16 @@ class RunDirectory:
 
     def create(self) -> None:
         """Create the directory, for this user only: whoever can reach the socket can use the store."""
-        self.path.parent.mkdir(0o700, parents=True, exist_ok=True)
+        missing = [path for path in self.path.parents if not path.exists()]
+        for path in reversed(missing):
+            path.mkdir(0o700, exist_ok=True)
+            # The member syncs only the directories that it creates itself. A parent may be unreadable.
+            with contextlib.suppress(PermissionError):
+                disk.fsync(str(path.parent))
         self.path.mkdir(0o700, exist_ok=True)
+        # A copy, `chmod -R` or Kubernetes' fsGroup may have opened it to others.
+        if self.path.stat().st_mode & 0o077:
+            self.path.chmod(0o700)
 
     @contextlib.contextmanager
     def gate(self) -> Iterator[bool]:

@@ -1,0 +1,17 @@
+from raftkv.supervision.run_directory import RunDirectory
+from raftkv.system import disk
+
+
+def test_a_new_data_directory_survives_a_power_failure(tmp_path, monkeypatch):
+    synced = []
+    monkeypatch.setattr(disk, "fsync", synced.append)
+    RunDirectory.of(tmp_path / "shop/data").create()
+    assert synced == [str(tmp_path), str(tmp_path / "shop")]
+
+
+def test_an_existing_directory_is_closed_to_other_users(tmp_path):
+    directory = RunDirectory.of(tmp_path)
+    directory.path.mkdir()
+    directory.path.chmod(0o777)
+    directory.create()
+    assert directory.path.stat().st_mode & 0o777 == 0o700
