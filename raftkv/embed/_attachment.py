@@ -63,17 +63,15 @@ class Attachment:
         """The descriptor with the shared lock. A forked child inherits it, and so is attached from its first moment."""
         self._next_start = 0.0
         self._is_ready = False
-        self.ready: Future[None] = Future()
-        # A running future cannot be cancelled, so the thread can always complete it.
-        self.ready.set_running_or_notify_cancel()
+        self.ready = _running_future()
         _install_fork_hook()
         _attachments.add(self)
         self._start_thread(quorum, timeout)
 
-    def close(self) -> None:
-        """Detach. If that ends a member without a grace period, wait until it has stopped."""
+    def close(self) -> Future[None]:
+        """Begin to detach. If that ends a member without a grace period, the future also waits until it has stopped."""
         self._closing.set()
-        self._closed.wait()
+        return self._closed
 
     def forked(self) -> None:
         """Replace the thread, which a child does not inherit."""
@@ -89,7 +87,7 @@ class Attachment:
             _attachments.discard(self)
 
     def _start_thread(self, quorum: bool = False, timeout: float = 0.0) -> None:
-        self._closing, self._closed = threading.Event(), threading.Event()
+        self._closing, self._closed = threading.Event(), _running_future()
         self._is_greenlet = threads.are_greenlets()
         threads.spawn("raftkv-embed", functools.partial(self._run, quorum, timeout))
 
@@ -209,7 +207,7 @@ class Attachment:
         finally:
             _attachments.discard(self)
             self._directory.close()
-            self._closed.set()
+            self._closed.set_result(None)
 
     def _release(self) -> bool:
         """Give up this process's share of the lock, and return whether it had one."""
@@ -226,6 +224,13 @@ class Attachment:
                 if held and (self._directory.is_used() or not self._directory.is_supervised()):
                     return
             threading.Event().wait(_WAITING_POLL_SECONDS)
+
+
+def _running_future() -> Future[None]:
+    """Return a future that cannot be cancelled, so that the thread can always complete it."""
+    future: Future[None] = Future()
+    future.set_running_or_notify_cancel()
+    return future
 
 
 class _UnixConnection(http.client.HTTPConnection):

@@ -135,6 +135,8 @@ def _take_lock(directory: RunDirectory) -> int | None:
 
 def _main(path: str) -> None:
     directory = RunDirectory(Path(path))
+    # Otherwise the application's choices could hide SIGTERM from the member, and its exit status from this process.
+    processes.reset_signals()
     logs.set_up("info", "json")
     # Read the launch only with the lock, because until then a process may replace it.
     if (lock := _take_lock(directory)) is None or (launch := directory.read_launch()) is None:

@@ -96,6 +96,15 @@ def continue_in_background() -> None:
             os._exit(0)
 
 
+def reset_signals() -> None:
+    """Unblock all signals and stop ignoring SIGCHLD. A program inherits both from the thread that has executed it."""
+    if sys.platform != "win32":
+        import signal
+
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
+
 def process_exists(pid: int) -> bool:
     """Return whether there is a process with this ID, of any user."""
     # On Windows, `os.kill` would interrupt the process.

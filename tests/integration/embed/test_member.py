@@ -20,6 +20,7 @@ import pytest
 
 from raftkv.client import Client, Unavailable
 from raftkv.embed import EmbeddedMember, EmbedError, PeerTls, SettingsConflict
+from raftkv.errors import Compacted
 from raftkv.supervision.process import responds
 from raftkv.supervision.run_directory import RunDirectory
 from raftkv.testing import until
@@ -242,3 +243,53 @@ def test_a_data_directory_may_have_an_awkward_path(root, name):
         assert client.get("k").value == b"v"
     assert not path.exists()
     assert "/proc/" not in RunDirectory.of(data).log.read_text()
+
+
+def test_a_cancelled_block_detaches_although_the_executor_is_busy(root):
+    async def run():
+        loop, release = asyncio.get_running_loop(), threading.Event()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        embedded = member(root / "data")
+        await (await embedded.__aenter__()).close()
+        busy = loop.run_in_executor(None, release.wait)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(embedded.__aexit__(), 0.01)
+        release.set()
+        await busy
+
+    asyncio.run(run())
+    wait_until_ended(root / "data")
+
+
+def test_the_member_does_not_inherit_how_the_application_treats_signals(root):
+    code = """
+import signal, socket
+from raftkv.embed import EmbeddedMember, EmbedError
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+with EmbeddedMember("a", "data", grace=0), socket.create_server(("127.0.0.1", 0)) as busy:
+    try:
+        EmbeddedMember("a", "other", grace=0, client_port=busy.getsockname()[1]).__enter__()
+    except EmbedError as error:
+        assert "address already in use" in str(error)
+    else:
+        raise SystemExit("the busy port was not noticed")
+"""
+    with application(root, "-c", code) as process:
+        assert process.wait(2 * START_SECONDS) == 0
+    assert '"stopped"' in RunDirectory.of(root / "data").log.read_text().splitlines()[-1]
+
+
+def test_the_member_compacts_its_history(root):
+    def is_compacted():
+        try:
+            client.get("k", revision=2)
+        except Compacted:
+            return True
+        return False
+
+    with member(root / "data", flags=["--auto-compaction-retention=1s"]) as client:
+        client.put("k", "old")
+        client.put("k", "new")
+        until(is_compacted, "the old value is gone")
+        assert client.get("k").value == b"new"
