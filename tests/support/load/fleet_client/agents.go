@@ -24,22 +24,20 @@ type source interface {
 
 type fleet struct{ agents []*agent }
 
-// join starts this many agents. The shared prefix must not change meanwhile.
+// join starts this many agents. Each registers, lists the shared prefix, and watches it.
 func (f *fleet) join(count int64) any {
-	reader := dial(agentUser)
-	live := retry("get", func(ctx context.Context) (*clientv3.GetResponse, error) { return reader.Get(ctx, liveKey) })
-	reader.Close()
 	f.agents = make([]*agent, count)
 	parallel(len(f.agents), *joining, func(i int) {
-		a, revision := new(agent), live.Header.Revision
+		a := &agent{stopWatch: func() {}}
 		if *gateways != "" {
 			a.source = newGateway()
 			a.renewed.Store(math.MaxInt64)
 		} else {
 			client := dial(agentUser)
-			a.source, revision = grpcSource{client}, a.register(client, i)
+			a.source = grpcSource{client}
+			a.register(client, i)
 		}
-		a.watch(live.Kvs[0].Version, revision)
+		a.list()
 		f.agents[i] = a
 	})
 	return nil
@@ -81,8 +79,8 @@ type agent struct {
 	stopWatch func()
 }
 
-// register puts the agent's key with a lease that it keeps renewing, and returns the revision of the put.
-func (a *agent) register(client *clientv3.Client, number int) int64 {
+// register puts the agent's key with a lease that it keeps renewing.
+func (a *agent) register(client *clientv3.Client, number int) {
 	lease := retry("grant", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 		return client.Grant(ctx, *ttl)
 	})
@@ -95,9 +93,9 @@ func (a *agent) register(client *clientv3.Client, number int) int64 {
 		problems.add("an agent has lost its lease")
 		a.renewed.Store(math.MaxInt64)
 	}()
-	return retry("register", func(ctx context.Context) (*clientv3.PutResponse, error) {
+	retry("register", func(ctx context.Context) (*clientv3.PutResponse, error) {
 		return client.Put(ctx, fmt.Sprint(agentPrefix, number), "up", clientv3.WithLease(lease.ID))
-	}).Header.Revision
+	})
 }
 
 func (a *agent) list() {
