@@ -5,18 +5,27 @@ therefore pauses between its steps. Several events then share a write, and the o
 """
 
 import asyncio
+from functools import partial
 
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.store.watch import WatchHub
 
 COST_PER_SECOND = 500_000
-"""Cost that delivery may spend per second on average: about half of the event loop's time, or 20,000 writes."""
+"""Maximum cost that delivery may spend per second on average: 20,000 writes."""
+TIME_SHARE = 1 / 3
+"""Maximum fraction of the time that the iterations with steps may take on average.
+
+These iterations also do the member's other work. So delivery slows down on a slow or crowded machine, and while
+thousands of clients reconnect. Their leases depend on their handshakes, whereas events can wait and share a write.
+"""
+MAX_STEP_SECONDS = 0.1
+"""Longest time that counts for one step, so that a single stall does not delay events any further."""
 BURST_SECONDS = 0.5
-"""Time for which unused cost is saved. An occasional change reaches 10,000 streams without a pause."""
+"""Time for which unused cost is saved. An occasional change reaches thousands of streams without a pause."""
 
 
 class FanOut:
-    """Runs `WatchHub.fan_out`, one step per event loop iteration at most. It reads no store, so it needs no turn."""
+    """Runs `WatchHub.fan_out`, one step in two event loop iterations at most. It does not read the store."""
 
     def __init__(self, hub: WatchHub, fail_stop: FailStop, budget: int) -> None:
         """`budget` is the cost of one step."""
@@ -26,7 +35,7 @@ class FanOut:
         self._budget = budget
         self._running = False
         self._paid_until = float("-inf")
-        """Loop time (seconds) at which the steps so far are within `COST_PER_SECOND`."""
+        """Loop time (seconds) at which the steps so far are within `COST_PER_SECOND` and `TIME_SHARE`."""
 
     def start(self) -> None:
         """Deliver the hub's backlogs until none is left. Safe to call at any time."""
@@ -41,6 +50,13 @@ class FanOut:
 
     def _step(self) -> None:
         cost = self._hub.fan_out(self._budget)
-        self._paid_until = max(self._paid_until, self._loop.time() - BURST_SECONDS) + cost / COST_PER_SECOND
+        # The streams write in the next iteration, and the loop's clock may advance only between iterations.
+        self._loop.call_soon(self._loop.call_soon, self._fail_stop.run, partial(self._pay, cost, self._loop.time()))
+
+    def _pay(self, cost: int, began: float) -> None:
+        # A small step pays only for its part of the iterations, or other work would delay the events of a small group.
+        elapsed = min(self._loop.time() - began, MAX_STEP_SECONDS) * min(cost / self._budget, 1.0)
+        seconds = max(cost / COST_PER_SECOND, elapsed / TIME_SHARE)
+        self._paid_until = max(self._paid_until, began - BURST_SECONDS) + seconds
         self._running = False
         self.start()

@@ -4,21 +4,27 @@ import asyncio
 from pathlib import Path
 
 from raftkv.pb import rpc_pb2
-from raftkv.replica.driver.fan_out import BURST_SECONDS, COST_PER_SECOND
+from raftkv.replica.driver.fan_out import BURST_SECONDS, COST_PER_SECOND, TIME_SHARE
 from raftkv.replica.driver.watches import WATCH_BUDGET
 from raftkv.store.watch import WatchStream
 from raftkv.store.watch.hub import WRITE_COST
 from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import ALL, Follower, follower, iterations, put
+from tests.support.virtual import VirtualLoop
 
 STREAMS = 3000
 
 
-def prompt_stream(member: Follower) -> WatchStream:
+def prompt_stream(member: Follower, write_seconds: float = 0.0) -> WatchStream:
     loop = asyncio.get_running_loop()
+    assert isinstance(loop, VirtualLoop)
+
+    def write() -> None:
+        loop.spend(write_seconds)
+        stream.take()
 
     def on_ready() -> None:
-        loop.call_soon(stream.take)
+        loop.call_soon(write)
 
     stream = member.api.hub.open(on_ready)
     stream.create(rpc_pb2.WatchCreateRequest(**ALL))  # type: ignore[arg-type]
@@ -33,7 +39,7 @@ async def test_an_occasional_change_is_delivered_in_steps_without_a_pause(tmp_pa
         assert not member.components.watches.busy
         sent = member.api.hub.count().events
         assert sent < len(streams)
-        for _ in range(20):
+        for _ in range(40):
             await iterations(1)
             before, sent = sent, member.api.hub.count().events
             assert sent - before <= WATCH_BUDGET // WRITE_COST
@@ -51,3 +57,17 @@ async def test_sustained_changes_share_responses(tmp_path: Path) -> None:
         assert member.api.hub.count() == (STREAMS, STREAMS, 0, 50 * STREAMS)
         responses = sum(stream.queue.responses - 1 for stream in streams)
         assert responses * WRITE_COST <= (1.2 + BURST_SECONDS) * COST_PER_SECOND
+
+
+@in_virtual_time
+async def test_slow_writes_leave_time_for_other_work(tmp_path: Path) -> None:
+    clock, write_seconds = asyncio.get_running_loop().time, 0.0002
+    async with follower(tmp_path) as member:
+        streams = [prompt_stream(member, write_seconds) for _ in range(STREAMS)]
+        await iterations(2)
+        began = clock()
+        while clock() - began < 5:
+            await member.apply(put(b"k"))
+            await asyncio.sleep(0.1)
+        writing_seconds = sum(stream.queue.responses - 1 for stream in streams) * write_seconds
+        assert 0 < writing_seconds <= (clock() - began + 2 * BURST_SECONDS) * TIME_SHARE
