@@ -31,8 +31,8 @@ def du(prefix: str = "", *, depth: int, top: int, snapshot: str | None, skip_has
     """Print the number and size of the keys by prefix, the largest first.
 
     Keys are split at slashes. A size is that of the current keys and values. All values below PREFIX are read, in pages
-    at one revision. Without PREFIX, a last line shows how much of the store is history, which a compaction would free.
-    For a snapshot, the column HISTORY shows that for each prefix.
+    at one revision. Without PREFIX, a last line shows the rest of the store: history, which a compaction would free,
+    and overhead, which it would not. For a snapshot, the column HISTORY shows the history of each prefix.
 
     \b
     Examples:
