@@ -36,7 +36,7 @@ from raftkv.client._core.paging import Pages
 from raftkv.client._core.scope import AnyKey, Scope, key_bytes, key_text
 from raftkv.client._results import Item, LeaseInfo, Range
 from raftkv.client.codecs import Value
-from raftkv.client.errors import ClientError, Conflict, Refused
+from raftkv.client.errors import ClientError, Conflict, DecodeError, Refused
 from raftkv.pb import rpc_pb2
 
 T = TypeVar("T")
@@ -58,6 +58,7 @@ class AsyncKeyspace(Generic[V]):
     the errors that are common to all methods.
 
     With any codec but `BYTES`, reads and watches of a range leave out the keys of locks, elections and queues.
+    Those contain `/.raftkv/`, so writing a key that does raises `ValueError`.
     """
 
     def __init__(self, session: AsyncSession, scope: Scope[V]) -> None:
@@ -182,9 +183,10 @@ class AsyncKeyspace(Generic[V]):
         """
         request = GetRange(prefix=prefix).request(self._scope)
         request.keys_only = True
-        async for _, page in self._pages(request, revision, timeout):
+        async for read_at, page in self._pages(request, revision, timeout):
+            hidden = await self._hidden_by_value(page, read_at, timeout)
             for kv in page.kvs:
-                if not self._scope.hides(kv.key):
+                if not self._scope.hides(kv.key) and kv.key not in hidden:
                     yield self._scope.name(kv.key)
 
     async def pages(
@@ -256,8 +258,8 @@ class AsyncKeyspace(Generic[V]):
             own = await self._own_lease(ttl, key, value, lease, timeout)
             try:
                 return await self.put(key, value, lease=own.id, if_revision=if_revision, fence=fence, timeout=timeout)
-            except Refused:
-                await _drop(own)
+            except (Refused, DecodeError):
+                await drop_lease(own)
                 raise
         if if_revision is None and fence is None:
             request = put_request(self._scope, key, value, lease)
@@ -333,8 +335,13 @@ class AsyncKeyspace(Generic[V]):
         """
         if ttl is not None:
             own = await self._own_lease(ttl, key, value, lease, timeout)
-            if not (created := await self.create(key, value, lease=own.id, fence=fence, timeout=timeout)):
-                await _drop(own)
+            try:
+                created = await self.create(key, value, lease=own.id, fence=fence, timeout=timeout)
+            except Refused:
+                await drop_lease(own)
+                raise
+            if not created:
+                await drop_lease(own)
             return created
         put = Put(key, value, lease=lease)
         return (await self.txn(when=[Key(key).missing], then=[put], fence=fence, timeout=timeout)).succeeded
@@ -614,6 +621,15 @@ class AsyncKeyspace(Generic[V]):
             if not pages.take(page):
                 return
 
+    async def _hidden_by_value(self, page: rpc_pb2.RangeResponse, revision: int, timeout: float | None) -> set[bytes]:
+        """Return the hidden keys of a page without values, by reading the values on which that depends."""
+        hidden: set[bytes] = set()
+        if unclear := [kv.key for kv in page.kvs if self._scope.may_hide(kv.key)]:
+            request = rpc_pb2.RangeRequest(key=unclear[0], range_end=unclear[-1] + b"\0")
+            async for _, values in self._pages(request, revision, timeout):
+                hidden.update(kv.key for kv in values.kvs if self._scope.hides(kv.key, kv.value, kv.lease))
+        return hidden
+
     async def _own_lease(
         self, ttl: int, key: AnyKey, value: Value[V], lease: AnyLease, timeout: float | None
     ) -> AsyncLease:
@@ -657,7 +673,7 @@ class AsyncKeyspace(Generic[V]):
         return txn.result(scope, response.responses[0], response.header.revision)
 
 
-async def _drop(lease: AsyncLease) -> None:
+async def drop_lease(lease: AsyncLease) -> None:
     """Revoke the lease of a write that was refused. Otherwise a loop of attempts would leave many behind."""
     with contextlib.suppress(ClientError):
         await lease.revoke()

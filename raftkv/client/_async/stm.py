@@ -82,7 +82,7 @@ class AsyncTransaction(Generic[V]):
             RuntimeError: the transaction has ended.
         """
         scope, name = self._locate(key)
-        self._writes[name] = scope.encode(value), lease_id(lease)
+        self._writes[scope.key_to_write(scope.name(name))] = scope.encode(value), lease_id(lease)
 
     def delete(self, key: AnyKey | BoundKey[Any]) -> None:
         """Delete a key when the transaction commits.

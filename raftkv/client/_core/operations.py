@@ -61,7 +61,7 @@ def put_request(scope: Scope[Any], key: AnyKey, value: object, lease: AnyLease) 
         key, value: what to write, as the caller gave them.
         lease: the lease to attach, or its ID; None: no lease.
     """
-    request = pb.PutRequest(key=scope.key(key), value=scope.encode(value))
+    request = pb.PutRequest(key=scope.key_to_write(key), value=scope.encode(value))
     if lease is not None:
         request.lease = lease_id(lease)
     return request

@@ -1,5 +1,6 @@
 """Translate between the keys and values of a namespace and those in the store. Without I/O."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Generic, TypeVar, cast
@@ -18,6 +19,8 @@ NO_END = b"\0"
 """The end of a range that includes all keys from the first one on."""
 RECIPE_MARK = b"/.raftkv/"
 """What follows the name of a recipe in its keys. Locks and elections with the codec `BYTES` keep etcd's names."""
+_ENDS_WITH_LEASE_ID = re.compile(rb"/[1-9a-f][0-9a-f]{10,15}\Z")
+"""Matches nearly all IDs that etcd, raftkv and this client choose, but few other names."""
 
 
 def key_bytes(key: AnyKey) -> bytes:
@@ -97,6 +100,15 @@ class Scope(Generic[V]):
         # Other locks and elections name their keys after their leases. So do some service registries, which are data.
         return lease != 0 and value is not None and stored.endswith(b"/%x" % lease) and not self._is_value(value)
 
+    def may_hide(self, stored: bytes) -> bool:
+        """Return whether `hides` needs a key's value and lease. etcd 3.7 omits both when it lists only keys."""
+        return self.hides_recipes and RECIPE_MARK not in stored and _ENDS_WITH_LEASE_ID.search(stored) is not None
+
+    def hides_event(self, event: kv_pb2.Event) -> bool:
+        """Return whether watches of a range leave out an event. Only `prev_kv` has the lease of a deleted key."""
+        kv = event.prev_kv if event.type == kv_pb2.Event.DELETE else event.kv
+        return self.hides(event.kv.key, kv.value, kv.lease)
+
     def _is_value(self, stored: bytes) -> bool:
         try:
             self.decode("", stored)
@@ -113,6 +125,21 @@ class Scope(Generic[V]):
     def key(self, key: AnyKey) -> bytes:
         """Return a key as it is stored."""
         return self.prefix + key_bytes(key)
+
+    def key_to_write(self, key: AnyKey) -> bytes:
+        """Return a key as it is stored.
+
+        Raises:
+            ValueError: ranges would leave it out.
+        """
+        stored = self.key(key)
+        if self.hides(stored):
+            mark = key_text(RECIPE_MARK)
+            raise ValueError(
+                f"the key {key_text(stored)!r} contains {mark}, which marks the keys of locks, elections and queues, "
+                "so scans would leave it out: choose another name, or use the codec BYTES"
+            )
+        return stored
 
     def name(self, stored: bytes) -> str:
         """Return a stored key without the prefix."""

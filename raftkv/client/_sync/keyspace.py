@@ -37,7 +37,7 @@ from raftkv.client._sync.session import Session
 from raftkv.client._sync.stm import Transaction
 from raftkv.client._sync.watch import Watch
 from raftkv.client.codecs import Value
-from raftkv.client.errors import ClientError, Conflict, Refused
+from raftkv.client.errors import ClientError, Conflict, DecodeError, Refused
 from raftkv.pb import rpc_pb2
 
 T = TypeVar("T")
@@ -59,6 +59,7 @@ class Keyspace(Generic[V]):
     the errors that are common to all methods.
 
     With any codec but `BYTES`, reads and watches of a range leave out the keys of locks, elections and queues.
+    Those contain `/.raftkv/`, so writing a key that does raises `ValueError`.
     """
 
     def __init__(self, session: Session, scope: Scope[V]) -> None:
@@ -183,9 +184,10 @@ class Keyspace(Generic[V]):
         """
         request = GetRange(prefix=prefix).request(self._scope)
         request.keys_only = True
-        for _, page in self._pages(request, revision, timeout):
+        for read_at, page in self._pages(request, revision, timeout):
+            hidden = self._hidden_by_value(page, read_at, timeout)
             for kv in page.kvs:
-                if not self._scope.hides(kv.key):
+                if not self._scope.hides(kv.key) and kv.key not in hidden:
                     yield self._scope.name(kv.key)
 
     def pages(
@@ -257,8 +259,8 @@ class Keyspace(Generic[V]):
             own = self._own_lease(ttl, key, value, lease, timeout)
             try:
                 return self.put(key, value, lease=own.id, if_revision=if_revision, fence=fence, timeout=timeout)
-            except Refused:
-                _drop(own)
+            except (Refused, DecodeError):
+                drop_lease(own)
                 raise
         if if_revision is None and fence is None:
             request = put_request(self._scope, key, value, lease)
@@ -334,8 +336,13 @@ class Keyspace(Generic[V]):
         """
         if ttl is not None:
             own = self._own_lease(ttl, key, value, lease, timeout)
-            if not (created := self.create(key, value, lease=own.id, fence=fence, timeout=timeout)):
-                _drop(own)
+            try:
+                created = self.create(key, value, lease=own.id, fence=fence, timeout=timeout)
+            except Refused:
+                drop_lease(own)
+                raise
+            if not created:
+                drop_lease(own)
             return created
         put = Put(key, value, lease=lease)
         return (self.txn(when=[Key(key).missing], then=[put], fence=fence, timeout=timeout)).succeeded
@@ -613,6 +620,15 @@ class Keyspace(Generic[V]):
             if not pages.take(page):
                 return
 
+    def _hidden_by_value(self, page: rpc_pb2.RangeResponse, revision: int, timeout: float | None) -> set[bytes]:
+        """Return the hidden keys of a page without values, by reading the values on which that depends."""
+        hidden: set[bytes] = set()
+        if unclear := [kv.key for kv in page.kvs if self._scope.may_hide(kv.key)]:
+            request = rpc_pb2.RangeRequest(key=unclear[0], range_end=unclear[-1] + b"\0")
+            for _, values in self._pages(request, revision, timeout):
+                hidden.update(kv.key for kv in values.kvs if self._scope.hides(kv.key, kv.value, kv.lease))
+        return hidden
+
     def _own_lease(self, ttl: int, key: AnyKey, value: Value[V], lease: AnyLease, timeout: float | None) -> Lease:
         """Grant the lease of a write with a `ttl`, unless the write is not valid."""
         if lease is not None:
@@ -654,7 +670,7 @@ class Keyspace(Generic[V]):
         return txn.result(scope, response.responses[0], response.header.revision)
 
 
-def _drop(lease: Lease) -> None:
+def drop_lease(lease: Lease) -> None:
     """Revoke the lease of a write that was refused. Otherwise a loop of attempts would leave many behind."""
     with contextlib.suppress(ClientError):
         lease.revoke()

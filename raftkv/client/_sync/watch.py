@@ -177,10 +177,10 @@ class Watch(Generic[V]):
                 if not self.wait(deadline.remaining):
                     raise deadline.error("the watch had no event")
                 response, _ = self._watcher.buffer[0]
-                events, hides = response.events, self._scope.hides
+                events = response.events
                 self._revision = events[-1].kv.mod_revision if events else response.header.revision
                 if self._scope.hides_recipes:
-                    unread = deque(one for one in events if not hides(one.kv.key, one.kv.value, one.kv.lease))
+                    unread = deque(one for one in events if not self._scope.hides_event(one))
                 else:
                     unread = deque(events)
                 self._header, self._events = response.header, unread

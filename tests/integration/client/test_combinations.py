@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from raftkv.client import Conflict, DecodeError, Delete, Get, GetRange, Key, Put, Txn, codecs
+from raftkv.client import Conflict, DecodeError, Delete, Get, GetRange, Key, LockLost, Put, Txn, codecs
 from tests.support.processes import CALL_SECONDS
 
 LONG = 600
@@ -106,9 +106,35 @@ def test_locks_with_the_names_of_etcd_are_left_out_but_data_that_resembles_them_
     with keys.lease(LONG) as lease, keys.lock("numbers/l").acquire(), keys.election("numbers/e").campaign("me"):
         numbers.put(f"services/{lease.id:x}", 80, lease=lease)
         assert contents(numbers) == {f"services/{lease.id:x}": 80}
+        assert (list(numbers.keys()), numbers.count()) == ([f"services/{lease.id:x}"], 1)
         keys.put("numbers/empty", "", lease=lease)
         with pytest.raises(DecodeError):
             contents(numbers)
+
+
+def test_the_release_of_a_lock_with_the_name_of_etcd_does_not_break_a_watch(keys, numbers):
+    with numbers.watch(prefix="", previous=True) as changes:
+        keys.lock("numbers/l").acquire().release()
+        numbers.put("a", 1)
+        numbers.delete("a")
+        events = [changes.next(CALL_SECONDS) for _ in range(2)]
+    assert [(event.key, event.deleted) for event in events] == [("a", False), ("a", True)]
+
+
+def test_a_key_that_scans_would_leave_out_cannot_be_written(keys, numbers):
+    key = "home/.raftkv/size"
+    for write in (
+        lambda: numbers.put(key, 1),
+        lambda: keys.txn(then=[Put(numbers.key(key), 1)]),
+        lambda: numbers.stm(lambda transaction: transaction.put(key, 1)),
+        lambda: numbers.register(key, 1),
+    ):
+        with pytest.raises(ValueError, match="choose another name"):
+            write()
+    with numbers.election("e").campaign(1) as term:
+        term.proclaim(2)
+    keys.put(key, "1")
+    assert contents(keys) == {key: b"1"}
 
 
 def test_a_lock_excludes_the_same_lock_of_a_namespace_with_another_codec(keys, numbers):
@@ -133,6 +159,20 @@ def test_a_key_with_a_ttl_has_a_lease_of_its_own(keys):
     with pytest.raises(TypeError, match="must be bytes or str"):
         keys.put("a", 2, ttl=LONG)
     assert set(keys.lease_ids()) - before == set(leases)
+
+
+def test_a_refused_write_leaves_no_lease_behind(keys, numbers):
+    keys.put("numbers/a", "not a number")
+    with keys.lock("l") as released:
+        pass
+    before = set(keys.lease_ids())
+    with pytest.raises(DecodeError):
+        numbers.put("a", 1, ttl=LONG, if_revision=0)
+    with pytest.raises(LockLost):
+        numbers.create("b", 1, ttl=LONG, fence=released)
+    with pytest.raises(LockLost):
+        numbers.queue("q").put(1, delay=LONG, fence=released)
+    assert set(keys.lease_ids()) <= before
 
 
 def test_a_prefix_is_not_read_as_one_key(keys):

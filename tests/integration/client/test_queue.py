@@ -331,6 +331,16 @@ def test_a_claim_and_a_completion_without_a_response_take_effect_once(keys, prox
     assert [(item.key, item.version) for item in keys.scan()] == [("result", 1)]
 
 
+def test_a_claim_without_a_response_costs_the_job_neither_an_attempt_nor_its_place(connect, prefix, proxy, queue):
+    for value in "ab":
+        queue.put(value)
+    proxy.intercept(b"q/.raftkv/jobs/", lambda send: send())
+    remote = connect(proxy.endpoint).namespace(prefix).queue("q", max_attempts=1)
+    with remote.claim(ttl=LONG, timeout=CALL_SECONDS) as job:
+        assert (job.value, job.attempt) == (b"a", 1)
+    assert states(queue) == [(b"b", "waiting", 0)]
+
+
 def test_a_repeated_completion_does_not_deny_the_first_one(keys, proxy, remote, queue):
     queue.put("a")
     job = remote.claim(ttl=LONG)

@@ -44,7 +44,7 @@ class AsyncTerm(AsyncHolder[V]):
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         put = Put(self.key, value, keep_lease=True)
-        await AsyncKeyspace(self._session, self._scope).txn(then=[put], fence=self, timeout=timeout)
+        await AsyncKeyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
 
 
 class AsyncElection(Generic[V]):

@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar
 from raftkv import errors
 from raftkv.client import codecs
 from raftkv.client._async.holder import AsyncHolder
-from raftkv.client._async.keyspace import AsyncKeyspace, back_off
+from raftkv.client._async.keyspace import AsyncKeyspace, back_off, drop_lease
 from raftkv.client._async.lease import AsyncLease, valid_ttl
 from raftkv.client._async.recipes.job import AsyncJob
 from raftkv.client._async.runtime import opens, sleep
@@ -26,7 +26,7 @@ from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put
 from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
 from raftkv.client._results import Event, Item, Range
 from raftkv.client.codecs import Value
-from raftkv.client.errors import ClientError, OutcomeUnknown, is_transient
+from raftkv.client.errors import ClientError, NotConnected, OutcomeUnknown, Refused, is_transient
 from raftkv.protocol.status import Code
 
 V = TypeVar("V")
@@ -89,7 +89,7 @@ class AsyncQueue(Generic[V]):
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         stored, deadline = self._scope.encode(value), self._session.deadline(timeout)
-        record, timer = Record(), 0
+        record, lease, timer = Record(), None, 0
         if ttl := delay_seconds("delay", delay):
             lease = await self._session.repeat(lambda limit: self._keys.lease(ttl, timeout=limit), deadline)
             record, timer = Record("delayed"), lease.id
@@ -111,6 +111,8 @@ class AsyncQueue(Generic[V]):
                 record = Record()
             except ClientError as error:
                 if not is_transient(error) or not deadline.remaining:
+                    if lease is not None and isinstance(error, Refused):
+                        await drop_lease(lease)
                     raise
                 await sleep(PAUSE_SECONDS)
             if not deadline.remaining:
@@ -121,7 +123,7 @@ class AsyncQueue(Generic[V]):
         """Claim the first waiting job. Wait up to `timeout` seconds for one; 0: do not wait, None: no limit.
 
         The claim is kept alive for as long as the job takes. If the worker fails, it ends after `ttl` seconds. Outages
-        only delay the claim.
+        only delay the claim. If it is cancelled or gets no response, it is undone, or else counts as an attempt.
 
         etcd RPCs: `KV.Txn` and `Lease.LeaseGrant`, and `Watch.Watch` while waiting.
 
@@ -283,12 +285,29 @@ class AsyncQueue(Generic[V]):
                 await self._keys.txn(then=[Delete(f"reserved/{job}"), Delete(prefix=f"owners/{job}/")], timeout=timeout)
         except errors.LeaseNotFound:
             pass
-        except BaseException:
-            # Revoke the lease: the claim may have taken effect, and another worker must be able to take the job.
-            await lease.__aexit__()
+        except BaseException as error:
+            try:
+                if not isinstance(error, Refused | NotConnected):
+                    await self._put_back(candidates, lease.id, timeout)
+            finally:
+                await lease.__aexit__()
             raise
         await lease.__aexit__()
         return None
+
+    async def _put_back(self, candidates: Range[bytes], lease: int, timeout: float) -> None:
+        """Undo a claim that may have taken effect, if the cluster responds in time.
+
+        The end of its lease would free the job too, but as a failed attempt. So a job could die without ever running.
+        """
+        undo: list[Operation[bytes]] = []
+        for waiting in candidates:
+            job = job_id(waiting.key)
+            owner = f"owners/{job}/{lease:x}"
+            then: list[Operation[bytes]] = [Delete(owner), Delete(f"reserved/{job}"), Put(waiting.key, waiting.value)]
+            undo.append(Txn(when=[Key(owner).exists], then=then))
+        with contextlib.suppress(ClientError):
+            await self._session.repeat(lambda limit: self._keys.txn(then=undo, timeout=limit), Deadline(timeout))
 
     async def _recover(self, revision: int, timeout: float) -> bool:
         """Move on the reserved jobs without an owner, as of this recent revision. Return whether there were any."""

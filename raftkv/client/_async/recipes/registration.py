@@ -167,7 +167,7 @@ class AsyncRegistration(Generic[V]):
             ttl: TTL of the key's lease, in seconds.
             timeout: seconds to wait for the first write; None: three times the client's timeout.
         """
-        registrar = _Registrar(session, scope.key(key), scope.encode(value), ttl)
+        registrar = _Registrar(session, scope.key_to_write(key), scope.encode(value), ttl)
         try:
             await session.repeat(lambda limit: registrar.write(limit, replace=True), session.deadline(timeout))
             return cls(registrar, scope)

@@ -45,7 +45,7 @@ class Term(Holder[V]):
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         put = Put(self.key, value, keep_lease=True)
-        Keyspace(self._session, self._scope).txn(then=[put], fence=self, timeout=timeout)
+        Keyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
 
 
 class Election(Generic[V]):
