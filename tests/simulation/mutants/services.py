@@ -106,7 +106,7 @@ def new_leaders_do_not_extend_leases(original: Any) -> Any:
 
 
 @searched("I16", seeds=40)
-@replaces(Lessor, "_now")
+@replaces(Lessor, "now")
 def leases_expire_early(original: Any) -> Any:
     """The clock that expires leases runs a tenth too fast."""
     return lambda self: original(self) * 1.1

@@ -39,3 +39,8 @@ def test_a_known_bug_is_found(mutant: str, search: Search) -> None:
 def test_a_cluster_grows_from_one_member_without_a_mutant() -> None:
     """Two voters need each other for a quorum, even if one of them has not yet applied its own promotion."""
     assert sim("--seeds", "12", "--seconds", "12", "--jobs", "1", "--nodes", "1", "--faults", GROWTH).returncode == 0
+
+
+def test_every_mutant_replaces_something_that_exists() -> None:
+    """This also covers the mutants that only the soak tests search for."""
+    assert [name for name, mutant in MUTANTS.items() if not hasattr(mutant.owner, mutant.attribute)] == []
