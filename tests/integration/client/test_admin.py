@@ -31,9 +31,9 @@ ARGUMENTS: dict[str, Any] = {
 
 
 def methods(owner: object, kind: type) -> Iterator[Callable[[float], None]]:
-    """Yield a function for each public method, which calls it with a timeout."""
+    """Yield a function for each public method, which calls it with a timeout. `key` sends no request."""
     for name, method in vars(kind).items():
-        if not name.startswith("_"):
+        if not name.startswith("_") and name != "key":
             given = {one: ARGUMENTS[one] for one in inspect.signature(method).parameters if one in ARGUMENTS}
             positional = [given.pop("function")] if name == "stm" else []
 
