@@ -14,7 +14,7 @@ from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
 from tests.interop.fleets import passed, save, serving
-from tests.support.load.fleet import PASSWORD, Fleet, Workload
+from tests.support.load.fleet import PASSWORD, Fleet, Result, Workload
 from tests.support.users import CHEAP
 
 AGENTS = int(os.environ.get("TEST_SOAK_AGENTS", "10000"))
@@ -91,13 +91,19 @@ def test_the_checks_detect_an_ended_watch_and_a_lost_lease(tmp_path: Path) -> No
 def test_a_large_fleet_survives_a_killed_leader_and_a_rolling_restart(tmp_path: Path) -> None:
     workload = Workload(agents=AGENTS, members=3, ttl=TTL, rate=1, seconds=SECONDS / 20)
     with serving(workload, tmp_path, measured=True) as fleet:
-        results = [fleet.run("join")]
+        results: list[Result] = []
+
+        def run(step: str) -> None:
+            results.append(fleet.run(step))
+            print(results[-1], flush=True)
+
+        run("join")
         began = time.monotonic()
         try:
             for share, step in ((0.25, "reconnect"), (0.5, "rolling"), (1, "fanout")):
                 while time.monotonic() + workload.seconds < began + share * SECONDS:
-                    results.append(fleet.run("fanout"))
-                results.append(fleet.run(step))
+                    run("fanout")
+                run(step)
         finally:
             save("fleet", fleet, results)
     assert [(result.step, result.problems) for result in results if result.problems] == []
