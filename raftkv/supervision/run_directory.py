@@ -62,7 +62,7 @@ class RunDirectory:
         return cls(data_dir / "embed")
 
     def create(self) -> None:
-        """Create the directory, for this user only: whoever can reach the socket can use the store."""
+        """Create the directory, for this user only: any process that reaches the socket can use the store."""
         missing = [path for path in self.path.parents if not path.exists()]
         for path in reversed(missing):
             path.mkdir(0o700, exist_ok=True)
