@@ -26,6 +26,23 @@ tests:
           - {labels: '{alertname="RaftkvMemberDown", instance="b"}', value: 1}
           - {labels: '{alertname="RaftkvMajorityDown"}', value: 1}
 
+  - name: a pod is replaced quickly, and then stays pending
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'up{job="raftkv", instance="b"}', values: 1x90}
+      - {series: 'up{job="raftkv", instance="c"}', values: 1 stale _ 1x6 stale}
+      - {series: 'etcd_network_known_peers{job="raftkv", instance="a", Remote="b"}', values: 1x90}
+      - {series: 'etcd_network_known_peers{job="raftkv", instance="a", Remote="c"}', values: 1x90}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RaftkvMemberMissing"}', value: 1}
+
   - name: half of the members are no majority
     interval: 1m
     input_series:

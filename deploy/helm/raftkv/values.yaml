@@ -82,4 +82,38 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 serviceAccountName: ""
+
+# Labels of all objects and pods, except the volume claims.
+commonLabels: {}
+# Labels and annotations of the members' pods.
+podLabels: {}
 podAnnotations: {}
+# The Service for clients.
+service:
+  annotations: {}
+
+# Further variables of the members, as in the `env` of a container.
+extraEnv: []
+
+# Admit only members to the peer port. Each list is the `from` of an ingress rule, and an empty one admits nobody.
+# The members and the chart's own jobs are always admitted.
+networkPolicy:
+  enabled: false
+  # Who may connect to port 2379. Default: all pods in this namespace.
+  clients:
+    - podSelector: {}
+  # Who may connect to port 2381. Default: all pods in all namespaces.
+  metrics:
+    - namespaceSelector: {}
+
+# Objects for the Prometheus Operator, which must be installed.
+monitoring:
+  # Scrape the members, as the job NAMESPACE/NAME.
+  serviceMonitor: false
+  interval: 15s
+  # Install raftkv's alerts for that job.
+  prometheusRule: false
+  # Labels of both objects, by which your Prometheus selects them.
+  labels: {}
+  # Labels that are added to every alert.
+  alertLabels: {}

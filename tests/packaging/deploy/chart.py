@@ -37,8 +37,23 @@ EVERYTHING: dict[str, Any] = {
     "priorityClassName": "system-cluster-critical",
     "serviceAccountName": "default",
     "podAnnotations": {"prometheus.io/port": "2381"},
+    "commonLabels": {"team": "storage"},
+    "podLabels": {"tier": "1"},
+    "service": {"annotations": {"service.kubernetes.io/topology-mode": "Auto"}},
+    "extraEnv": [
+        {"name": "TZ", "value": "UTC"},
+        {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},
+    ],
+    "networkPolicy": {"enabled": True, "clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]},
 }
-"""Values that use every optional part of the templates."""
+"""Values that use every optional part of the templates, except for `MONITORING`."""
+MONITORING = {
+    "serviceMonitor": True,
+    "prometheusRule": True,
+    "labels": {"release": "prometheus"},
+    "alertLabels": {"team": "storage"},
+}
+"""The value `monitoring` with both objects, which an API server accepts only with the Prometheus Operator's CRDs."""
 
 
 def helm(

@@ -175,8 +175,16 @@ class Pods:
         config_map = the("ConfigMap", self._objects)
         self.config_maps[config_map["metadata"]["name"]] = config_map["data"]
 
+    def run_test(self, timeout: str = "60s") -> None:
+        """Run the command of `helm test`, with another timeout for each endpoint."""
+        (container,) = the("Pod", self._objects)["spec"]["containers"]
+        arguments = [re.sub(r"(?<=-timeout=).*", timeout, one) for one in container["args"]]
+        self._run_container(container | {"args": arguments})
+
     def _run_job(self, job: Any) -> None:
-        (container,) = job["spec"]["template"]["spec"]["containers"]
+        self._run_container(*job["spec"]["template"]["spec"]["containers"])
+
+    def _run_container(self, container: Any) -> None:
         assert all(mount in self.container["volumeMounts"] for mount in container.get("volumeMounts", ()))
         host, pod = next(iter(self.by_host().items()))
         # The Service leads only to pods that are ready.
@@ -184,7 +192,11 @@ class Pods:
         command = " ".join([*container["command"], *container["args"]])
         # The Job has none of the variables of a member.
         clean = "unset RAFTCTL_ENDPOINTS RAFTCTL_CACERT RAFTCTL_CERT RAFTCTL_KEY RAFTCTL_COMMAND_TIMEOUT"
-        pod.execute(f"{clean}; exec {command.replace(f'//raftkv.{NAMESPACE}.svc.cluster.local:', f'//{host}:')}")
+        references = {one["name"]: one["valueFrom"]["secretKeyRef"] for one in container.get("env", ())}
+        files = {name: self.directory / one["name"] / one["key"] for name, one in references.items()}
+        secrets = {name: file.read_text() for name, file in files.items() if file.exists()}
+        command = command.replace(f"//raftkv.{NAMESPACE}.svc.cluster.local:", f"//{host}:")
+        pod.execute(f"{clean}; exec {command}", **secrets)
 
     def by_host(self) -> dict[str, Pod]:
         """Return the pods by the names that Kubernetes' DNS gives them."""

@@ -1,4 +1,4 @@
-"""The alerts in deploy/prometheus: their runbook, their unit tests, and a real Prometheus that scrapes a cluster."""
+"""The alerts and the dashboard: the runbook, the unit tests, and a real Prometheus that scrapes a cluster."""
 
 import contextlib
 import json
@@ -8,6 +8,7 @@ import subprocess
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -134,3 +135,37 @@ def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
         second.kill()
         second.start()
         expect(*down, ("RaftkvMajorityDown", ""), ("RaftkvNoLeader", ""))
+
+
+@needs_prometheus
+def test_every_query_of_the_dashboard_has_data(tmp_path: Path) -> None:
+    dashboard = json.loads((ROOT / "deploy/grafana/raftkv.json").read_text())
+    expressions = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    assert len(expressions) > 20
+    (variable,) = (one["query"] for one in dashboard["templating"]["list"] if one["name"] == "job")
+    ((metric, label),) = re.findall(r"^label_values\((\w+), (\w+)\)$", variable)
+    backup = "--backup-url", f"file://{tmp_path}/archive", "--backup-verify=false"
+    with (
+        cluster(tmp_path / "members", 3, *STABLE_LEADER, *backup) as members,
+        prometheus(tmp_path, [member.endpoint for member in members.members]) as query,
+        members.leader().client() as client,
+    ):
+        (job,) = {one[label] for one in query(metric)}
+
+        def expand(expression: str, job: str = job) -> str:
+            return expression.replace("$job", job).replace("$__rate_interval", "5m")
+
+        def without_data() -> list[str]:
+            client.put("key", "value")
+            # The comparison drops NaN, which is the quantile of an empty histogram.
+            return [one for one in expressions if not query(f"({expand(one)}) > -Inf")]
+
+        with contextlib.suppress(TimeoutError):
+            until(lambda: not without_data(), pause=1)
+        assert without_data() == []
+        assert [one for one in expressions if query(expand(one, "another"))] == []
+
+        # `or` could hide a misspelt metric.
+        client.admin.raise_alarm(members.leader().id, "NOSPACE")
+        for selector in {found for one in expressions for found in re.findall(r"\w+\{.*?\}", expand(one))}:
+            until(partial(query, selector), f"{selector} exists", pause=0.2)

@@ -14,8 +14,9 @@ from raftkv import __version__
 from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
 from raftkv.testing import until
-from tests.packaging.deploy.chart import EVERYTHING, GUIDE, HELM, NAMESPACE, helm, needs_helm, render, the
+from tests.packaging.deploy.chart import EVERYTHING, GUIDE, HELM, MONITORING, NAMESPACE, helm, needs_helm, render, the
 from tests.support.control_plane import ControlPlane
+from tests.support.go_programs import module
 from tests.support.processes import START_SECONDS
 from tests.support.servers import serve
 
@@ -151,6 +152,20 @@ def test_the_api_server_would_refuse_a_misspelled_field_and_root(plane: ControlP
     errors = refusal(plane, *objects, pod)
     assert 'unknown field "spec.maxUnavailible"' in errors
     assert 'violates PodSecurity "restricted' in errors
+
+
+def test_the_operators_definitions_accept_the_monitoring_objects(plane: ControlPlane) -> None:
+    source = module("github.com/prometheus-operator/prometheus-operator", "v0.85.0") / "example/prometheus-operator-crd"
+    files = [
+        f"--filename={source}/monitoring.coreos.com_{kind}.yaml" for kind in ("servicemonitors", "prometheusrules")
+    ]
+    plane.kubectl("create", *files)
+    objects = [one for one in render("watched", monitoring=MONITORING) if "coreos.com" in one["apiVersion"]]
+    assert len(objects) == 2
+    until(lambda: "no matches for kind" not in refusal(plane, *objects), "the kinds are served", START_SECONDS, pause=1)
+    assert refusal(plane, *objects) == ""
+    the("PrometheusRule", objects)["spec"]["groups"][0]["rules"][0]["for"] = "a minute"
+    assert "rules[0].for" in refusal(plane, *objects)
 
 
 def test_an_upgrade_changes_the_members_only_in_maintenance(plane: ControlPlane) -> None:

@@ -73,6 +73,7 @@ def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Pat
     with installed(tmp_path, **values) as pods:
         pods.start()
         pods.run_hooks()
+        pods.run_test()
         first, second, third = pods.all
         first.execute("raftctl put /hello world")
         until(lambda: len(voters(first, tls)) == 3 and "" not in voters(first, tls), "all members have names")

@@ -12,6 +12,9 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ include "raftkv.selector" . }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- with .Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
 {{- end }}
 
 {{/* The domain in which each pod has its name. */}}
@@ -71,6 +74,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 
 {{/* The rules that values.schema.json cannot express, or cannot explain. */}}
 {{- define "raftkv.check" -}}
+{{- include "raftkv.checkMetadata" . -}}
 {{- if not .Values.image.repository -}}
   {{- fail "image.repository is empty: no image is published, so build the Dockerfile, push the image, and name it here" -}}
 {{- end -}}

@@ -19,8 +19,10 @@ metadata:
     helm.sh/hook-weight: "0"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  # The pod lacks the labels of the release, because the Services and the disruption budget would select it.
   template:
+    metadata:
+      labels:
+        {{- include "raftkv.jobLabels" . | nindent 8 }}
     spec:
       restartPolicy: Never
       {{- include "raftkv.pod" . | nindent 6 }}

@@ -30,7 +30,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "raftkv.selector" . | nindent 8 }}
+        {{- include "raftkv.podLabels" . | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations:
         {{- toYaml . | nindent 8 }}
@@ -155,6 +155,9 @@ spec:
             - {name: RAFTCTL_CERT, value: /tls/client/tls.crt}
             - {name: RAFTCTL_KEY, value: /tls/client/tls.key}
             {{- end }}
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
           {{- with .Values.backup.secretName }}
           envFrom:

@@ -1,0 +1,214 @@
+# Alerts for raftkv. Scrape each cluster in a job of its own, with "raftkv" in its name.
+# The Helm chart replaces the matcher of the job with that of its release, so spell it the same in every selector.
+# `runbook` is the section of raftkv's documentation that says what to do.
+# Rules about the whole cluster ignore members without a leader, whose view may be out of date.
+groups:
+  - name: raftkv
+    rules:
+      - alert: RaftkvNoLeader
+        expr: max by (job) (etcd_server_has_leader{job=~".*raftkv.*"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No member of {{ $labels.job }} has a leader, so requests fail."
+          runbook: docs/guides/runbook.md#no-leader
+
+      - alert: RaftkvMajorityDown
+        expr: 2 * sum by (job) (up{job=~".*raftkv.*"}) <= count by (job) (up{job=~".*raftkv.*"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "At least half of the members of {{ $labels.job }} are down."
+          runbook: docs/guides/runbook.md#no-leader
+
+      - alert: RaftkvMemberDown
+        expr: up{job=~".*raftkv.*"} == 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is down."
+          runbook: docs/guides/runbook.md#member-down
+
+      # Service discovery drops the target of a pod that is missing or pending, so `up` never becomes 0.
+      - alert: RaftkvMemberMissing
+        expr: |
+          1 + max by (job) (count by (job, instance) (
+            etcd_network_known_peers{job=~".*raftkv.*"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          ))
+          - count by (job) (up{job=~".*raftkv.*"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus has no target for {{ $value }} of the members of {{ $labels.job }}."
+          runbook: docs/guides/runbook.md#member-down
+
+      - alert: RaftkvMemberWithoutLeader
+        expr: |
+          etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          and on (job) max by (job) (etcd_server_has_leader{job=~".*raftkv.*"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no leader, although other members have one."
+          runbook: docs/guides/runbook.md#member-without-a-leader
+
+      - alert: RaftkvNotScraped
+        expr: absent(up{job=~".*raftkv.*"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus knows no member of raftkv."
+          runbook: docs/guides/runbook.md#set-up-the-alerts
+
+      - alert: RaftkvFrequentElections
+        expr: max by (job) (increase(etcd_server_leader_changes_seen_total{job=~".*raftkv.*"}[15m])) >= 4
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has had four or more leaders in 15 minutes."
+          runbook: docs/guides/runbook.md#frequent-elections
+
+      - alert: RaftkvSlowDisk
+        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*raftkv.*"}[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 1% of the syncs of {{ $labels.instance }} take over 500 ms."
+          runbook: docs/guides/runbook.md#slow-disk
+
+      - alert: RaftkvStalledDisk
+        expr: raftkv_disk_stalled{job=~".*raftkv.*"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has stalled."
+          runbook: docs/guides/runbook.md#slow-disk
+
+      - alert: RaftkvQuotaNearlyReached
+        expr: |
+          etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*raftkv.*"}
+          / (etcd_server_quota_backend_bytes{job=~".*raftkv.*"} > 0) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
+          runbook: docs/guides/runbook.md#quota-and-disk-space
+
+      - alert: RaftkvNoSpace
+        expr: |
+          max by (job, server_id) (
+            etcd_debugging_server_alarms{job=~".*raftkv.*", alarm_type="NOSPACE"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          ) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} refuses writes, because member {{ $labels.server_id }} has no space."
+          runbook: docs/guides/runbook.md#quota-and-disk-space
+
+      - alert: RaftkvNoRoom
+        expr: max by (job, instance) (raftkv_disk_missing_bytes{job=~".*raftkv.*"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} accepts no data until {{ $value | humanize1024 }}B of its disk are freed."
+          runbook: docs/guides/runbook.md#quota-and-disk-space
+
+      - alert: RaftkvCorrupt
+        expr: |
+          max by (job) (
+            etcd_debugging_server_alarms{job=~".*raftkv.*", alarm_type="CORRUPT"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          ) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The members of {{ $labels.job }} differ, and no majority agrees."
+          runbook: docs/guides/runbook.md#members-differ
+
+      - alert: RaftkvStoreDiffered
+        expr: raftkv_quarantined_directories{job=~".*raftkv.*", kind="differed"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has quarantined a store that differed from the majority."
+          runbook: docs/guides/runbook.md#members-differ
+
+      - alert: RaftkvStoreRepaired
+        expr: increase(raftkv_store_repairs_total{job=~".*raftkv.*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has replaced its store within the last hour."
+          runbook: docs/guides/runbook.md#damaged-store
+
+      - alert: RaftkvRepairStuck
+        expr: sum without (state) (raftkv_member_state{job=~".*raftkv.*", state=~"repairing|rejoining"}) == 1 or raftkv_store_damaged{job=~".*raftkv.*"} == 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has needed a repair for 15 minutes."
+          runbook: docs/guides/runbook.md#damaged-store
+
+      - alert: RaftkvLogRecovering
+        expr: raftkv_log_recovering{job=~".*raftkv.*"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The log of {{ $labels.instance }} may lack entries that it has acknowledged."
+          runbook: docs/guides/runbook.md#recovering-log
+
+      - alert: RaftkvBackupOld
+        expr: |
+          max by (job) (
+            raftkv_backup_age_seconds{job=~".*raftkv.*"} > 60 + raftkv_backup_interval_seconds{job=~".*raftkv.*"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A change in {{ $labels.job }} has waited {{ $value | humanizeDuration }} to be archived."
+          runbook: docs/guides/runbook.md#backup-behind
+
+      - alert: RaftkvBackupPartial
+        expr: |
+          count by (job) (raftkv_backup_age_seconds{job=~".*raftkv.*"})
+          < count by (job) (etcd_server_id{job=~".*raftkv.*"})
+          or count by (job) (raftkv_backup_stopped{job=~".*raftkv.*", timeline!=""} == 1)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has had a backup, but some or all members lack --backup-url."
+          runbook: docs/guides/runbook.md#backup-behind
+
+      - alert: RaftkvBackupProblem
+        expr: |
+          max by (job, kind) (
+            raftkv_backup_problem{job=~".*raftkv.*"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          ) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.job }} has the problem {{ $labels.kind }}."
+          runbook: docs/guides/runbook.md#backup-problem
+
+      - alert: RaftkvBackupUnchecked
+        expr: |
+          max by (job, check) (
+            raftkv_backup_unchecked_seconds{job=~".*raftkv.*"}
+            > ignoring (check) group_left 600 + 2 * raftkv_backup_check_interval_seconds{job=~".*raftkv.*"}
+            unless on (job, instance) etcd_server_has_leader{job=~".*raftkv.*"} == 0
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.job }} is overdue for the check '{{ $labels.check }}'."
+          runbook: docs/guides/runbook.md#backup-unchecked
+
+      - alert: RaftkvClientsRefused
+        expr: |
+          rate(raftkv_refused_calls_total{job=~".*raftkv.*"}[5m]) > 0
+          or rate(raftkv_refused_connections_total{job=~".*raftkv.*"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses clients, because it has reached a limit."
+          runbook: docs/guides/runbook.md#clients-refused

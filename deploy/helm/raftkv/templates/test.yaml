@@ -1,0 +1,52 @@
+{{- $name := include "raftkv.name" . -}}
+{{- $tls := .Values.tls.client -}}
+{{- $hosts := list (printf "%s.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain) -}}
+{{- range until (int .Values.members) -}}
+{{- $hosts = append $hosts (printf "%s-%d.%s" $name . (include "raftkv.domain" $)) -}}
+{{- end -}}
+# `helm test`: the Service and every member must serve a linearizable read, and no alarm may be active.
+# For `helm test --logs`, it is a Pod rather than a Job, and stays until the next test.
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ $name }}-test
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "raftkv.jobLabels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-delete-policy: before-hook-creation
+spec:
+  restartPolicy: Never
+  {{- include "raftkv.pod" . | nindent 2 }}
+  containers:
+    - name: test
+      {{- include "raftkv.container" . | nindent 6 }}
+      resources:
+        requests: {cpu: 50m, memory: 128Mi}
+        limits: {cpu: 500m, memory: 256Mi}
+      env:
+        - name: RAFTCTL_USER
+          valueFrom:
+            secretKeyRef: {name: {{ $name }}-root, key: user, optional: true}
+      command: [raftctl]
+      args:
+        - endpoint
+        - health
+        - --endpoints={{ range $index, $host := $hosts }}{{ if $index }},{{ end }}{{ include "raftkv.scheme" $tls }}://{{ $host }}:2379{{ end }}
+        - --dial-timeout=15s
+        - --command-timeout=15s
+        {{- if $tls.secretName }}
+        - --cacert=/tls/client/ca.crt
+        {{- if $tls.requireCertificates }}
+        - --cert=/tls/client/tls.crt
+        - --key=/tls/client/tls.key
+        {{- end }}
+      volumeMounts:
+        - {name: client-tls, mountPath: /tls/client, readOnly: true}
+  volumes:
+    - name: client-tls
+      secret:
+        secretName: {{ quote $tls.secretName }}
+        defaultMode: 288
+  {{- end }}
