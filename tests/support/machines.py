@@ -5,7 +5,7 @@ Invariants:
        first process of the network exits, which it does when the test process closes a pipe or dies.
     2. Every process is in a cgroup below that of the network. A keeper in a session of its own removes these cgroups
        and the machines' disks afterwards.
-    3. A machine can write only to its disk, its cgroup and the sysctls of its own network namespace.
+    3. A machine can write only to its disk, the network's storage, its cgroup and the sysctls of its network namespace.
 """
 
 import contextlib
@@ -103,7 +103,7 @@ def _creating(parents: Mapping[str, Path], name: str) -> str:
             lines += [f"cat {child}/../cpuset.{kind} >{child}/cpuset.{kind}" for kind in ("cpus", "mems")]
         if "cpu" in hierarchy.split(","):
             # By default, all processes of a cgroup together get as much processor time as one process beside it.
-            lines.append(f"echo 16384 >{child}/cpu.shares")
+            lines.append(f"echo 4096 >{child}/cpu.shares")
         lines.append(f"echo 0 >{child}/cgroup.procs")
     return "\n".join(lines)
 
@@ -232,6 +232,8 @@ class Network(Namespaces):
     def __init__(self, pid: int, directory: Path) -> None:
         super().__init__(pid)
         self.machines: list[Machine] = []
+        self.storage = directory / "disks/storage"
+        """A directory that all machines can write, at the same path. It is removed with their disks."""
         self._directory = directory
 
     def machine(
@@ -255,6 +257,7 @@ class Network(Namespaces):
         if unified and "unified" not in cgroups_of():
             pytest.skip("cgroup v2 is not allowed here: the host has not mounted it")
         mounts = [shlex.join(["mount", "--mkdir", "--bind", "-o", "ro", str(path), f".{path}"]) for path in shared]
+        mounts.append(shlex.join(["mount", "--mkdir", "--bind", str(self.storage), f".{self.storage}"]))
         for index, (path, value) in enumerate((sysctls or {}).items()):
             mounts.append(f"echo {value} >run/sysctl{index}; mount --bind run/sysctl{index} proc/sys/{path}")
         number = len(self.machines) + 1
@@ -266,7 +269,7 @@ class Network(Namespaces):
 def private_network(directory: Path) -> Iterator[Network]:
     """Provide a network until the block ends. Only logs remain in `directory`. Skip the test if the host forbids it."""
     _skip_unless_permitted()
-    directory.mkdir(parents=True, exist_ok=True)
+    (directory / "disks/storage").mkdir(parents=True)
     parents, name = cgroups_of(), f"{_PREFIX}{os.getpid()}-{uuid.uuid4().hex[:8]}"
     cgroups = shlex.join(str(parent / name) for parent in parents.values())
     keeper = f"""

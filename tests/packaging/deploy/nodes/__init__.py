@@ -1,0 +1,1 @@
+"""The chart on a Kubernetes cluster with real nodes."""
