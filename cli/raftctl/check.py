@@ -16,6 +16,7 @@ import click
 
 from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, ERROR, INVALID_INPUT, Failure
 from raftctl.flags import DURATION, CommandGroup, switch
+from raftctl.rollout import rollout
 from raftctl.session import session
 from raftctl.startup import when_ready
 from raftkv.client import AsyncClient, ClientError, ClientTls, Delete
@@ -66,13 +67,14 @@ class LoadResult:
 
 check = CommandGroup(
     "check",
-    help="""Check the performance of the cluster.
+    help="""Check the cluster's performance, or its readiness for a rollout.
 
     \b
     Example:
       raftctl check perf
     """,
 )
+check.add_command(rollout)
 
 
 @check.command("perf")

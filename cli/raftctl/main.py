@@ -29,7 +29,7 @@ PLACES = {
     "alarm": CommandEntry("maintenance", "alarm", "List and disarm alarms."),
     "auth": CommandEntry("access", "auth", "Enable, disable or show authentication."),
     "backup": CommandEntry("backup", "backup", "Manage the archive of a continuous backup."),
-    "check": CommandEntry("check", "check", "Check the performance of the cluster."),
+    "check": CommandEntry("check", "check", "Check the cluster's performance, or its readiness for a rollout."),
     "compaction": CommandEntry("kv", "compaction", "Compact the history up to REVISION."),
     "console": CommandEntry("console", "console", "Browse, watch and edit the cluster in a web browser."),
     "defrag": CommandEntry("maintenance", "defrag", "Defragment the storage of the members."),
