@@ -45,6 +45,15 @@ Usage: raftkv wal dump DIR
   accept-loss  Let a recovering member vote normally, although it may have lost the end of its log. Use this
                only if a voter is gone for good: acknowledged writes that the new leader lacks are lost."""
 
+CHECK_USAGE = """\
+Usage: raftkv check [FLAGS]
+
+Check the flags, variables, configuration file and certificates of a member, without starting it. Exit with status 1
+if a setting is refused. The member may be running: its data directory, its ports and its archive are not opened.
+
+Example:
+  raftkv check --config-file /etc/raftkv.yaml.new"""
+
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command with these arguments, by default those of the process, and return its exit status."""
@@ -143,6 +152,24 @@ def _accept_loss(directory: str) -> int:
     )
 
 
+def _check(arguments: Sequence[str]) -> int:
+    from raftkv.server.member.backup import Backup
+    from raftkv.server.member.member import check_config
+    from raftkv.server.member.resource_scope import ResourceScope
+
+    async def check(config: Config) -> None:
+        check_config(config)
+        Backup(config, ResourceScope())
+
+    try:
+        asyncio.run(check(parse(arguments, os.environ)))
+    except (HelpRequested, VersionRequested):
+        return _print(CHECK_USAGE)
+    except (StartError, ValueError, OSError) as error:
+        return _refuse(error)
+    return _print("The settings are valid.")
+
+
 def _simulate(arguments: Sequence[str]) -> int:
     from raftkv.tools.simulation.command import main as simulate
 
@@ -175,6 +202,7 @@ class Command(NamedTuple):
 
 
 COMMANDS = {
+    "check": Command(_check, "[FLAGS]", "Check the settings of a member, without starting it."),
     "cluster": Command(_cluster, "[FLAGS]", "Start a cluster on this machine, with its first member on port 2379."),
     "lab": Command(_lab, "[FLAGS]", "Start a cluster, and watch and break it in a web browser."),
     "sim": Command(_simulate, "[FLAGS]", "Run whole clusters under virtual time with faults, and check them."),

@@ -33,6 +33,16 @@ from raftkv.transport.peer.routes import Routes
 logger = logging.getLogger(__name__)
 
 
+def check_config(config: Config) -> None:
+    """Raise StartError if a setting, or a certificate or key that it names, cannot be used. Needs an event loop."""
+    check_rate_limits(config.rate_limit)
+    try:
+        check_files(config)
+        make_tokens(config)
+    except ValueError as error:
+        raise StartError(str(error)) from error
+
+
 class MemberServer:
     """One running member: `start`, then `stop`; `wait_failed` returns when it failed by itself."""
 
@@ -115,12 +125,7 @@ class MemberServer:
     async def _acquire(self) -> MemberLifecycle:
         """Check the settings, and take what lasts as long as the member: its addresses, its lock and its audit log."""
         config, current, scope, repairs = self.config, self._current, ResourceScope(), RepairStatus()
-        check_rate_limits(config.rate_limit)
-        try:
-            check_files(config)
-            make_tokens(config)
-        except ValueError as error:
-            raise StartError(str(error)) from error
+        check_config(config)
         backup = Backup(config, scope)
         clients = Listeners(config, "listen-client-urls", "client", self._exit)
         peers = Listeners(config, "listen-peer-urls", "peer", self._exit)

@@ -285,6 +285,24 @@ def test_the_help_and_the_error_for_an_unknown_command_name_every_command(capsys
         assert name in error.partition("the commands are")[2]
 
 
+@pytest.mark.parametrize(
+    ("flags", "problem"),
+    [
+        (["--log-level=debug"], ""),
+        (["--log-levle=debug"], "did you mean --log-level?"),
+        (["--peer-cert-file=absent.crt", "--peer-key-file=absent.key"], "check --peer-cert-file"),
+        (["--backup-url=ftp://backups"], "--backup-url"),
+    ],
+    ids=str,
+)
+def test_check_judges_the_settings_without_creating_data(
+    flags: list[str], problem: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["check", f"--data-dir={tmp_path}/data", *flags]) == (1 if problem else 0)
+    assert problem in capsys.readouterr().err
+    assert not list(tmp_path.iterdir())
+
+
 def test_the_documentation_of_the_settings_is_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
     """`make generate` updates it."""
     monkeypatch.setattr(sys, "argv", ["settings.py", "--check"])
