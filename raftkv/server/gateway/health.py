@@ -50,7 +50,7 @@ class HealthChecks:
         self.last: dict[tuple[str, str], bool] = {}
         """Whether the last run of a check succeeded, by (livez or readyz, name of the check)."""
         self._reasons: dict[tuple[str, str], str] = {}
-        """Why the last run of a check failed. Only changes are logged, because probes repeat during a long wait."""
+        """Why the last run of a check failed. Only new reasons are logged: probes repeat, and checks share them."""
 
     @property
     def _replica(self) -> ReplicaApi:
@@ -92,7 +92,7 @@ class HealthChecks:
                 await self.by_kind[kind][name]()
             except StatusError as error:
                 outcome[name] = str(error)
-                if outcome[name] != self._reasons.get((kind, name)):
+                if outcome[name] not in self._reasons.values():
                     logger.warning("%s check %s failed: %s", kind, name, error)
             else:
                 outcome[name] = ""

@@ -49,8 +49,8 @@ _CALL_ERRORS = (StatusError, OSError, DecodeError)
 _NO_MAJORITY = (
     "Nothing has been deleted. Start the other members. If this member's data was only moved or not mounted, stop the "
     "member, put the data back in place of its --data-dir (never an older copy), and start it again. If a majority is "
-    "lost for good, restart a member that has its data with --force-new-cluster, or restore a backup (`raftctl "
-    "snapshot restore`)"
+    "lost for good, restore a backup (--restore-from; in the Helm chart, restore.from). If members have separate "
+    "flags, unlike in the chart, you can instead restart one that has its data with --force-new-cluster"
 )
 
 

@@ -260,3 +260,10 @@ def test_the_gateway_refuses_certificates_with_a_common_name_while_authenticatio
     users[0] = False
     for kind in ("http", "websocket"):
         assert not refused(kind, "ann")
+
+
+def test_a_waiting_member_logs_its_reason_once_for_all_checks_and_probes(caplog: pytest.LogCaptureFixture) -> None:
+    checks = HealthChecks(lambda: None, lambda: "this member is waiting")
+    for _ in range(3):
+        asyncio.run(checks.run("readyz", list(checks.by_kind["readyz"])))
+    assert caplog.text.count("this member is waiting") == 1
