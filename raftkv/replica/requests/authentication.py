@@ -64,8 +64,8 @@ class Authenticator:
             SIGNATURES_PER_ITERATION if isinstance(tokens, JwtTokens) else MAX_PROPOSED_LOGINS
         )
         self._waiting = 0
-        self._waiting_by_client: Counter[str | Origin] = Counter()
-        """Number of waiting calls of each host, and of each connection."""
+        self._waiting_by_client: Counter[tuple[str, bool] | Origin] = Counter()
+        """Number of waiting calls of each `Origin.group`, and of each connection."""
 
     # Callers
 
@@ -76,14 +76,9 @@ class Authenticator:
             InvalidAuthToken: the token is unknown or has expired.
             Stopped, Timeout: this member does not know the token yet, and cannot reach the leader.
         """
-        token = metadata.get("token")
-        if token is None:
-            token = metadata.get("authorization")
+        token = _token(metadata)
         if token is None:
             return Caller(certificate_user, self._store.revision) if certificate_user else None
-        if not isinstance(token, str):
-            raise errors.InvalidAuthToken
-        token = token.removeprefix("Bearer ")
         if isinstance(self._tokens, JwtTokens):
             return await self._identify_jwt(self._tokens, token)
         user = self._tokens.user(token)
@@ -94,6 +89,16 @@ class Authenticator:
         if user is None:
             raise errors.InvalidAuthToken
         return Caller(user, self._store.revision)
+
+    def has_token_of(self, metadata: Mapping[str, str | bytes], user: str) -> bool:
+        """Return whether the metadata has a token of this user that this member knows, and that has not expired."""
+        token = _token(metadata)
+        if not token:
+            return False
+        if isinstance(self._tokens, JwtTokens):
+            caller = self._tokens.caller(token)
+            return caller is not None and caller.user == user
+        return self._tokens.user(token) == user
 
     async def _identify_jwt(self, tokens: JwtTokens, token: str) -> Caller:
         caller = tokens.caller(token)
@@ -165,7 +170,7 @@ class Authenticator:
     @contextmanager
     def _admitted(self, origin: Origin) -> Iterator[None]:
         """Count a call as waiting, or raise `Overloaded`."""
-        by_client, clients = self._waiting_by_client, (origin.host, origin)
+        by_client, clients = self._waiting_by_client, (origin.group, origin)
         limit = MAX_WAITING
         for client in clients:
             if by_client[client] >= RESERVED_PER_CLIENT:
@@ -182,3 +187,12 @@ class Authenticator:
                 by_client[client] -= 1
                 if not by_client[client]:
                     del by_client[client]
+
+
+def _token(metadata: Mapping[str, str | bytes]) -> str | None:
+    token = metadata.get("token")
+    if token is None:
+        token = metadata.get("authorization")
+    if token is None:
+        return None
+    return token.removeprefix("Bearer ") if isinstance(token, str) else ""

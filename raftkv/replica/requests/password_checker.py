@@ -6,6 +6,9 @@ the first of these logins needs bcrypt. Later ones are recognized by a keyed has
 Such a cache must not speed up guessing. If every login could consult it on arrival, an attacker would abandon each
 guess that is not answered at once, and never pay for bcrypt. After a miss, the logins of that user therefore consult
 the cache only in their turn, where another miss starts bcrypt. This allows at most two guesses per bcrypt.
+
+A guess thus delays the logins that it cannot be told from. A login that carries a valid token of its user can be told
+from the guesses of strangers, so the two kinds have separate turns, and the misses of one do not affect the other.
 """
 
 import asyncio
@@ -28,10 +31,17 @@ MAX_REMEMBERED_USERS = 100_000
 
 
 class Origin(NamedTuple):
-    """The address of a client's connection; empty if it is unknown."""
+    """Where a call comes from. Host and port are those of its connection, and empty if they are unknown."""
 
     host: str = ""
     port: str = ""
+    logged_in: bool = False
+    """Whether the call carries a valid token of the user as whom it logs in."""
+
+    @property
+    def group(self) -> tuple[str, bool]:
+        """The clients that share their turns and their limit on waiting calls with this one."""
+        return self.host, self.logged_in
 
 
 @dataclass(eq=False, slots=True)
@@ -40,6 +50,7 @@ class _Job:
     result: "asyncio.Future[Any]"
     user: str | None
     """The user whose password is checked; None if a new password is hashed."""
+    logged_in: bool
     digest: bytes
     """Equal for jobs that can share a result."""
 
@@ -65,8 +76,8 @@ class PasswordChecker:
         self._decoy = passwords.decoy_hash(bcrypt_cost)
         self._valid: OrderedDict[str, bytes] = OrderedDict()
         """The digest of each user's last successful check, oldest first."""
-        self._missed: set[str] = set()
-        """The users for which a login has missed the cache since bcrypt last ran for them."""
+        self._missed: set[tuple[str, bool]] = set()
+        """The users, each with `Origin.logged_in`, whose logins have missed the cache since their last bcrypt."""
         self._by_user: FairQueue[_Job] = FairQueue()
         self._by_connection: FairQueue[_Job] = FairQueue()
         self._waiting = self._by_user
@@ -90,10 +101,10 @@ class PasswordChecker:
             return False
         stored = hashed or self._decoy
         digest = self._digest(user.encode(), password.encode(), stored)
-        if user in self._valid and user not in self._missed:
+        if user in self._valid and (user, origin.logged_in) not in self._missed:
             if self._is_valid(user, digest):
                 return True
-            self._missed.add(user)
+            self._missed.add((user, origin.logged_in))
         return await self._run(lambda: passwords.matches(password, stored) and bool(hashed), origin, user, digest)
 
     async def hash(self, password: str, origin: Origin) -> str:
@@ -114,9 +125,9 @@ class PasswordChecker:
 
     async def _run(self, work: Callable[[], T], origin: Origin, user: str | None, digest: bytes) -> T:
         result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        job = _Job(work, result, user, digest)
-        self._by_user.add(job, (origin.host, user, origin.port))
-        self._by_connection.add(job, (origin.host, origin.port, user))
+        job = _Job(work, result, user, origin.logged_in, digest)
+        self._by_user.add(job, (origin.group, user, origin.port))
+        self._by_connection.add(job, (origin.group, origin.port, user))
         equal = self._equal.setdefault(digest, {})
         equal[job] = None
         try:
@@ -153,7 +164,7 @@ class PasswordChecker:
 
     def _finished(self, job: _Job, results: list[Any], error: BaseException | None) -> None:
         if error is None and job.user is not None:
-            self._missed.discard(job.user)
+            self._missed.discard((job.user, job.logged_in))
             if results[0]:
                 self._remember(job.user, job.digest)
         self._running.remove(job.digest)
@@ -173,4 +184,4 @@ class PasswordChecker:
         self._valid.move_to_end(user)
         if len(self._valid) > MAX_REMEMBERED_USERS:
             oldest, _ = self._valid.popitem(last=False)
-            self._missed.discard(oldest)
+            self._missed -= {(oldest, False), (oldest, True)}

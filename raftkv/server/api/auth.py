@@ -23,9 +23,9 @@ def _change(operation: str) -> Callable[["AuthService", bytes, Context], Awaitab
     return change
 
 
-def _origin(context: Context) -> Origin:
+def _origin(context: Context, *, logged_in: bool = False) -> Origin:
     host, _, port = context.peer.rpartition(":")
-    return Origin(host, port)
+    return Origin(host, port, logged_in)
 
 
 class AuthService:
@@ -67,7 +67,9 @@ class AuthService:
         try:
             if not self._replica.status.leader and requires_leader(context):
                 await self._replica.leadership.wait(indefinitely=False)
-            token = await self._replica.authenticator.log_in(wanted.name, wanted.password, _origin(context))
+            authenticator = self._replica.authenticator
+            origin = _origin(context, logged_in=authenticator.has_token_of(context.metadata, wanted.name))
+            token = await authenticator.log_in(wanted.name, wanted.password, origin)
         except errors.EtcdError as error:
             if error.code is not Code.UNAVAILABLE or isinstance(error, errors.NoLeader):
                 raise

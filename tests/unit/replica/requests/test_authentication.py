@@ -50,8 +50,10 @@ class World:
         self.proposals.append((log_pb2.LogIn.FromString(request), asyncio.get_running_loop().create_future()))
         return self.proposals[-1][1]
 
-    def log_in(self, name: str, password: str, host: str = "", port: str = "") -> "asyncio.Task[str]":
-        return asyncio.create_task(self.authenticator.log_in(name, password, Origin(host, port)))
+    def log_in(
+        self, name: str, password: str, host: str = "", port: str = "", *, logged_in: bool = False
+    ) -> "asyncio.Task[str]":
+        return asyncio.create_task(self.authenticator.log_in(name, password, Origin(host, port, logged_in)))
 
     async def run_bcrypt(self) -> None:
         """Finish the oldest job of the threads, if there is one."""
@@ -178,6 +180,37 @@ async def test_wrong_passwords_do_not_starve_other_logins(flood: Callable[[int],
     assert sum(not login.cancel() and login.exception() is not None for login in wrong) <= 3
 
 
+@pytest.mark.parametrize("remembered", [False, True])
+@in_virtual_time
+async def test_strangers_at_the_same_address_do_not_delay_clients_with_a_token(
+    remembered: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The strangers use a connection for each guess, and fill all places that their host may use."""
+    monkeypatch.setattr(module, "MAX_WAITING", 400)
+    world = World(simple())
+    if remembered:
+        assert await world.outcomes([world.log_in("ann", "right")]) == [True]
+    before = world.bcrypts
+    wrong = [world.log_in("ann", f"wrong {n}", "proxy", str(n)) for n in range(200)]
+    assert await world.outcomes([world.log_in("ann", "right", "proxy", "x", logged_in=True)]) == [True]
+    assert world.bcrypts - before == (0 if remembered else 4)
+    for login in wrong:
+        assert login.cancel() or login.exception()
+
+
+def test_only_a_valid_token_of_the_same_user_counts() -> None:
+    known, signed = simple(), JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0)
+    known.assign("prefix.1", "ann")
+    for authenticator, token in (
+        (World(known).authenticator, "prefix.1"),
+        (World(signed).authenticator, signed.sign("ann", 7)),
+    ):
+        assert authenticator.has_token_of({"token": token}, "ann")
+        assert not authenticator.has_token_of({"token": token}, "bob")
+        assert not authenticator.has_token_of({"token": "x" + token}, "ann")
+        assert not authenticator.has_token_of({}, "ann")
+
+
 @in_virtual_time
 async def test_a_connection_gains_no_turns_by_inventing_users() -> None:
     world = World(simple())
@@ -207,11 +240,14 @@ async def test_abandoned_logins_cost_no_bcrypt() -> None:
     assert world.bcrypts == 2, "only the first one had started"
 
 
+@pytest.mark.parametrize("logged_in", [False, True])
 @in_virtual_time
-async def test_guesses_at_a_remembered_password_are_not_answered_without_bcrypt() -> None:
+async def test_guesses_at_a_remembered_password_are_not_answered_without_bcrypt(logged_in: bool) -> None:
     world = World(simple())
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
-    guesses = [world.log_in("ann", guess) for guess in ("wrong 1", "too long" * 10, "wrong 2", "right")]
+    guesses = [
+        world.log_in("ann", guess, logged_in=logged_in) for guess in ("wrong 1", "too long" * 10, "wrong 2", "right")
+    ]
     await settle()
     assert isinstance(guesses.pop(1).exception(), errors.AuthFailed)
     assert not world.proposals
