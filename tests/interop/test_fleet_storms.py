@@ -3,11 +3,16 @@
 benchmarks/README.md describes the workload, the soak tests and their environment variables.
 """
 
+import contextlib
 import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import grpc
 import pytest
 
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.testing import until
 from tests.interop.fleets import passed, save, serving
 from tests.support.load.fleet import Workload
 
@@ -28,6 +33,36 @@ def test_clients_with_a_password_keep_their_watches_over_a_restart(tmp_path: Pat
     with serving(Workload(agents=200, tls=False, passwords=True, ttl=60), tmp_path) as fleet:
         passed(fleet, "join")
         passed(fleet, "restart")
+
+
+def test_guesses_over_many_connections_do_not_delay_agents_on_the_same_host(tmp_path: Path) -> None:
+    """etcd's client logs in again for its new watch, and sends its previous token along."""
+    connections, refused = 100, []
+
+    def guess(channel: grpc.Channel, number: int) -> None:
+        request = pb.AuthenticateRequest(name="agent", password=str(number)).SerializeToString()
+        log_in = channel.unary_unary("/etcdserverpb.Auth/Authenticate")
+        # A closed channel raises ValueError.
+        with contextlib.suppress(ValueError):
+            while log_in.future(request).code() is grpc.StatusCode.INVALID_ARGUMENT:
+                refused.append(number)
+
+    workload = Workload(agents=10, tls=False, passwords=True, ttl=600)
+    with serving(workload, tmp_path) as fleet, ThreadPoolExecutor(connections) as pool, contextlib.ExitStack() as stack:
+        passed(fleet, "join")
+        for number in range(connections):
+            channel = grpc.insecure_channel(fleet.group.members[0].endpoint, [("grpc.use_local_subchannel_pool", 1)])
+            pool.submit(guess, stack.enter_context(channel), number)
+        until(lambda: len(refused) >= 10, "the first guesses are refused")
+        before = len(refused)
+        passed(fleet, "list")
+        assert len(refused) - before < connections * 0.8
+
+
+def test_a_fleet_with_one_user_waits_for_its_rate_limit(tmp_path: Path) -> None:
+    with serving(Workload(agents=100, tls=False, ttl=600), tmp_path, "--rate-limit=*=300:1") as fleet:
+        for step in ("join", "list"):
+            assert not passed(fleet, step).retried
 
 
 @pytest.mark.soak

@@ -25,7 +25,6 @@ from raftkv.protocol.status import Code, StatusError
 BROKEN = (Code.INTERNAL, Code.UNKNOWN)
 """Codes with which proxies and gRPC itself end a stream. `grpc.aio` also reports INTERNAL instead of the server's
 status if that arrives during a write."""
-_RATE_LIMIT = "raftkv: rate limit exceeded"
 
 
 class AsyncSharedStream(ABC, Generic[Q, A]):
@@ -163,7 +162,7 @@ class AsyncSharedStream(ABC, Generic[Q, A]):
     def _failed(self, error: ClientError) -> None:
         """Give up the stream, and decide when and where to open the next one."""
         self.problem = error
-        if is_transient(error) or error.code in BROKEN or error.message.startswith(_RATE_LIMIT):
+        if is_transient(error) or error.code in BROKEN:
             self.connections.rotation.leave(self._target)
         elif not self.connections.ended and not self._new_token_may_help(error):
             self._refused(error)

@@ -51,7 +51,7 @@ def check_response_fits(load: ServerLoad, size: int) -> None:
 def check_response_may_wait(load: ServerLoad, size: int, stream: Stream) -> None:
     """Raise UNAVAILABLE if a response is not small and would have to wait for its client. Call it at the limit.
 
-    Otherwise the connection might reset the stream, which gRPC clients report as RESOURCE_EXHAUSTED.
+    Otherwise the connection might be closed, which would end its other calls too.
     """
     if size > UNREAD_STREAM_BYTES and size > stream.available_window():
         raise _no_room(load)

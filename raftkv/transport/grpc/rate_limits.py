@@ -1,5 +1,6 @@
 """Rate limits per user and method, enforced with token buckets."""
 
+import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
@@ -7,6 +8,10 @@ EVERY = "*"
 MAX_BUCKETS = 10_000
 """Maximum number of buckets. Above it, full buckets are removed first, because a missing bucket counts as full. Then
 the oldest are removed."""
+MAX_WAITING_BYTES = 64 << 20
+"""Memory of all calls that wait for their tokens, above which no further one may wait."""
+CALL_BYTES = 4 << 10
+"""Estimated memory of a waiting call, in addition to its request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,30 +71,50 @@ class RateLimiter:
         self._clock = clock
         self._separate = frozenset(separate)
         self._buckets: dict[tuple[Rate, str], tuple[float, float]] = {}
-        """Token buckets by rule and caller: the number of tokens at the last call, and its time."""
+        """Token buckets by rule and caller: the number of tokens at the last call, and its time. The number is
+        negative while calls wait, because they have taken their tokens in advance."""
+        self._waiting_bytes = 0
 
     def applies_to(self, method: str) -> bool:
         """Return whether any rule limits this method, for any user."""
         return any(named == method or (named == EVERY and method not in self._separate) for _, named in self._rates)
 
-    def acquire(self, user: str, who: str, method: str) -> None:
-        """Count a call of a user ("" if there is none). `who` identifies the caller: each has its own buckets.
+    def acquire(self, user: str, who: str, method: str, max_wait_seconds: float = 0.0) -> float:
+        """Count a call, and return the seconds for which it must `wait` first.
+
+        Args:
+            user: selects the rules; empty if the caller has no name.
+            who: identifies the caller. Each has its own buckets.
+            method: the name of the method.
+            max_wait_seconds: the longest wait that the call accepts.
 
         Raises:
-            RateExceeded: the call exceeds a limit.
+            RateExceeded: the call would have to wait for longer, or too many calls wait. It is not counted.
         """
-        now = self._clock()
+        if self._waiting_bytes >= MAX_WAITING_BYTES:
+            max_wait_seconds = 0.0
+        now, seconds = self._clock(), 0.0
         used = {}
         for name in (method,) if method in self._separate else (method, EVERY):
             rate = self._rates.get((user, name)) or self._rates.get((EVERY, name))
             if rate is not None:
                 tokens = self._tokens(rate, who, now)
-                if tokens < 1:
-                    raise RateExceeded(rate, (1 - tokens) / rate.per_second)
+                seconds = max(seconds, (1 - tokens) / rate.per_second)
+                if seconds > max(max_wait_seconds, 0.0):
+                    raise RateExceeded(rate, seconds)
                 used[rate, who] = tokens - 1, now
         self._buckets.update(used)
         if len(self._buckets) > MAX_BUCKETS:
             self._remove_buckets(now)
+        return seconds
+
+    async def wait(self, seconds: float, request_bytes: int) -> None:
+        """Wait for the time that `acquire` has returned, and count the call's memory meanwhile."""
+        self._waiting_bytes += CALL_BYTES + request_bytes
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            self._waiting_bytes -= CALL_BYTES + request_bytes
 
     def _tokens(self, rate: Rate, who: str, now: float) -> float:
         tokens, when = self._buckets.get((rate, who), (rate.burst, now))

@@ -473,13 +473,17 @@ class Connection(Drainable):
             self._write_output()
 
     def expect_progress(self, stream: Stream) -> None:
-        """Let a complete response wait for the client, or reset its stream if too many already wait."""
+        """Let a complete response wait for the client, or close the connection if too many already wait.
+
+        gRPC clients report a closed connection as UNAVAILABLE. A reset of the stream would give an error that they
+        treat as final, except for REFUSED_STREAM, which would wrongly tell them that the request has had no effect.
+        """
         if self._unread is None:
             self._unread = UnreadResponses(self._loop, self.load, self.reset)
         if not self._unread.try_add(stream):
-            # Reset the stream by hand, because `reset` would cancel the task that is sending this response.
-            self.write_frames(frames.number_frame(frames.RST_STREAM, stream.id, ErrorCode.ENHANCE_YOUR_CALM))
+            # Close this stream first, or `_fail` would cancel the task that is sending its response.
             self._close_stream(stream)
+            self._fail(ProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too many responses are unread"))
 
     def reset(self, stream: Stream, code: ErrorCode, discarded: int = 0) -> None:
         """Reset a stream and cancel its request; `discarded` is the size of data received for it but not kept."""

@@ -48,7 +48,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 def refused(client: Client, key: str) -> str:
     try:
         client.put(key, "x")
-    except ClientError as error:
+    except Refused as error:
         return str(error)
     return ""
 
@@ -62,8 +62,9 @@ def test_a_user_over_its_rate_limit_is_rejected_and_others_are_not(member: Proce
             root.put("a", "x")
         assert ann.get("/ann/a") is not None, "other methods have limits of their own"
         assert ann.get("/ann/a") is not None
-        with pytest.raises(ClientError, match="calls of Range of ann"):
-            ann.get("/ann/a")
+    request = pb.RangeRequest(key=b"/ann/a").SerializeToString()
+    code, text = call(member.endpoint, "/etcdserverpb.KV/Range", token_of(member.endpoint, "ann"), request)
+    assert (code, "calls of Range of ann" in text) == (grpc.StatusCode.UNAVAILABLE, True)
 
 
 def test_json_is_limited_like_grpc(member: Process) -> None:
@@ -77,7 +78,7 @@ def test_json_is_limited_like_grpc(member: Process) -> None:
     with pytest.raises(urllib.error.HTTPError) as error:
         urllib.request.urlopen(request, timeout=60)
     with error.value as response:
-        assert response.code == 429
+        assert response.code == 503
         assert "rate limit exceeded" in json.load(response)["error"]
 
 
@@ -93,7 +94,7 @@ def test_each_request_of_a_stream_counts_towards_the_rate_limit(member: Process)
             for _ in method(iter([renewal] * 5), timeout=60, metadata=metadata):
                 answers += 1
     assert answers == 2
-    assert error.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED  # type: ignore[attr-defined]
+    assert error.value.code() is grpc.StatusCode.UNAVAILABLE  # type: ignore[attr-defined]
     create = pb.WatchRequest(create_request={"key": b"/ann/"}).SerializeToString()
     token = token_of(member.endpoint, "ann")
     assert call(member.endpoint, "/etcdserverpb.Watch/Watch", token, create)[0] is grpc.StatusCode.OK

@@ -13,7 +13,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.rate_limits import with_rate_limit
 from raftkv.store.auth import Caller
 from raftkv.transport.grpc import Context, Method
-from raftkv.transport.grpc.rate_limits import RateLimiter, parse_rate
+from raftkv.transport.grpc.rate_limits import MAX_WAITING_BYTES, RateLimiter, parse_rate
 from tests.support.replica.alone import in_virtual_time
 
 PUT = "/etcdserverpb.KV/Put"
@@ -37,7 +37,7 @@ def test_callers_are_identified_by_user_then_certificate_then_address() -> None:
         try:
             return bool(await method.handler(b"", context) == b"done")
         except StatusError as error:
-            assert error.code is Code.RESOURCE_EXHAUSTED
+            assert error.code is Code.UNAVAILABLE
             return False
 
     async def scenario() -> None:
@@ -124,7 +124,41 @@ async def test_a_stream_can_create_more_watchers_than_a_burst_allows() -> None:
     replica = SimpleNamespace(state=SimpleNamespace(auth=SimpleNamespace(enabled=False)))
     rates, start = RateLimiter([parse_rate("*=3:2")], clock), clock()
     method = with_rate_limit(cast(ReplicaApi, replica), "/etcdserverpb.Watch/Watch", Method.bidi(each), rates)
-    assert [round(clock() - start) async for _ in method.handler(requests(), context("h"))] == [0, 0, 1, 1, 2]
+    assert [round(3 * (clock() - start)) async for _ in method.handler(requests(), context("h"))] == [0, 0, 1, 2, 3]
+
+
+async def served_after(method: Method, request: bytes = b"", timeout_seconds: float | None = None) -> float | None:
+    """Return the seconds until a call is answered, or None if it is refused at once."""
+    clock = asyncio.get_running_loop().time
+    start = clock()
+    call = Context([], ("h", 5), None if timeout_seconds is None else start + timeout_seconds)
+    try:
+        answer = method.handler(request, call)
+    except StatusError:
+        return None
+    assert await answer == b"done"
+    return round(clock() - start, 3)
+
+
+def limited_put(rule: str) -> Method:
+    rates = RateLimiter([parse_rate(rule)], asyncio.get_running_loop().time)
+    return with_rate_limit(cast(ReplicaApi, None), PUT, Method.unary(handler), rates)
+
+
+@in_virtual_time
+async def test_calls_wait_in_order_unless_that_would_take_too_long() -> None:
+    method = limited_put("*=0.125:1")
+    timeouts = [1, 9, 15, None, 600, 600]
+    waits = await asyncio.gather(*(served_after(method, timeout_seconds=timeout) for timeout in timeouts))
+    assert waits == [0, 8, None, 16, 24, None]
+
+
+@in_virtual_time
+async def test_the_memory_of_waiting_calls_is_limited() -> None:
+    method, large = limited_put("*=1"), bytes(MAX_WAITING_BYTES // 2)
+    for _ in range(2):
+        assert await asyncio.gather(*(served_after(method, large) for _ in range(4))) == [0, 1, 2, None]
+        await asyncio.sleep(2)
 
 
 def test_client_streams_cannot_be_limited() -> None:

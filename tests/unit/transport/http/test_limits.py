@@ -177,24 +177,25 @@ def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None
         idle, slow, prompt = (Client(app, settings=settings, load=load) for settings in (closed, closed, []))
         streams = range(1, 41, 2)
         for stream in streams:
-            for client in (idle, prompt):
+            for client in (idle, prompt) if stream in streams[: 2 + allowed] else (prompt,):
                 client.send(client.headers(stream, GET))
                 await run_iterations()
-        assert idle.resets() == [(stream, CALM) for stream in streams[2 + allowed :]]
         for stream in streams:
             slow.send(slow.headers(stream, GET))
             await run_iterations()
             slow.send(frames.number_frame(frames.WINDOW_UPDATE, stream, 1))
         await run_iterations()
-        assert slow.resets() == prompt.resets() == []
+        assert idle.goaway() is slow.goaway() is prompt.goaway() is None
         assert load.bytes == (2 + allowed) * (1 + UNREAD)
-        idle.connection.connection_lost(None)
+        idle.send(idle.headers(41, GET))
+        await run_iterations()
+        assert idle.goaway() == (41, CALM), "a reset of the stream would be a final error for gRPC clients"
         assert load.bytes == 0
 
     run(scenario)
 
 
-@pytest.mark.parametrize(("size", "kept"), [(UNREAD, 20), (UNREAD + 1, 1 + unread_responses.MAX_UNREAD_ABOVE_LIMIT)])
+@pytest.mark.parametrize(("size", "kept"), [(UNREAD, 20), (UNREAD + 1, 0)])
 def test_requests_that_arrived_below_the_limit_cannot_leave_many_large_responses(size: int, kept: int) -> None:
     async def scenario() -> None:
         load = ServerLoad(UNREAD)
@@ -203,7 +204,7 @@ def test_requests_that_arrived_below_the_limit_cannot_leave_many_large_responses
         client.send(*(client.headers(stream, GET) for stream in range(1, 41, 2)))
         await all_processed(client)
         await run_iterations()
-        assert (len(client.resets()), load.bytes) == (20 - kept, kept * (size + UNREAD))
+        assert (client.connection.closed, load.bytes) == (not kept, kept * (size + UNREAD))
 
     run(scenario)
 
