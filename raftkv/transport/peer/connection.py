@@ -37,6 +37,7 @@ LAST_STREAM = 2**31 - 1
 _WINDOW_BYTES = 1 << 30
 """Flow-control windows for responses. They are larger than any response, so a stream never needs a WINDOW_UPDATE."""
 _UNLIMITED_WORK = 1 << 30
+_LOST = "the connection was lost"
 
 Metadata = Sequence[tuple[str, str]]
 
@@ -127,7 +128,7 @@ class PeerConnection(Http2Connection[PeerStream]):
         self._write_output()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._end("the connection was lost" if exc is None else f"the connection was lost: {exc}")
+        self._end(_LOST if exc is None else f"{_LOST}: {exc}")
 
     def _receive_settings(self, flags: int, payload: bytes) -> None:
         super()._receive_settings(flags, payload)
@@ -315,7 +316,7 @@ class UnaryConnection(PeerConnection):
             ConnectionError: there is no response, or an invalid one.
         """
         if not self.open:
-            raise ConnectionError("the connection was lost")
+            raise ConnectionError(_LOST)
         self._last_stream += 2 if self._last_stream else 1
         self.open = self._last_stream < LAST_STREAM
         stream = self._streams[self._last_stream] = PeerStream(self._last_stream)
@@ -364,11 +365,20 @@ class Dialer:
             raise ConnectionError(f"no response within {CONNECT_SECONDS:g} s") from None
         except ssl.SSLCertVerificationError as error:
             raise ConnectionError(f"CERTIFICATE_VERIFY_FAILED: {untrusted(error)}") from error
+        except ssl.SSLError as error:
+            if "WRONG_VERSION_NUMBER" in str(error):
+                raise ConnectionError("WRONG_VERSION_NUMBER: the URL has https, but that port has no TLS") from error
+            raise
         except UnicodeError as error:
             # Name resolution rejects names with empty or overlong labels before any request.
             raise ConnectionError(f"{host} is not a valid host name: {error}") from error
         except ValueError as error:
             raise ConnectionError(str(error)) from error
+        if problem.startswith(_LOST):
+            # A server gives no reason in either case, and the connection ends with or without a reset.
+            if secure:
+                raise ConnectionError(f"{problem}; the member has stopped, or rejects this member's certificate")
+            raise ConnectionError(f"{_LOST} before any response; the member has stopped, or its port expects TLS")
         if problem:
             raise ConnectionError(problem)
 
@@ -387,5 +397,9 @@ class Dialer:
                 if connection.closed and isinstance(error, TimeoutError):
                     # The attempt was aborted, and `ready` has the reason.
                     return
-                if number == len(addresses) or isinstance(error, ssl.SSLError):
+                if isinstance(error, ssl.SSLError) or address == host:
                     raise
+                if number == len(addresses):
+                    # Name the address, because DNS may be out of date.
+                    reason = str(error) or f"no response within {CONNECT_SECONDS:g} s"
+                    raise ConnectionError(f"{reason} (at {address})") from error

@@ -70,6 +70,8 @@ COMMIT_DELAY_SECONDS = 0.002
 """Maximum time for which a silent append waits to be replaced by the next append."""
 FORWARDING_SECONDS = 1.0
 """Time after a forwarded write during which the follower is assumed to have clients that wait for commits."""
+ACCEPTED_SECONDS = 1.0
+"""Time after which a stream that follows a refused one is logged as connected. A peer only responds to refuse."""
 
 _BULK = (AppendEntries, Propose)
 
@@ -361,6 +363,8 @@ class _Stream:
         self._called = asyncio.Event()
         """Set when the peer opens its own stream."""
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
+        self._turned_away = False
+        """Whether the peer has accepted the last connection, but refused the stream."""
         self.forwarded_at = self._committed_at = -math.inf
         """Times of the last write that the peer forwarded, and of the last silent append (monotonic, seconds)."""
         self._in_series = False
@@ -521,13 +525,18 @@ class _Stream:
         transport = self._transport
         observe = transport.round_trips[self.peer].observe
         call = ClientStream(MESSAGES, target, transport.metadata(self.peer), self.flush, observe)
+        doubtful, self._turned_away = self._turned_away, False
         try:
             await transport.dial.connect(url, call)
             if not call.ended.done():
-                logger.info("connected to member %x at %s", self.peer, target)
                 self._call = call
                 self.refused = False
                 self.flush()
+                if doubtful:
+                    # Otherwise this line would follow the reason of a lasting refusal, once for each attempt.
+                    await asyncio.wait((call.ended,), timeout=ACCEPTED_SECONDS)
+                if not call.ended.done():
+                    logger.info("connected to member %x at %s", self.peer, target)
             code, details = await call.ended
         except OSError as error:
             return str(error)
@@ -536,10 +545,11 @@ class _Stream:
         if code in (Code.FAILED_PRECONDITION, Code.UNAVAILABLE):
             # The peer is reachable but refuses the stream, perhaps only for now: try again, less and less often.
             self._call = None
+            self._turned_away = True
             self._forget()
         if (code, details) == (Code.FAILED_PRECONDITION, REMOVED):
             transport.on_removed()
-        elif code == Code.FAILED_PRECONDITION and self._refusals.allows(target):
+        elif code == Code.FAILED_PRECONDITION and self._refusals.allows((target, details)):
             remedy = f"; {OTHER_CLUSTER_REMEDY}" if details == errors.ClusterIDMismatch.TEXT else ""
             logger.warning("member %x at %s refuses this member's messages: %s%s", self.peer, target, details, remedy)
         if code == Code.OK:

@@ -9,6 +9,7 @@ from typing import Any
 import grpc.aio
 import pytest
 
+from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, HeartbeatResponse, Message, Propose, RequestVote
 from raftkv.transport.peer import PeerTransport, transport
 from raftkv.transport.peer.addresses import AddressBook, Announcement
@@ -99,6 +100,34 @@ def test_the_transport_reconnects_to_a_restarted_peer() -> None:
                 await again.stop()
 
     run(scenario())
+
+
+def test_a_lasting_refusal_is_not_followed_by_reports_of_a_connection(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Reluctant(Host):
+        async def _admit(self, member: int) -> None:
+            # Refuse only after the caller has seen the connection open.
+            while not caller.transport or not caller.transport.is_connected(2):
+                await asyncio.sleep(0.001)
+            self.admitted.append(member)
+            raise StatusError(Code.UNAVAILABLE, "not yet")
+
+    async def scenario() -> None:
+        try:
+            await reluctant.start({})
+            await caller.start({2: [reluctant.url]})
+            while len(reluctant.admitted) < 3:
+                await asyncio.sleep(0.01)
+        finally:
+            await caller.stop()
+            await reluctant.stop()
+
+    monkeypatch.setattr(transport, "ACCEPTED_SECONDS", 3600.0)
+    caller, reluctant = Host(1), Reluctant(2)
+    with caplog.at_level(logging.INFO, "raftkv.transport.peer"):
+        run(scenario())
+    assert [text.partition(" to member 2")[0] for text in caplog.messages] == ["connected", "no stream"]
 
 
 def test_each_new_reason_for_a_missing_stream_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:

@@ -499,3 +499,19 @@ def test_a_reset_during_a_request_is_not_answered_with_a_reset() -> None:
         client.close()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("scheme", "cause"), [("http", "its port expects TLS"), ("https", "that port has no TLS")])
+def test_a_url_with_the_wrong_scheme_is_explained(tmp_path: Path, scheme: str, cause: str) -> None:
+    async def scenario() -> None:
+        certificate, key = Authority(tmp_path).issue("server")
+        tls = Tls(certificate=certificate, key=key) if scheme == "http" else None
+        server = HttpServer(App({}), listen("127.0.0.1", 0), tls=tls, grace_seconds=1.0)
+        await server.start()
+        try:
+            with contextlib.closing(UnaryConnection("peer")) as opened, pytest.raises(ConnectionError, match=cause):
+                await Dialer().connect(f"{scheme}://{server.address}", opened)
+        finally:
+            await server.stop()
+
+    asyncio.run(scenario())
