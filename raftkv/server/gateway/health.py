@@ -62,9 +62,13 @@ class HealthChecks:
     async def health(self, excluded_alarms: Collection[str], *, serializable: bool) -> str:
         """Run the checks of /health, in etcd's order. Return why the member is unhealthy, or an empty string."""
         reason = await self._health(excluded_alarms, serializable=serializable)
+        # Probes with other parameters may pass meanwhile.
+        probe = "health", f"{serializable} {bool(excluded_alarms)}"
+        if reason and reason not in self._reasons.values():
+            logger.warning("this member is unhealthy: %s", reason)
+        self._reasons[probe] = reason
         if reason:
             self.health_failures += 1
-            logger.warning("this member is unhealthy: %s", reason)
         else:
             self.health_successes += 1
         return reason

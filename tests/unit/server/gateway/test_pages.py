@@ -266,4 +266,6 @@ def test_a_waiting_member_logs_its_reason_once_for_all_checks_and_probes(caplog:
     checks = HealthChecks(lambda: None, lambda: "this member is waiting")
     for _ in range(3):
         asyncio.run(checks.run("readyz", list(checks.by_kind["readyz"])))
-    assert caplog.text.count("this member is waiting") == 1
+        for serializable in (False, True):
+            asyncio.run(checks.health((), serializable=serializable))
+    assert caplog.text.count("this member is waiting") == caplog.text.count("RAFT NO LEADER") == 1
