@@ -119,9 +119,10 @@ spec:
           # /livez needs no quorum. A restart would not help a member that waits for the others.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
-            periodSeconds: 2
+            # A member listens after less than a second, and cannot be ready before this probe has passed.
+            periodSeconds: 1
             timeoutSeconds: 2
-            failureThreshold: 150
+            failureThreshold: 300
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
@@ -130,7 +131,7 @@ spec:
           # /readyz needs a quorum, and fails until a member that has rejoined is a voter again.
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 3
           {{- end }}
