@@ -179,6 +179,7 @@ def test_replaced_members_serve_although_dns_is_out_of_date(tmp_path: Path, tls:
         with second.client() as client:
             # A follower forwards this to the leader in a unary call.
             assert client.lease_info(client.lease(600).id) is not None
+        wait_log(second, "compared with")
 
         # The third one has also lost its volume.
         pods.publish("m0", first)
