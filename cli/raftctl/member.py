@@ -1,4 +1,4 @@
-"""member list, add, remove, update, promote."""
+"""member list, add, remove, update, promote. `reconcile` has its own module."""
 
 import sys
 from typing import TypeVar
@@ -10,6 +10,7 @@ from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
 from raftctl.kv import is_serializable
+from raftctl.reconcile import reconcile
 from raftctl.session import MESSAGE_FORMATS, session
 from raftkv.client import rpcs
 from raftkv.client.rpcs import Q, Rpc
@@ -27,8 +28,10 @@ member = CommandGroup(
     Examples:
       raftctl member list
       raftctl member add n4 --peer-urls http://10.0.0.4:2380 --learner
+      raftctl member reconcile n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
     """,
 )
+member.add_command(reconcile)
 
 
 @member.command("list")

@@ -1,4 +1,5 @@
 from raftkv.pb import log_pb2 as _log_pb2
+from raftkv.pb import members_pb2 as _members_pb2
 from raftkv.pb import rpc_pb2 as _rpc_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
@@ -136,7 +137,7 @@ class MembersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class KnownMembers(_message.Message):
-    __slots__ = ("cluster_id", "cluster_token", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited")
+    __slots__ = ("cluster_id", "cluster_token", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
@@ -146,6 +147,7 @@ class KnownMembers(_message.Message):
     CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     HEALTHY_MAJORITY_FIELD_NUMBER: _ClassVar[int]
     AWAITED_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     cluster_token: str
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
@@ -155,7 +157,8 @@ class KnownMembers(_message.Message):
     cluster_version: int
     healthy_majority: bool
     awaited: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
-    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., cluster_version: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ...) -> None: ...
+    removed: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., cluster_version: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RejoinRequest(_message.Message):
     __slots__ = ("cluster_id", "name", "peer_urls", "former_id")
@@ -216,6 +219,16 @@ class MemberChanged(_message.Message):
     member: _rpc_pb2.Member
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     def __init__(self, code: _Optional[int] = ..., error: _Optional[str] = ..., member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ...) -> None: ...
+
+class Reconciled(_message.Message):
+    __slots__ = ("code", "error", "response")
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    code: int
+    error: str
+    response: _members_pb2.ReconcileResponse
+    def __init__(self, code: _Optional[int] = ..., error: _Optional[str] = ..., response: _Optional[_Union[_members_pb2.ReconcileResponse, _Mapping]] = ...) -> None: ...
 
 class LeaseRenewRequest(_message.Message):
     __slots__ = ("ids",)

@@ -15,6 +15,7 @@ from raftkv.replica.requests.authentication import Authenticator
 from raftkv.replica.requests.key_reader import KeyReader
 from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.requests.reconciler import Reconciler
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.alarms import Alarms
@@ -84,5 +85,7 @@ class ReplicaApi:
     """Waits for a leader, and transfers leadership."""
     member_changes: MemberChanges
     """Adds, removes, updates and promotes members."""
+    reconciler: Reconciler
+    """Takes the members towards a list."""
     maintenance: Maintenance
     """Hashes, backs up and defragments the store."""

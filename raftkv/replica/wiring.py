@@ -54,6 +54,7 @@ from raftkv.replica.requests.key_reader import KeyReader
 from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.requests.password_checker import PasswordChecker
+from raftkv.replica.requests.reconciler import Reconciler
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
@@ -155,6 +156,7 @@ def connect(
         leases=requests.leases,
         leadership=inputs.leadership,
         member_changes=requests.member_changes,
+        reconciler=requests.reconciler,
         maintenance=persistence.maintenance,
     )
     return Components(
@@ -308,6 +310,7 @@ class _Requests:
     leases: LeaseManager
     scrubber: Scrubber
     member_changes: MemberChanges
+    reconciler: Reconciler
     availability: Availability
 
 
@@ -362,8 +365,19 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         strict=options.strict_reconfig_check,
         max_learners=options.max_learners,
     )
+    reconciler = Reconciler(
+        node,
+        state.membership,
+        member_changes,
+        linearizable=core.consensus.linearizable,
+        transfer_leadership=inputs.leadership.transfer_leadership,
+        call_peer=environment.call_peer,
+        probe_peer=environment.probe_peer,
+        timeout_seconds=options.request_seconds,
+        max_learners=options.max_learners,
+    )
     availability = Availability(node, runtime.disk, lambda: state.index)
-    return _Requests(status, reader, authenticator, leases, scrubber, member_changes, availability)
+    return _Requests(status, reader, authenticator, leases, scrubber, member_changes, reconciler, availability)
 
 
 @dataclass(frozen=True, slots=True)

@@ -119,6 +119,7 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
         cluster_version=_above_base(replica.state.membership.versions.in_force),
         healthy_majority=has_healthy_majority(replica.node),
         awaited=_awaited_newcomers(replica),
+        removed=sorted(replica.state.membership.removed),
     )
 
 

@@ -8,6 +8,8 @@ Requests:
     leases              routes renewals to the leader, and expires leases there
     member_changes      checks and proposes membership changes
     replacement         the leader's rules for replacing a member that has lost its data
+    reconciler          takes the members one step towards a list
+    reconcile_plan      chooses that step
 
 The member's condition:
     status              a read-only view for the services and health checks

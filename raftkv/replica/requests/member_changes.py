@@ -169,13 +169,13 @@ class MemberChanges:
         except StatusError as error:
             return peer_pb2.MemberChanged(code=error.code, error=error.message)
 
-    async def change_here(self, wanted: peer_pb2.MemberChange) -> peer_pb2.MemberChanged:
-        """Change the members as the leader.
+    async def change_here(self, wanted: peer_pb2.MemberChange, *, as_of: int | None = None) -> peer_pb2.MemberChanged:
+        """Change the members as the leader. With `as_of`, the last change must still be the one at that log index.
 
         Raises:
             NotLeader: this member does not lead, lost leadership before it proposed anything, or must first transfer
                 it.
-            EtcdError: the change is refused.
+            StatusError: the change is refused.
             Timeout: the change was proposed, but its outcome is unknown.
         """
         promotes = wanted.HasField("promote")
@@ -189,6 +189,8 @@ class MemberChanges:
                         # The transfer failed, so the caller tries again. If this member committed its own removal and
                         # stopped, the others might never learn of the commit, and wait for its vote for ever.
                         raise errors.NotLeader
+                if as_of not in (None, self._membership.changed_at):
+                    raise StatusError(Code.ABORTED, "raftkv: another membership change came first")
                 await self._through_the_log(change)
                 members = self._membership.members
         except StatusError as error:

@@ -28,6 +28,10 @@ class Replaced(Exception):
     """Another process has rejoined the cluster in the place of this member."""
 
 
+class Removed(Exception):
+    """An operator has removed this member, which now waits to be added again."""
+
+
 def replacement(member: NodeId) -> str:
     """Return the remedy for a member whose data cannot be used."""
     return f"{removal(member)}; if no majority is left, restore a backup (`raftctl snapshot restore`)"
@@ -61,6 +65,8 @@ def explain(error: BaseException, member: NodeId) -> str | None:
         )
     if isinstance(error, Replaced):
         return "a process with its name has rejoined the cluster, and has replaced it"
+    if isinstance(error, Removed):
+        return "it has been removed from its cluster, and waits to be added again (--wait-to-join)"
     if isinstance(error, ConflictingHistories):
         return explain_conflict(str(error))
     if isinstance(error, RevisionRegression):

@@ -20,7 +20,7 @@ from raftkv.store.mvcc.encoding import RESPONSE_HEADER
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.transport.grpc import Context, FramedMessages, Incoming, Method, Response, close_stream
 
-AUDITED = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.Backup/")
+AUDITED = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.")
 """Path prefixes of the audited methods. Health checks and reflection do not access user data."""
 _MAX_REMEMBERED_LEASES = 4096
 _MAX_HEADER_BYTES = 64

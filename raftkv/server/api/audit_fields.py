@@ -19,12 +19,13 @@ _RECORDED = frozenset(
         *("lease", "ID", "TTL", "watch_id", "physical", "prev_kv", "ignore_value", "ignore_lease"),
         *("name", "role", "user", "permType", "no_password"),
         *("peerURLs", "isLearner", "linearizable", "memberID", "targetID", "action", "alarm"),
+        *("allow_removal", "remove_only", "dry_run"),
     )
 )
 _NESTED = frozenset(
     (
         *("compare", "success", "failure", "request_range", "request_put", "request_delete_range", "request_txn"),
-        *("create_request", "cancel_request", "progress_request", "leader", "perm", "options"),
+        *("create_request", "cancel_request", "progress_request", "leader", "perm", "options", "members"),
     )
 )
 MAX_TEXT_BYTES = 1024

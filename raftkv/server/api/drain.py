@@ -10,7 +10,7 @@ from raftkv.transport.grpc.drain import Headers, Rule
 WATCH = "/etcdserverpb.Watch/Watch"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 STATUS = "/etcdserverpb.Maintenance/Status"
-_NEED_QUORUM = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.Backup/")
+_NEED_QUORUM = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.")
 """Prefixes of the API's methods. The others are those of health checks and reflection."""
 _LOCAL = frozenset(
     f"/etcdserverpb.{method}"

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from raftkv import errors
-from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.archive_source import PEER_DESCRIBE_ARCHIVER, ArchiveSource
 from raftkv.replica.integrity.consistency import PEER_HASH_STATE
@@ -11,6 +11,7 @@ from raftkv.replica.integrity.repairs import PEER_SEND_STORE, Repairs
 from raftkv.replica.integrity.value_fetcher import PEER_READ_VALUE
 from raftkv.replica.requests.leases import PEER_RENEW, PEER_TIME_TO_LIVE
 from raftkv.replica.requests.member_changes import PEER_CHANGE
+from raftkv.replica.requests.reconciler import PEER_RECONCILE
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.peer import PeerAuthenticator
@@ -40,10 +41,15 @@ def peer_methods(cluster_id: int, member_id: int, replica: Callable[[], ReplicaA
         changes = authenticated(context).member_changes
         return (await changes.answer(decode(peer_pb2.MemberChange, request))).SerializeToString()
 
+    async def reconcile(request: bytes, context: Context) -> bytes:
+        reconciler = authenticated(context).reconciler
+        return (await reconciler.answer(decode(members_pb2.ReconcileRequest, request))).SerializeToString()
+
     return {
         PEER_RENEW: Method.unary(renew),
         PEER_TIME_TO_LIVE: Method.unary(time_to_live),
         PEER_CHANGE: Method.unary(change_members),
+        PEER_RECONCILE: Method.unary(reconcile),
     }
 
 

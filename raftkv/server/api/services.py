@@ -19,6 +19,7 @@ from raftkv.server.api.kv import KVService
 from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.lock import LockService
 from raftkv.server.api.maintenance import MaintenanceService
+from raftkv.server.api.members import MembersService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.server.api.rate_limits import EXCLUDED_FROM_TOTAL, with_rate_limit
 from raftkv.server.api.watch import WatchService
@@ -59,6 +60,7 @@ def client_methods(
         "etcdserverpb.Maintenance": MaintenanceService(replica),
         "etcdserverpb.Auth": AuthService(replica, limits),
         "raftkvpb.Backup": BackupService(replica),
+        "raftkvpb.Members": MembersService(replica),
     }
     methods = {path: one for name, service in services.items() for path, one in _methods(name, service).items()}
     public = health.methods(lambda: not replica.status.failed and not absence())

@@ -116,6 +116,9 @@ class Config:
     auto_rejoin: bool = _setting(
         False, "If this member's data or log is lost, rejoin the cluster with a new ID. This needs a healthy majority."
     )
+    wait_to_join: bool = _setting(
+        False, "While the cluster does not list this member, wait until it is added, instead of exiting."
+    )
     auto_promote_learners: bool = _setting(False, "Promote learners automatically when they lack at most 100 entries.")
     force_new_cluster: bool = _setting(
         False, "Recover from the permanent loss of the majority: remove all other members."
@@ -334,6 +337,8 @@ def check(config: Config) -> None:
         raise ConfigError(
             f"--election-timeout[{election}ms] is too long, and should be set less than {MAX_ELECTION_TIMEOUT_MS}ms"
         )
+    if config.wait_to_join and not config.auto_rejoin:
+        raise ConfigError("--wait-to-join needs --auto-rejoin, which keeps empty members from founding a cluster")
     if config.backup_retention_seconds < 1:
         raise ConfigError("--backup-retention must be at least 1s; a week is 168h")
     if not 0.1 <= config.backup_interval_seconds <= 3600:

@@ -83,6 +83,15 @@ class TookPart(DataLost):
     """The member has no data, but another member knows that it has run before."""
 
 
+class NotAMember(StartError):
+    """The cluster has removed this member, or has not added it yet. With --wait-to-join, the member waits for that."""
+
+    def __init__(self, problem: str, refusal: str = "") -> None:
+        """`refusal` is the message for an operator, with the remedy."""
+        super().__init__(refusal or problem)
+        self.problem = problem
+
+
 def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
     """Derive this member's identity and all initial members from the settings of a first start.
 

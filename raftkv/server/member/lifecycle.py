@@ -5,6 +5,7 @@ or the replica stops because of it, the problem selects the next state:
 
     the store is damaged, or differs     repairing   fetch a store from the others (`raftkv.server.recovery.repair`)
     the log or the votes are lost        rejoining   get a new ID, with --auto-rejoin (`raftkv.server.recovery.rejoin`)
+    the cluster does not list it         waiting     join once it is added, with --wait-to-join (the same module)
     anything else                        stopped
 
 With --restore-from, a member without data is first restoring (`raftkv.server.restore.restorer`).
@@ -22,13 +23,13 @@ from typing import Any, NamedTuple
 from raftkv.raft import ConflictingHistories, LostEntries
 from raftkv.replica.persistence.compaction import AutoCompactor
 from raftkv.replica.replica import Replica
-from raftkv.replica.runtime.failures import Replaced, StateDiffers, explain_conflict
+from raftkv.replica.runtime.failures import Removed, Replaced, StateDiffers, explain_conflict
 from raftkv.server.assembly import confirm_cluster_versions, publish, watch_for_damage
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.first_start import DamagedStore
 from raftkv.server.datadir.host_names import spelled_like, with_listed_urls
-from raftkv.server.datadir.identity import DataLost, Identity, TookPart
+from raftkv.server.datadir.identity import DataLost, Identity, NotAMember, TookPart
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.server.member.host import Host
@@ -54,6 +55,7 @@ JOINING_POLL_SECONDS = 0.02
 """Interval at which a joining member checks whether it has caught up."""
 MARKER_RETRY_SECONDS = 1.0
 """Pause between attempts to write a marker file."""
+_DIFFERED = "its store differed from the others"
 
 
 class _Next(NamedTuple):
@@ -151,24 +153,32 @@ class MemberLifecycle:
     def _may_rejoin(self) -> bool:
         return self._config.auto_rejoin and not self._config.force_new_cluster
 
+    @property
+    def _may_wait(self) -> bool:
+        return self._may_rejoin and self._config.wait_to_join
+
     def _after_refusal(self, error: Exception) -> _Next:
         """Return the member's next state if the data cannot be opened, or a repair or a rejoin fails."""
         if isinstance(error, StoreDamaged | StateDiffers):
             return _Next(State.REPAIRING, error)
         if isinstance(error, DataLost) and self._may_rejoin:
             return _Next(State.REJOINING, error)
+        if isinstance(error, NotAMember) and self._may_wait:
+            return _Next(State.WAITING, error)
         if isinstance(error, ConflictingHistories):
             return _Next(State.STOPPED, StartError(explain_conflict(str(error))))
         return _Next(State.STOPPED, disk_error(error, self._config.data_dir) if isinstance(error, OSError) else error)
 
     def _after_failure(self, replica: Replica) -> _Next:
-        """Return the member's next state after its replica has failed: repairing, rejoining or stopped."""
+        """Return the member's next state after its replica has failed: repairing, rejoining, waiting or stopped."""
         error = replica.fail_stop.failed.result()
         if isinstance(error, StoreDamaged | StateDiffers) and len(replica.state.membership.peers) > 1:
             return _Next(State.REPAIRING, error)
         if isinstance(error, LostEntries | Replaced) and self._may_rejoin:
             lost = DataLost(f"member {self.identity.member_id:x}: {error}", former=self.identity)
             return _Next(State.REJOINING, lost)
+        if isinstance(error, Removed):
+            return _Next(State.WAITING, NotAMember(f"member {self.identity.member_id:x} was removed"))
         return _Next(State.STOPPED, error)
 
     # Starting
@@ -220,12 +230,17 @@ class MemberLifecycle:
         await self._release_resources()
 
     async def _check_first_start(self) -> None:
-        """Raise DataLost if the files or the other members show that this member once had a log."""
+        """Raise DataLost if the files or the other members show that this member once had a log.
+
+        With --wait-to-join, raise NotAMember unless this member is to found a cluster.
+        """
         await self._host.blocking(self._launcher.check_store_unused)
         await self._peer_port.serve_without_identity()
         rejoiner = self._rejoiner()
         await rejoiner.wait_for_cluster()
         await rejoiner.check_first_start()
+        if self._may_wait and self._config.initial_cluster_state == "existing":
+            raise NotAMember(f"there is no data in {self._config.data_dir}")
         await self._scope.end()
 
     async def _count_quarantined(self) -> None:
@@ -291,7 +306,7 @@ class MemberLifecycle:
         task(self._finish_joining(replica))
         task(self._end_if_removed(replica))
         if self._may_rejoin:
-            task(self._notice_replacement(replica))
+            task(self._notice_removal(replica))
         compactor = AutoCompactor(replica.node, replica.state.store, api.consensus.propose)
         task(compactor.run(config.auto_compaction_mode, config.auto_compaction_retention))
         for work in watch_for_damage(config, replica, stay_seconds=stay_seconds):
@@ -310,16 +325,18 @@ class MemberLifecycle:
             self._follow(replica)
 
     async def _end_if_removed(self, replica: Replica) -> None:
-        """Wait for this member's removal, and set `removed`. If it was replaced and may rejoin, begin that instead."""
+        """Wait for this member's removal, and set `removed`, unless it may rejoin or wait to be added again."""
         await asyncio.shield(replica.fail_stop.removed)
         if self._may_rejoin and await self._rejoiner(replica).was_replaced(self.identity, replica.state.membership):
             replica.fail_stop.fail(Replaced("another process has replaced it"))
+        elif self._may_wait:
+            replica.fail_stop.fail(Removed())
         else:
             self.removed.set()
 
-    async def _notice_replacement(self, replica: Replica) -> None:
-        await self._rejoiner(replica).wait_until_replaced(self.identity, lambda: bool(replica.node.leader))
-        replica.fail_stop.fail(Replaced("another process has replaced it"))
+    async def _notice_removal(self, replica: Replica) -> None:
+        await self._rejoiner(replica).wait_until_removed(self.identity, lambda: bool(replica.node.leader))
+        replica.fail_stop.set_removed()
 
     async def _write_marker(self, error: BaseException) -> None:
         """Write the marker file for an error, retrying until that succeeds.
@@ -342,10 +359,10 @@ class MemberLifecycle:
     # Repairing and rejoining
 
     async def _recover(self, cause: BaseException) -> None:
-        """Do the work of the states repairing and rejoining, in a resource scope of its own."""
+        """Do the work of the states repairing, rejoining and waiting, in a resource scope of its own."""
         await self._release_resources()
         await self._host.refuse_clients()
-        if isinstance(cause, DataLost):
+        if isinstance(cause, DataLost | NotAMember):
             await self._rejoin(cause)
         elif isinstance(cause, StoreDamaged):
             await self._repair(cause)
@@ -397,8 +414,8 @@ class MemberLifecycle:
         if await repair.run():
             self._repairs.repaired()
 
-    async def _rejoin(self, lost: DataLost) -> None:
-        """Get a new ID, and create its data.
+    async def _rejoin(self, lost: DataLost | NotAMember) -> None:
+        """Get a new ID, and create its data. A member that the cluster does not list waits until it is added.
 
         Raises:
             StartError: the cluster has no place for this member, or the disk is full.
@@ -406,9 +423,13 @@ class MemberLifecycle:
         host, data_dir = self._host, self._data_dir
         self._hints.update(await host.blocking(partial(rejoin.stored_urls, host.disk, data_dir)))
         await self._peer_port.serve_without_identity()
-        identity, known = await self._rejoiner().replace(lost)
+        if isinstance(lost, DataLost):
+            identity, known = await self._rejoiner().replace(lost)
+        else:
+            identity, known = await self._rejoiner().wait_until_added()
         await host.blocking(partial(rejoin.start_anew, host.disk, data_dir, lost, identity, known, host.segment_bytes))
-        logger.warning("member %s (%x) has rejoined as a learner", self._config.name, identity.member_id)
+        what = "has rejoined as a learner" if isinstance(lost, DataLost) else "has been added, and joins its cluster"
+        logger.warning("member %s (%x) %s", self._config.name, identity.member_id, what)
 
     def _rejoiner(self, replica: Replica | None = None) -> rejoin.Rejoiner:
         def hints() -> list[str]:
@@ -434,4 +455,4 @@ def lacks_data(replica: Replica) -> bool:
 
 
 def _describe(cause: BaseException) -> str:
-    return cause.problem if isinstance(cause, StoreDamaged | DataLost) else "its store differed from the others"
+    return cause.problem if isinstance(cause, StoreDamaged | DataLost | NotAMember) else _DIFFERED

@@ -34,11 +34,13 @@ class State(Enum):
     """It has no replica, and replaces its store with that of another member."""
     REJOINING = "rejoining"
     """It has no replica, and asks the leader for a new ID, because its log or its votes are lost."""
+    WAITING = "waiting"
+    """It has no replica, and waits until it is added to its cluster, because of --wait-to-join."""
     STOPPED = "stopped"
     """It has been stopped, has failed, or has refused to start."""
 
 
-_AFTER_A_PROBLEM = frozenset({State.REPAIRING, State.REJOINING, State.STOPPED})
+_AFTER_A_PROBLEM = frozenset({State.REPAIRING, State.REJOINING, State.WAITING, State.STOPPED})
 _AFTER_OPENING = _AFTER_A_PROBLEM | {State.JOINING, State.SERVING}
 TRANSITIONS = {
     State.STARTING: _AFTER_OPENING | {State.RESTORING},
@@ -48,6 +50,7 @@ TRANSITIONS = {
     State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING},
     State.REPAIRING: _AFTER_OPENING,
     State.REJOINING: _AFTER_OPENING,
+    State.WAITING: _AFTER_OPENING,
     State.STOPPED: frozenset(),
 }
 """The states that may follow each state."""
@@ -57,6 +60,7 @@ _ABSENCES = {
     State.JOINING: "this member is joining, and has not caught up with its cluster yet",
     State.REPAIRING: "this member is being repaired",
     State.REJOINING: "this member is rejoining",
+    State.WAITING: "this member is waiting to be added to its cluster",
     State.STOPPED: "this member has stopped",
 }
 

@@ -15,7 +15,7 @@ from raftkv.replica.state.membership import Membership
 from raftkv.server.assembly import replica_options
 from raftkv.server.config.settings import Config, StartError, check_first_start
 from raftkv.server.datadir.host_names import RESOLVE_SECONDS, LookUp, with_known_urls
-from raftkv.server.datadir.identity import DataLost, Identity, TookPart
+from raftkv.server.datadir.identity import DataLost, Identity, NotAMember, TookPart
 from raftkv.server.recovery.contacts import CallUrl
 from raftkv.store import cluster_version
 
@@ -84,7 +84,7 @@ def check_never_started(config: Config, member: rpc_pb2.Member) -> None:
 
 
 def check_not_removed(config: Config, membership: Membership, identity: Identity) -> None:
-    """Raise StartError if the member was removed from its cluster: DataLost if another one has replaced it."""
+    """Raise NotAMember if the member was removed from its cluster, or DataLost if another one has replaced it."""
     member = identity.member_id
     if membership.is_removed(member) and not config.force_new_cluster:
         refusal = (
@@ -93,7 +93,7 @@ def check_not_removed(config: Config, membership: Membership, identity: Identity
         )
         if any(member in lineage.predecessors for lineage in membership.lineages.values()):
             raise DataLost(f"{config.data_dir} belongs to member {member:x}, which was replaced", refusal, identity)
-        raise StartError(refusal)
+        raise NotAMember(f"{config.data_dir} belongs to member {member:x}, which was removed", refusal)
 
 
 async def ask_members(config: Config, call: CallUrl, resolve: LookUp) -> tuple[Config, peer_pb2.KnownMembers]:

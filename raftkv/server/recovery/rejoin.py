@@ -4,9 +4,14 @@
 2. `start_anew` moves the old files aside, and creates the data of the new member.
 
 After a crash before the new log exists, the data is still lost, and both steps begin again.
+
+With --wait-to-join, a member that the cluster does not list uses `Rejoiner.wait_until_added` as its first step
+(docs/decisions/0039).
 """
 
 import asyncio
+import contextlib
+import dataclasses
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -24,11 +29,12 @@ from raftkv.server.config.settings import DEFAULT_PEER_URLS, Config, StartError
 from raftkv.server.datadir import known_peers
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import bootstrap, open_store
-from raftkv.server.datadir.identity import DataLost, Identity, TookPart
+from raftkv.server.datadir.identity import DataLost, Identity, NotAMember, TookPart
 from raftkv.server.datadir.quarantine import DIFFERED, LOST, Quarantine
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.contacts import CallUrl
-from raftkv.server.recovery.join import check_cluster_version
+from raftkv.server.recovery.join import all_members, check_cluster_version, check_never_started
+from raftkv.server.recovery.rejoin_check import check_rejoin
 from raftkv.server.recovery.repair import quarantine_differing_store
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables
 from raftkv.store.wal.log import SEGMENT_BYTES
@@ -45,6 +51,8 @@ LOG_SECONDS = 10.0
 """Interval at which an unchanged reason for waiting is logged."""
 CALLERS_SECONDS = 2.0
 """Time within which running members try again to open their streams to this one."""
+ADDED_POLL_SECONDS = 0.5
+"""Interval at which a waiting member checks whether it has been added."""
 _CALL_ERRORS = (StatusError, OSError, DecodeError)
 _NO_MAJORITY = (
     "Nothing has been deleted. Start the other members. If this member's data was only moved or not mounted, stop the "
@@ -97,6 +105,7 @@ class Rejoiner:
 
         Raises:
             DataLost: a running cluster shows that this is not the first start.
+            NotAMember: with --wait-to-join, a running cluster must add this member, or has just done so.
         """
         config = self._config
         answers = await self._ask(self._options.request_seconds)
@@ -108,7 +117,7 @@ class Rejoiner:
             )
             if started or (config.initial_cluster_state == "new" and not is_initial):
                 problem = f"there is no data in {config.data_dir}, but cluster {known.cluster_id:x} is running"
-                raise TookPart(problem) if started else DataLost(problem)
+                raise TookPart(problem) if started else (NotAMember if config.wait_to_join else DataLost)(problem)
 
     async def wait_for_cluster(self) -> None:
         """Before a first start, give a running cluster the chance to be found.
@@ -146,18 +155,56 @@ class Rejoiner:
                 return False
             await asyncio.sleep(self._options.election_seconds / 2)
 
-    async def wait_until_replaced(self, former: Identity, has_leader: Callable[[], bool]) -> None:
-        """Return when a running member turns out to have been replaced.
+    async def wait_until_removed(self, former: Identity, has_leader: Callable[[], bool]) -> None:
+        """Return when a running member turns out to have been removed or replaced.
 
-        A replaced member usually finds out when the others refuse its messages as those of a removed member. If they
+        Such a member usually finds out when the others refuse its messages as those of a removed member. If they
         all have new IDs too, they only report a wrong recipient. So this polls their member lists while there is no
         leader.
         """
         while True:
             await asyncio.sleep(self._options.request_seconds)
             answers = {} if has_leader() else await self._ask(self._options.request_seconds, former)
-            if any(_has_successor(former.member_id, known.lineages) for known in answers.values()):
+            if any(former.member_id in known.removed for known in answers.values()):
                 return
+
+    async def wait_until_added(self) -> tuple[Identity, KnownMembers]:
+        """Wait until the cluster lists a member that has never started at this member's URLs. This asks for no change.
+
+        Return the identity of that member, and the members.
+
+        Raises:
+            TookPart: the member at these URLs has started before, and has this member's name.
+            StartError: this member is too old for the cluster.
+        """
+        config = dataclasses.replace(self._config, initial_cluster_state="existing")
+        timeout = self._options.request_seconds
+        while True:
+            answers = await self._ask(timeout)
+            reason = f"no member responds at {', '.join(self._peers()) or 'any known address'}"
+            # Without a leader, any list will do, because the election may need this member's vote.
+            for known in [known for known in answers.values() if known.leading] or answers.values():
+                members, urls = all_members(known), await self._own_urls(known)
+                own = listed_at(members, urls)
+                if own is not None and own.name == config.name and known.leading:
+                    check_never_started(config, own)
+                if own is None or own.name:
+                    reason = (
+                        f"cluster {known.cluster_id:x} has no new member at {','.join(urls)}: add it with `raftctl "
+                        "member reconcile`, or stop this process"
+                    )
+                    continue
+                check_cluster_version(known)
+                identity = Identity(cluster_id=known.cluster_id, member_id=own.ID, cluster_token=known.cluster_token)
+                reason = "too few voters confirm that this is a first start"
+                # Look at the list again after a while, because the voters that do not answer may have been removed.
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(2 * timeout):
+                        await check_rejoin(config, identity, [one for one in members if not one.isLearner], self._call)
+                        return identity, known
+            if self._log.allows(reason):
+                logger.warning("waiting to be added: %s", reason)
+            await asyncio.sleep(ADDED_POLL_SECONDS)
 
     async def replace(self, lost: DataLost) -> tuple[Identity, KnownMembers]:
         """Ask until the leader has replaced this member, however long it takes.
@@ -166,6 +213,7 @@ class Rejoiner:
 
         Raises:
             RejoinRefused: this member was removed, another process runs in its place, or it knows no other member.
+            NotAMember: instead of the first of these, with --wait-to-join.
             StartError: it is too old for the cluster.
         """
         logger.warning("%s; this member will rejoin its cluster with a new ID", lost.problem)
@@ -182,6 +230,8 @@ class Rejoiner:
                 )
                 return identity, known
             if response.outcome == RejoinResponse.NOT_A_MEMBER:
+                if self._config.wait_to_join:
+                    raise NotAMember(response.reason)
                 raise self._refusal(
                     lost, response.reason, "correct its flags, or run `raftctl member add` and use an empty --data-dir"
                 )
@@ -301,7 +351,7 @@ def check_not_interrupted(disk: Disk, data_dir: DataDir) -> None:
 def start_anew(
     disk: Disk,
     data_dir: DataDir,
-    lost: DataLost,
+    lost: DataLost | NotAMember,
     identity: Identity,
     known: KnownMembers,
     segment_bytes: int = SEGMENT_BYTES,
@@ -312,7 +362,7 @@ def start_anew(
         disk: the disk that holds the data directory.
         data_dir: the locked data directory.
         lost: the cause of the rejoin, which is recorded with the quarantined files.
-        identity: the new identity, from `Rejoiner.replace`.
+        identity: the new identity, from `Rejoiner.replace` or `Rejoiner.wait_until_added`.
         known: the leader's member list, from the same call. Old files are deleted for space only if it reports a
             healthy majority.
         segment_bytes: the size of a log segment.
@@ -345,7 +395,7 @@ def start_anew(
         quarantine.make_room(wanted_bytes)
     store = open_store(disk, data_dir, None)
     try:
-        initial_members, members = known.initial_members, known.members
+        initial_members, members = known.initial_members, all_members(known)
         bootstrap(
             disk, data_dir, store, identity, initial_members, introduced=members, segment_bytes=segment_bytes
         ).close()

@@ -71,6 +71,24 @@ def may_bootstrap(voters: int, answers: Collection[Acquaintance]) -> bool:
     return may_join(voters, answers) or (len(answers) == voters - 1 and all(answer.empty for answer in answers))
 
 
+async def probe(identity: Identity, call: CallUrl, peer: NodeId, url: str, timeout: float) -> str:
+    """Return why a member does not answer at a URL; empty if it does. An introduction without data changes nothing.
+
+    Args:
+        identity: the IDs of the caller.
+        call: calls another member by its URL.
+        peer: the member that must answer. Any other one refuses the call.
+        url: where to call it.
+        timeout: the time limit (seconds).
+    """
+    metadata = call_metadata(identity.cluster_id, identity.member_id, peer)
+    try:
+        await call(url, INTRODUCE, Introduction().SerializeToString(), metadata, timeout=timeout)
+    except (StatusError, OSError) as error:
+        return str(error) or type(error).__name__
+    return ""
+
+
 async def check_rejoin(
     config: Config,
     identity: Identity,

@@ -27,7 +27,7 @@ SAMPLE_SECONDS = 0.02
 """Interval at which the Raft state is sampled. It is shorter than any role, which lasts a timeout or a round trip."""
 REPORTED_ENTRIES = 32
 """Number of entries at the end of the log whose terms are reported."""
-_WITHOUT_REPLICA = (State.REPAIRING, State.REJOINING)
+_WITHOUT_REPLICA = (State.REPAIRING, State.REJOINING, State.WAITING)
 _TIMED_ROLES = ("follower", "pre-candidate", "candidate")
 
 

@@ -44,6 +44,7 @@ from raftkv.server.recovery import markers
 from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import JoinRefused
 from raftkv.server.recovery.rejoin import Rejoiner, RejoinRefused
+from raftkv.server.recovery.rejoin_check import probe
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Store
@@ -481,7 +482,8 @@ class Process(SimulatedHost):
             max_uncommitted_bytes=drawn.uncommitted_bytes,
             max_apply_bytes=drawn.message_bytes,
         )
-        replica = assemble(identity, self.wal, contents, store, membership, self._environment(), options, raft_config)
+        environment = self._environment(identity)
+        replica = assemble(identity, self.wal, contents, store, membership, environment, options, raft_config)
         self.replica, self.has_chosen_to_leave = replica, False
         self.replacements = ReplacementCheck(replica) if config.auto_rejoin else None
         replica.components.availability.subscribe(self._outage_changed)
@@ -490,13 +492,14 @@ class Process(SimulatedHost):
         self._owner.member_started(self)
         return replica, self.transport
 
-    def _environment(self) -> Environment:
+    def _environment(self, identity: Identity) -> Environment:
         wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (
             thread.run for thread in self._threads[:-1]
         )
         return Environment(
             send=self._send,
             call_peer=self.transport.call_peer,
+            probe_peer=partial(probe, identity, self.caller()),
             send_snapshot=self.transport.send_snapshot,
             wal_thread=wal_thread,
             flush_thread=flush_thread,

@@ -21,6 +21,7 @@ from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
 from raftkv.pb.backup_pb2 import TimelineRequest
 from raftkv.pb.descriptors import POOL
+from raftkv.pb.members_pb2 import ReconcileRequest
 from raftkv.protocol.status import GO_NAMES, Code
 from raftkv.server.api.access import RULES, Rule
 from raftkv.server.api.audit import AUDITED
@@ -143,6 +144,11 @@ CHANGES: dict[str, Case] = {
         lambda added: {"ID": added.member.ID, "peerURLs": [LEARNER + "1"]},
         before=[learner()],
         after=removed,
+    ),
+    "/raftkvpb.Members/Reconcile": Case(
+        ReconcileRequest(members=[pb.Member(name="x", peerURLs=[LEARNER])], allow_removal=True),
+        {"members": [{"name": "x", "peerURLs": [LEARNER]}], "allow_removal": True},
+        code="FailedPrecondition",
     ),
     CLUSTER + "MemberPromote": Case(
         lambda added: pb.MemberPromoteRequest(ID=added.member.ID),

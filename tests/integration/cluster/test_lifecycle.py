@@ -120,7 +120,7 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
         found[state] = answers(member)
         wait_for(member, state)
 
-    with Cluster(tmp_path, 3, "--auto-rejoin", *SMALL_LOG) as three:
+    with Cluster(tmp_path, 3, "--auto-rejoin", "--wait-to-join", *SMALL_LOG) as three:
         member, *others = three.members
         points = Failpoints(member)
         three.start()
@@ -176,6 +176,9 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
         with member.client() as client:
             assert [one.value for one in client.range(prefix="key", serializable=True).items] == [b"19"]
             assert not client.admin.status().is_learner
+        with three.client(member) as client:
+            client.admin.remove_member(member.member_id)
+        observe(State.WAITING)
     assert set(found) == set(State)
     assert found == documented()
 

@@ -15,6 +15,7 @@ def make_environment(rng: random.Random, **given: Any) -> Environment:
         **{
             "send": lambda messages: None,
             "call_peer": lambda *_: asyncio.Future(),
+            "probe_peer": lambda *_: asyncio.Future(),
             "send_snapshot": lambda *_: asyncio.Future(),
             **dict.fromkeys(THREADS, lambda work, done: None),
             "rng": rng,

@@ -1,0 +1,130 @@
+"""member reconcile: asks the leader for one step after the other, until the members are those of a list."""
+
+import math
+import sys
+import time
+
+import click
+
+from raftctl import client_errors
+from raftctl.failure import BAD_ARGUMENTS, Failure
+from raftctl.flags import DURATION, Command, switch
+from raftctl.session import session
+from raftkv import errors
+from raftkv.client import Client, ClientError, OutcomeUnknown, Unavailable
+from raftkv.client.rpcs import Rpc
+from raftkv.pb.members_pb2 import ReconcileRequest, ReconcileResponse, ReconcileStep
+from raftkv.pb.rpc_pb2 import Member
+from raftkv.protocol.status import Code
+
+# Not `repeatable`, because the client would then take a step that needs some seconds for a frozen member.
+RECONCILE = Rpc("/raftkvpb.Members/Reconcile", ReconcileRequest, ReconcileResponse)
+PAUSE_SECONDS = 0.25
+"""Pause after a call that has changed nothing."""
+_TEMPORARY = (Unavailable, OutcomeUnknown, errors.NoLeader, errors.NotSupportedForLearner)
+_TEMPORARY_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.RESOURCE_EXHAUSTED)
+_WORDS = {
+    ReconcileStep.ADD: ("add", "added", " as a learner at {}"),
+    ReconcileStep.PROMOTE: ("promote", "promoted", ""),
+    ReconcileStep.UPDATE: ("move", "moved", " to {}"),
+    ReconcileStep.REMOVE: ("remove", "removed", " at {}"),
+}
+
+
+@click.command("reconcile", cls=Command, arguments="NAME=PEER_URL,…")
+@switch("--allow-removal", help="Remove the members that are not listed.")
+@switch("--remove-only", help="Remove them, but add and move no member.")
+@switch("--dry-run", help="Print the steps, and change nothing.")
+@click.option(
+    "--timeout", type=DURATION, default="10m", show_default=True, metavar="DURATION", help="Time limit; 0: none."
+)
+def reconcile(listed: str, *more: str, allow_removal: bool, remove_only: bool, dry_run: bool, timeout: float) -> None:
+    """Change the members to those of a list.
+
+    The list has the form of --initial-cluster, and names all members. Missing ones are added as learners, and promoted
+    once they have caught up; start them with --wait-to-join. A changed peer URL is updated once the member answers
+    there. Unlisted voters are removed last, one at a time, and only while all listed members are healthy.
+
+    The command is safe to interrupt and to repeat. It exits with 0 once exactly the listed members are voters.
+
+    \b
+    Examples:
+      raftctl member reconcile --dry-run "$CLUSTER,n4=http://10.0.0.4:2380,n5=http://10.0.0.5:2380"
+      raftctl member reconcile --allow-removal "$CLUSTER"
+    """
+    if more:
+        raise Failure(f"unexpected argument {more[0]}: separate the members with commas", BAD_ARGUMENTS)
+    if timeout < 0:
+        raise Failure("--timeout must not be negative: 0 means no limit", BAD_ARGUMENTS)
+    request = ReconcileRequest(
+        members=_members(listed), allow_removal=allow_removal, remove_only=remove_only, dry_run=dry_run
+    )
+    printer = session().printer("json", "protobuf", "simple")
+    deadline = time.monotonic() + (timeout or math.inf)
+    reported = ""
+    with session().client() as client:
+        while True:
+            response, obstacle = _call(client, request)
+            if response is not None:
+                if dry_run and response.remaining:
+                    lines = [f"would {_describe(step)}" for step in response.remaining]
+                    printer.answer(response, *lines, *([f"would wait: {obstacle}"] if obstacle else []))
+                    return
+                lines = [_describe(response.done, done=True)] if response.HasField("done") else []
+                if not response.remaining:
+                    names = ", ".join(one.name for one in request.members)
+                    among = "among " * remove_only
+                    lines.append(f"the members of cluster {response.header.cluster_id:x} are {among}{names}")
+                if lines:
+                    printer.answer(response, *lines)
+                    sys.stdout.flush()
+                if not response.remaining:
+                    return
+                del request.expected[:]
+                request.expected.extend(response.remaining)
+            if time.monotonic() >= deadline:
+                notes = tuple(f"not done: {_describe(step)}" for step in request.expected)
+                reason = f": {obstacle}" if obstacle else ""
+                raise Failure(f"--timeout has expired{reason}. Run the command again to continue", notes=notes)
+            if obstacle:
+                if obstacle != reported:
+                    print(f"waiting: {obstacle}", file=sys.stderr)
+                time.sleep(PAUSE_SECONDS)
+            reported = obstacle
+
+
+def _call(client: Client, request: ReconcileRequest) -> tuple[ReconcileResponse | None, str]:
+    """Return the response, if there is one, and what the command has to wait for.
+
+    Raises:
+        ClientError: the request is refused for good.
+        Failure: the server lacks the method.
+    """
+    try:
+        response = client.call(RECONCILE, request)
+    except ClientError as error:
+        if error.code is Code.UNIMPLEMENTED:
+            raise Failure("this command needs raftkv on all members: use `member add` and `member remove`") from error
+        if not isinstance(error, _TEMPORARY) and error.code not in _TEMPORARY_CODES:
+            raise
+        failure = client_errors.failure(error)
+        return None, "; ".join((str(failure), *(() if isinstance(error, OutcomeUnknown) else failure.notes)))
+    return response, response.obstacle
+
+
+def _members(text: str) -> list[Member]:
+    """Parse the list. A member with several URLs is listed once for each. The server checks the URLs."""
+    members: dict[str, Member] = {}
+    for item in text.split(","):
+        name, _, url = map(str.strip, item.partition("="))
+        if not name or not url:
+            raise Failure(f"{item!r} is not of the form NAME=http://HOST:PORT", BAD_ARGUMENTS)
+        members.setdefault(name, Member(name=name)).peerURLs.append(url)
+    return list(members.values())
+
+
+def _describe(step: ReconcileStep, *, done: bool = False) -> str:
+    member = step.member
+    verb, past, place = _WORDS[step.action]
+    who = f"{member.name or 'member'} ({member.ID:x})" if member.ID else member.name
+    return f"{past if done else verb} {who}{place.format(','.join(member.peerURLs))}"

@@ -1,0 +1,11 @@
+"""Generated from proto/raftkv/pb/members.proto by `make generate`. Do not edit."""
+
+import raftkv.pb.rpc_pb2 as _rpc_pb2
+from raftkv.pb.descriptors import POOL as _POOL
+from raftkv.pb.descriptors import message_class as _message_class
+
+DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x17raftkv/pb/members.proto\x12\x08raftkvpb\x1a\x13raftkv/pb/rpc.proto"\xd6\x01\n\x10ReconcileRequest\x12.\n\x07members\x18\x01 \x03(\x0b2\x14.etcdserverpb.MemberR\x07members\x12#\n\rallow_removal\x18\x02 \x01(\x08R\x0callowRemoval\x12\x17\n\x07dry_run\x18\x03 \x01(\x08R\x06dryRun\x123\n\x08expected\x18\x04 \x03(\x0b2\x17.raftkvpb.ReconcileStepR\x08expected\x12\x1f\n\x0bremove_only\x18\x05 \x01(\x08R\nremoveOnly"\xc9\x01\n\x11ReconcileResponse\x124\n\x06header\x18\x01 \x01(\x0b2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12+\n\x04done\x18\x02 \x01(\x0b2\x17.raftkvpb.ReconcileStepR\x04done\x125\n\tremaining\x18\x03 \x03(\x0b2\x17.raftkvpb.ReconcileStepR\tremaining\x12\x1a\n\x08obstacle\x18\x04 \x01(\tR\x08obstacle"\xad\x01\n\rReconcileStep\x126\n\x06action\x18\x01 \x01(\x0e2\x1e.raftkvpb.ReconcileStep.ActionR\x06action\x12,\n\x06member\x18\x02 \x01(\x0b2\x14.etcdserverpb.MemberR\x06member"6\n\x06Action\x12\x07\n\x03ADD\x10\x00\x12\x0b\n\x07PROMOTE\x10\x01\x12\n\n\x06UPDATE\x10\x02\x12\n\n\x06REMOVE\x10\x032O\n\x07Members\x12D\n\tReconcile\x12\x1a.raftkvpb.ReconcileRequest\x1a\x1b.raftkvpb.ReconcileResponseb\x06proto3')
+
+ReconcileRequest = _message_class(DESCRIPTOR.message_types_by_name["ReconcileRequest"], __name__)
+ReconcileResponse = _message_class(DESCRIPTOR.message_types_by_name["ReconcileResponse"], __name__)
+ReconcileStep = _message_class(DESCRIPTOR.message_types_by_name["ReconcileStep"], __name__)

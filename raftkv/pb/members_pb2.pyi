@@ -1,0 +1,52 @@
+from raftkv.pb import rpc_pb2 as _rpc_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class ReconcileRequest(_message.Message):
+    __slots__ = ("members", "allow_removal", "dry_run", "expected", "remove_only")
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_REMOVAL_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_ONLY_FIELD_NUMBER: _ClassVar[int]
+    members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
+    allow_removal: bool
+    dry_run: bool
+    expected: _containers.RepeatedCompositeFieldContainer[ReconcileStep]
+    remove_only: bool
+    def __init__(self, members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., allow_removal: bool = ..., dry_run: bool = ..., expected: _Optional[_Iterable[_Union[ReconcileStep, _Mapping]]] = ..., remove_only: bool = ...) -> None: ...
+
+class ReconcileResponse(_message.Message):
+    __slots__ = ("header", "done", "remaining", "obstacle")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    DONE_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    header: _rpc_pb2.ResponseHeader
+    done: ReconcileStep
+    remaining: _containers.RepeatedCompositeFieldContainer[ReconcileStep]
+    obstacle: str
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., done: _Optional[_Union[ReconcileStep, _Mapping]] = ..., remaining: _Optional[_Iterable[_Union[ReconcileStep, _Mapping]]] = ..., obstacle: _Optional[str] = ...) -> None: ...
+
+class ReconcileStep(_message.Message):
+    __slots__ = ("action", "member")
+    class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        ADD: _ClassVar[ReconcileStep.Action]
+        PROMOTE: _ClassVar[ReconcileStep.Action]
+        UPDATE: _ClassVar[ReconcileStep.Action]
+        REMOVE: _ClassVar[ReconcileStep.Action]
+    ADD: ReconcileStep.Action
+    PROMOTE: ReconcileStep.Action
+    UPDATE: ReconcileStep.Action
+    REMOVE: ReconcileStep.Action
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    action: ReconcileStep.Action
+    member: _rpc_pb2.Member
+    def __init__(self, action: _Optional[_Union[ReconcileStep.Action, str]] = ..., member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ...) -> None: ...

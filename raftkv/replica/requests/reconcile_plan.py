@@ -1,0 +1,203 @@
+"""Which membership changes lead to a list of members, and which of them is safe now (docs/decisions/0039).
+
+These are pure functions of what the leader has observed. The steps come in this order:
+
+1. Remove unlisted learners. They do not vote, and may use up --max-learners.
+2. Update the peer URLs of listed members, each once it answers at its new ones.
+3. Add the missing members as learners, and promote each once it is healthy.
+4. Remove unlisted voters, once nothing else is left and all listed members are healthy. Unhealthy ones go first, and
+   the leader last.
+
+So the healthy voters never lose a majority that they have, whatever lists take turns.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from raftkv.pb.members_pb2 import ReconcileStep
+from raftkv.pb.rpc_pb2 import Member
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import NodeId
+from raftkv.transport.peer.addresses import url_problem
+
+ADD, PROMOTE, UPDATE, REMOVE = ReconcileStep.ADD, ReconcileStep.PROMOTE, ReconcileStep.UPDATE, ReconcileStep.REMOVE
+
+
+class Refusal(StatusError):
+    """The list cannot be reached, however long the caller waits."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(Code.FAILED_PRECONDITION, f"raftkv: {reason}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Observation:
+    """What the leader has just found out about its cluster."""
+
+    members: Sequence[Member]
+    leader: NodeId
+    problems: Mapping[NodeId, str]
+    """Why members are not healthy, as the end of a sentence that begins with the member's name."""
+    not_moved: Mapping[NodeId, str]
+    """In the same form, why members whose peer URLs are to change cannot be used at the new ones."""
+    max_learners: int
+
+
+class Decision(NamedTuple):
+    """What the leader does now. Without a step or successors, it waits."""
+
+    step: ReconcileStep | None = None
+    successors: tuple[NodeId, ...] = ()
+    """Voters of which one must take over leadership, because the next step concerns the leader."""
+    obstacle: str = ""
+
+
+def check_list(wanted: Sequence[Member]) -> None:
+    """Raise StatusError (INVALID_ARGUMENT) unless there are members, and each has its own name and valid URLs."""
+    urls = [url for one in wanted for url in one.peerURLs]
+    problems = [] if wanted else ["the list of members is empty"]
+    problems += ["every member needs a name and a peer URL" for one in wanted if not (one.name and one.peerURLs)]
+    problems += filter(None, (url_problem(url, listen=False) for url in urls))
+    for values in (urls, [one.name for one in wanted]):
+        problems += [f"{value} is listed twice" for value, count in Counter(values).items() if count > 1]
+    if problems:
+        raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: {problems[0]}")
+
+
+def needed_steps(members: Sequence[Member], wanted: Sequence[Member], *, allow_removal: bool) -> list[ReconcileStep]:
+    """Return all changes that turn `members` into the voters `wanted`.
+
+    Raises:
+        Refusal: the list is ambiguous, keeps no voter, or omits members although removal is not allowed.
+    """
+    pairs = [(one, _find(members, one)) for one in wanted]
+    kept = [found.ID for _, found in pairs if found is not None]
+    unlisted = [one for one in members if one.ID not in kept]
+    if len(kept) != len({*kept}):
+        raise Refusal("the list gives the peer URLs of one member to two: correct it")
+    if all(found is None or found.isLearner for _, found in pairs):
+        raise Refusal(
+            f"the list has none of the voters ({_names(one for one in members if not one.isLearner)}): check that "
+            "this is the right cluster. To replace all members, keep one of them until a second run"
+        )
+    if unlisted and not allow_removal:
+        raise Refusal(f"the list omits {_names(unlisted)}: list all members, or use --allow-removal")
+
+    def step(action: "ReconcileStep.Action", one: Member, found: Member | None) -> ReconcileStep:
+        member = Member(ID=found.ID if found else 0, name=one.name, peerURLs=sorted(one.peerURLs))
+        member.isLearner = found is None or found.isLearner
+        return ReconcileStep(action=action, member=member)
+
+    return [
+        *(step(REMOVE, one, one) for one in unlisted if one.isLearner),
+        *(step(UPDATE, one, found) for one, found in pairs if found and {*found.peerURLs} != {*one.peerURLs}),
+        *(step(PROMOTE, one, found) for one, found in pairs if found and found.isLearner),
+        *(step(action, one, None) for one, found in pairs if found is None for action in (ADD, PROMOTE)),
+        *(step(REMOVE, one, one) for one in unlisted if not one.isLearner),
+    ]
+
+
+def only_removals(steps: Sequence[ReconcileStep]) -> list[ReconcileStep]:
+    """Return the removals among `needed_steps`, and the promotions that must precede the removal of a voter.
+
+    Raises:
+        Refusal: a voter would leave before the members that replace it have been added.
+    """
+    if not any(step.action == REMOVE and not step.member.isLearner for step in steps):
+        return [step for step in steps if step.action == REMOVE]
+    if missing := [step.member for step in steps if step.action == ADD]:
+        raise Refusal(f"{_names(missing)} must be added before a voter is removed: use --allow-removal instead")
+    return [step for step in steps if step.action != UPDATE]
+
+
+def _find(members: Sequence[Member], wanted: Member) -> Member | None:
+    """Return the member that a list entry stands for. IDs cannot tell, because a rejoin changes them.
+
+    A member has no name until its first start, so its URLs count first.
+    """
+    at_urls = [one for one in members if not {*one.peerURLs}.isdisjoint(wanted.peerURLs)]
+    for one in at_urls:
+        if one.name not in ("", wanted.name):
+            raise Refusal(
+                f"the list has {wanted.name} at a peer URL of {one.name}: correct it, or first remove or move "
+                f"{one.name} in a separate run"
+            )
+    found = at_urls or [one for one in members if one.name == wanted.name]
+    if len(found) > 1:
+        ids = " and ".join(f"{one.ID:x}" for one in found)
+        raise Refusal(f"{wanted.name} could be any of the members {ids}: remove one (`raftctl member remove`)")
+    return found[0] if found else None
+
+
+def check_not_opposed(steps: Iterable[ReconcileStep], expected: Sequence[ReconcileStep]) -> None:
+    """Raise Refusal if a step is needed that was not when the caller got `expected`, unless that is empty.
+
+    Otherwise two callers with different lists would undo each other's steps for ever. A promotion does not count,
+    because a rejoin makes one necessary.
+    """
+    known = [(step.action, step.member.peerURLs) for step in expected]
+    for step in steps:
+        if expected and step.action != PROMOTE and (step.action, step.member.peerURLs) not in known:
+            what = {ADD: "removed", REMOVE: "added or moved", UPDATE: "moved"}[step.action]
+            raise Refusal(
+                f"someone else has {what} {_name(step.member)} meanwhile: make sure that no run with another list is "
+                "active, and try again"
+            )
+
+
+def decide(steps: Sequence[ReconcileStep], seen: Observation) -> Decision:
+    """Choose one of the `needed_steps` that is safe now, or say why there is none. `steps` is not empty.
+
+    Raises:
+        Refusal: members must be added, but learners are not allowed.
+    """
+    if not seen.max_learners and any(step.action == ADD for step in steps):
+        raise Refusal("members are added as learners, but the leader has --max-learners 0: raise it")
+    voters = [one.ID for one in seen.members if not one.isLearner]
+    leaving = [step for step in steps if step.action == REMOVE and step.member.ID in voters]
+    staying = [voter for voter in voters if all(voter != step.member.ID for step in leaving)]
+    obstacles = []
+    for step in steps:
+        if step not in leaving and seen.leader != step.member.ID and (step.member.ID or step.action == ADD):
+            if not (obstacle := _obstacle(step, seen, voters)):
+                return Decision(step)
+            obstacles.append(obstacle)
+    if obstacles:
+        return Decision(obstacle=obstacles[0])
+    if moves_leader := [step for step in steps if step.action == UPDATE]:
+        # The leader cannot call itself at its new URLs, so a successor makes this change.
+        return Decision(moves_leader[0]) if len(voters) == 1 else _hand_over(voters, seen)
+    if unhealthy := [one for one in seen.members if one.ID in staying and one.ID in seen.problems]:
+        problem = f"{_name(unhealthy[0])} {seen.problems[unhealthy[0].ID]}"
+        return Decision(obstacle=f"no voter is removed until all listed members are healthy, but {problem}")
+    step = min(leaving, key=lambda step: (seen.leader == step.member.ID, step.member.ID not in seen.problems))
+    if seen.leader == step.member.ID:
+        return _hand_over(staying, seen)
+    return Decision(step)
+
+
+def _obstacle(step: ReconcileStep, seen: Observation, voters: Sequence[NodeId]) -> str:
+    """Return why a step that removes no voter must wait; empty if it need not."""
+    member = step.member
+    if step.action == ADD and len(seen.members) - len(voters) >= seen.max_learners:
+        return f"{member.name} is added once there are fewer learners than --max-learners"
+    if step.action == PROMOTE and member.ID in seen.problems:
+        return f"{member.name} {seen.problems[member.ID]}"
+    if step.action == UPDATE and member.ID in voters and member.ID in seen.not_moved:
+        return f"{member.name} {seen.not_moved[member.ID]}"
+    return ""
+
+
+def _hand_over(voters: Iterable[NodeId], seen: Observation) -> Decision:
+    successors = tuple(voter for voter in voters if voter != seen.leader and voter not in seen.problems)
+    return Decision(successors=successors, obstacle="another healthy voter must take over leadership first")
+
+
+def _name(member: Member) -> str:
+    return member.name or f"the member at {','.join(member.peerURLs)}"
+
+
+def _names(members: Iterable[Member]) -> str:
+    return ", ".join(sorted(map(_name, members)))

@@ -1,0 +1,191 @@
+"""Takes the members one step towards a list, for `raftctl member reconcile` (docs/decisions/0039).
+
+The leader observes the members, lets `reconcile_plan` choose a step, and proposes it only if no other membership change
+has come in between. It keeps nothing between calls, so callers and leaders may stop at any time.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Sequence
+
+from raftkv import errors
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.pb.members_pb2 import ReconcileRequest, ReconcileResponse, ReconcileStep
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import NodeId, RaftNode, Role
+from raftkv.replica.requests import reconcile_plan as plan
+from raftkv.replica.requests.member_changes import POLL_SECONDS, MemberChanges
+from raftkv.replica.runtime.protocols import CallPeer, Linearizable, ProbePeer
+from raftkv.replica.state.membership import Membership
+
+PEER_RECONCILE = "/raftkvpb.Peer/Reconcile"
+OBSERVE_SECONDS = 1.0
+"""Time in which a healthy member answers the leader, and acknowledges the entries that were committed before."""
+
+
+class Reconciler:
+    """Answers `Members.Reconcile` on one member."""
+
+    def __init__(
+        self,
+        node: RaftNode,
+        membership: Membership,
+        changes: MemberChanges,
+        *,
+        linearizable: Linearizable,
+        transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
+        call_peer: CallPeer,
+        probe_peer: ProbePeer,
+        timeout_seconds: float,
+        max_learners: int,
+    ) -> None:
+        """Create a reconciler.
+
+        Args:
+            node: the Raft node, which is only read.
+            membership: the applied members, which are only read.
+            changes: checks and proposes a change.
+            linearizable: waits until a read of the local state is linearizable.
+            transfer_leadership: transfers leadership to one of the given voters.
+            call_peer: calls a unary method of another member.
+            probe_peer: checks that a member answers at a URL.
+            timeout_seconds: the timeout of a request.
+            max_learners: the maximum number of learners.
+        """
+        self._node = node
+        self._membership = membership
+        self._changes = changes
+        self._linearizable = linearizable
+        self._transfer_leadership = transfer_leadership
+        self._call_peer = call_peer
+        self._probe_peer = probe_peer
+        self._timeout_seconds = timeout_seconds
+        self._max_learners = max_learners
+
+    async def step(self, request: ReconcileRequest) -> ReconcileResponse:
+        """Make at most one change, through the leader.
+
+        Raises:
+            StatusError: INVALID_ARGUMENT or FAILED_PRECONDITION if the list is refused. After any other code, the
+                caller should try again.
+        """
+        plan.check_list(request.members)
+        leader = self._node.leader
+        try:
+            if leader == self._node.id:
+                return await self._step_here(request)
+            if not leader:
+                raise errors.NoLeader
+            answer = await self._call_peer(leader, PEER_RECONCILE, request.SerializeToString(), self._timeout_seconds)
+        except errors.NotLeader as error:
+            raise errors.LeaderChanged from error
+        except ConnectionError as error:
+            raise errors.TimeoutDueToConnectionLost from error
+        reconciled = peer_pb2.Reconciled.FromString(answer)
+        if reconciled.code:
+            raise StatusError(Code(reconciled.code), reconciled.error)
+        return reconciled.response
+
+    async def answer(self, request: ReconcileRequest) -> peer_pb2.Reconciled:
+        """Make a step on behalf of another member. The response contains the error of a refusal.
+
+        Raises:
+            NotLeader: this member does not lead.
+        """
+        try:
+            plan.check_list(request.members)
+            return peer_pb2.Reconciled(response=await self._step_here(request))
+        except errors.NotLeader:
+            raise
+        except StatusError as error:
+            return peer_pb2.Reconciled(code=error.code, error=error.message)
+
+    async def _step_here(self, request: ReconcileRequest) -> ReconcileResponse:
+        # A deposed leader must not report success or a refusal from an old list.
+        await self._linearizable()
+        as_of, steps = self._membership.changed_at, self._needed_steps(request)
+        plan.check_not_opposed(steps, request.expected)
+        if not steps:
+            return ReconcileResponse()
+        seen = await self._observe(steps)
+        if as_of != self._membership.changed_at:
+            return ReconcileResponse(remaining=steps)
+        step, successors, obstacle = plan.decide(steps, seen)
+        if successors and not request.dry_run:
+            await self._transfer_leadership(successors)
+        if step is None or request.dry_run:
+            return ReconcileResponse(remaining=steps, obstacle=obstacle)
+        try:
+            changed = await self._changes.change_here(_change(step), as_of=as_of)
+        except errors.NotLeader:
+            raise
+        except StatusError as error:
+            return ReconcileResponse(remaining=steps, obstacle=error.message)
+        steps.remove(step)
+        step.member.ID = step.member.ID or changed.member.ID
+        return ReconcileResponse(done=step, remaining=steps)
+
+    def _needed_steps(self, request: ReconcileRequest) -> list[ReconcileStep]:
+        allow_removal = request.allow_removal or request.remove_only
+        steps = plan.needed_steps(self._membership.members, request.members, allow_removal=allow_removal)
+        return plan.only_removals(steps) if request.remove_only else steps
+
+    async def _observe(self, steps: Sequence[ReconcileStep]) -> plan.Observation:
+        """Find out which members are healthy now.
+
+        Every member is called, because Raft's record of a member that has just stopped still looks healthy.
+        """
+        node, clock = self._node, asyncio.get_running_loop().time
+        commit, deadline, members = node.log.commit, clock() + OBSERVE_SECONDS, self._membership.members
+        moving = [step.member for step in steps if step.action == plan.UPDATE]
+        silences = await asyncio.gather(*map(self._silence, (*members, *moving)))
+        problems = {one.ID: silence for one, silence in zip(members, silences, strict=False) if silence}
+        not_moved = {one.ID: silence for one, silence in zip(moving, silences[len(members) :], strict=True) if silence}
+        while True:
+            if node.role is not Role.LEADER:
+                raise errors.NotLeader
+            found = {one.ID: problem for one in members if (problem := self._problem(one.ID, commit))}
+            if found.keys() <= problems.keys() or clock() >= deadline:
+                break
+            await asyncio.sleep(POLL_SECONDS)
+        return plan.Observation(
+            members=members,
+            leader=node.id,
+            problems=found | problems,
+            not_moved=not_moved,
+            max_learners=self._max_learners,
+        )
+
+    async def _silence(self, member: rpc_pb2.Member) -> str:
+        """Return why a member cannot be used at these URLs; empty if it answers at one of them."""
+        if self._node.id == member.ID:
+            return ""
+        urls = list(member.peerURLs)
+        if not member.name:
+            return f"has not started yet at {','.join(urls)}"
+        problems = await asyncio.gather(*(self._probe_peer(member.ID, url, OBSERVE_SECONDS) for url in urls))
+        return f"does not answer at {urls[0]}: {problems[0]}" if all(problems) else ""
+
+    def _problem(self, member: NodeId, commit: int) -> str:
+        """Return why Raft could not rely on a member; empty if it could."""
+        node = self._node
+        if member == node.id:
+            return "has a stalled disk" if node.disk.stalled else "has a damaged store" if node.disk.damaged else ""
+        progress = node.followers().get(member)
+        if progress is None or progress.silent_ticks >= node.config.election_ticks:
+            return "does not respond to heartbeats"
+        if progress.disk_full or progress.disk_ticks >= node.config.election_ticks:
+            return "has a full disk" if progress.disk_full else "has a stalled disk"
+        if progress.damaged:
+            return "has a damaged store"
+        return "has not caught up yet" if progress.match < commit else ""
+
+
+def _change(step: ReconcileStep) -> peer_pb2.MemberChange:
+    member = step.member
+    if step.action == plan.ADD:
+        return peer_pb2.MemberChange(add=rpc_pb2.MemberAddRequest(peerURLs=member.peerURLs, isLearner=True))
+    if step.action == plan.PROMOTE:
+        return peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=member.ID))
+    if step.action == plan.UPDATE:
+        return peer_pb2.MemberChange(update=rpc_pb2.MemberUpdateRequest(ID=member.ID, peerURLs=member.peerURLs))
+    return peer_pb2.MemberChange(remove=rpc_pb2.MemberRemoveRequest(ID=member.ID))

@@ -1,0 +1,294 @@
+"""`raftctl member reconcile` and --wait-to-join resize a cluster of real processes, while a client writes."""
+
+import contextlib
+import itertools
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.client import Client, ClientError, Member
+from raftkv.system import failpoints
+from raftkv.testing import until
+from tests.support.certificates import Authority
+from tests.support.membership import FAST
+from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
+from tests.support.users import CHEAP, PASSWORD
+from tests.support.zygote import Result, raftctl
+
+FLAGS = ("--auto-rejoin", "--wait-to-join", *FAST)
+WAITS = "waiting to be added: cluster"
+
+
+def as_list(members: Sequence[Process]) -> str:
+    return ",".join(f"{one.name}={one.flag('--initial-advertise-peer-urls')}" for one in members)
+
+
+def arguments(running: Cluster, members: Sequence[Process], *flags: str) -> list[str]:
+    limit = f"--timeout={START_SECONDS}s"
+    return ["member", "reconcile", as_list(members), f"--endpoints={running.endpoints}", limit, *flags]
+
+
+def attempt(running: Cluster, members: Sequence[Process], *flags: str) -> Result:
+    return raftctl(*arguments(running, members, *flags))
+
+
+def reconcile(running: Cluster, members: Sequence[Process], *flags: str) -> list[str]:
+    """Run the command, and return its steps, such as "added m3"."""
+    return steps(attempt(running, members, *flags))
+
+
+def steps(result: Result) -> list[str]:
+    assert result.status == 0, result.stderr
+    *lines, last = result.stdout.decode().splitlines()
+    assert last.startswith("the members of cluster")
+    return [" ".join(line.split()[:2]) for line in lines]
+
+
+def listed(running: Cluster, **login: Any) -> dict[str, Member]:
+    def members() -> dict[str, Member]:
+        with running.client(timeout=5.0, **login) as client:
+            return {one.name: one for one in client.admin.members()}
+
+    return until(members, "the members are listed")
+
+
+def voters(running: Cluster, **login: Any) -> list[str]:
+    members = listed(running, **login)
+    assert not any(one.is_learner for one in members.values())
+    return sorted(members)
+
+
+def newcomers(running: Cluster, *names: str) -> list[Process]:
+    members = [running.new_member(name) for name in names]
+    for member in members:
+        member.set_flag("--initial-cluster", as_list(running.members))
+    return members
+
+
+@contextlib.contextmanager
+def writing(running: Cluster, final: Sequence[Process], **login: Any) -> Iterator[None]:
+    """Write during the block. Afterwards, each of the `final` members must hold every acknowledged write."""
+    acknowledged: set[str] = set()
+    stop = threading.Event()
+
+    def write(client: Client) -> None:
+        for number in itertools.count():
+            with contextlib.suppress(ClientError):
+                client.put(f"key-{number}", "value")
+                acknowledged.add(f"key-{number}")
+            if stop.wait(0.02):
+                return
+
+    with running.client(timeout=5.0, **login) as client, ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(write, client)
+        try:
+            until(lambda: acknowledged, "a write is acknowledged")
+            yield
+            count = len(acknowledged)
+            until(lambda: len(acknowledged) > count, "another write is acknowledged")
+        finally:
+            stop.set()
+        writer.result()
+    for member in final:
+        with member.client(**login) as client:
+            found = until(lambda client=client: client.range(prefix="key-").items, f"{member} serves")  # type: ignore[misc]
+        assert acknowledged <= {one.key for one in found}
+
+
+def test_three_five_three_and_five_members_on_kept_directories(tmp_path: Path) -> None:
+    """The logs are short, so that learners need snapshots."""
+    with cluster(tmp_path, 3, *FLAGS, "--snapshot-count", "20", "--snapshot-catchup-entries", "5") as running:
+        three = list(running.members)
+        m3, m4 = newcomers(running, "m3", "m4")
+        five = [*three, m3, m4]
+        grown = ["added m3", "promoted m3", "added m4", "promoted m4"]
+        with writing(running, five):
+            m4.set_flag("--initial-cluster-state", "new")
+            for member in (m3, m4):
+                member.start()
+                wait_log(member, WAITS)
+            assert voters(running) == ["m0", "m1", "m2"]
+            assert reconcile(running, five) == grown
+            assert reconcile(running, five) == []
+            before = listed(running)
+
+            # m3 is removed while it leads. m4 is down, and does not learn of its removal.
+            running.wait_ready(m3)
+            m4.kill()
+
+            def leads() -> bool:
+                with running.leader().client() as client:
+                    client.admin.move_leader(before["m3"].id)
+                return True
+
+            until(leads, "m3 leads")
+            waited = m3.log().count(WAITS)
+            assert reconcile(running, three, "--remove-only") == ["removed m4", "removed m3"]
+            wait_log(m3, WAITS, waited + 1)
+            assert m3.responds("/livez")
+            assert not m3.responds("/readyz")
+            m3.stop()
+
+            for member in (m3, m4):
+                waited = member.log().count(WAITS)
+                member.start()
+                wait_log(member, WAITS, waited + 1)
+                assert not (member.data / "member/quarantine").exists()
+            assert voters(running) == ["m0", "m1", "m2"]
+            assert reconcile(running, five) == grown
+        after = listed(running)
+        assert [name for name in sorted(after) if after[name].id != before[name].id] == ["m3", "m4"]
+        assert all(list(one.data.glob("member/quarantine/0001-lost/*.wal")) for one in (m3, m4))
+
+
+def test_a_run_continues_after_the_command_the_leader_and_the_new_member_were_killed(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FLAGS) as running:
+        (new,) = newcomers(running, "m3")
+        with writing(running, running.members):
+            command = [sys.executable, "-m", "raftctl", *arguments(running, running.members)]
+            with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as run:
+                assert run.stderr is not None
+                assert any("waiting: m3 has not started yet" in line for line in run.stderr)
+                run.kill()
+            new.set_variable(failpoints.VARIABLE, "rejoin-moved=exit")
+            new.start()
+            assert new.wait() == -signal.SIGKILL
+            leader = running.leader()
+            leader.kill()
+            new.set_variable(failpoints.VARIABLE, "")
+            new.start()
+            assert reconcile(running, running.members) == ["promoted m3"]
+            leader.start()
+        assert voters(running) == ["m0", "m1", "m2", "m3"]
+
+
+def test_two_runs_at_once_beside_a_member_that_rejoins(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FLAGS) as running, ThreadPoolExecutor(2) as pool:
+        three = list(running.members)
+        five = [*three, *newcomers(running, "m3", "m4")]
+
+        def twice(members: list[Process], wiped: Process) -> list[str]:
+            former = listed(running)[wiped.name].id
+            wiped.kill()
+            shutil.rmtree(wiped.data)
+            runs = [pool.submit(reconcile, running, members, "--allow-removal") for _ in range(2)]
+            wiped.start()
+            done = sorted(step for run in runs for step in run.result())
+            until(lambda: (one := listed(running)[wiped.name]).id != former and not one.is_learner, "it has rejoined")
+            assert voters(running) == [one.name for one in members]
+            # A lost response hides a step, but none is made twice, and the rejoining member is at most promoted.
+            assert len(done) == len(set(done))
+            return [step for step in done if step != f"promoted {wiped.name}"]
+
+        with writing(running, three):
+            for member in five[3:]:
+                member.start()
+            assert set(twice(five, three[0])) <= {"added m3", "added m4", "promoted m3", "promoted m4"}
+            assert set(twice(three, three[1])) <= {"removed m3", "removed m4"}
+
+
+def test_of_two_runs_with_different_lists_one_stops(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, *FLAGS) as running, ThreadPoolExecutor(1) as pool:
+        one = list(running.members)
+        newcomers(running, "m1")
+        growing = pool.submit(attempt, running, running.members)
+        until(lambda: len(listed(running)) == 2, "a learner is added")
+        assert reconcile(running, one, "--allow-removal") == ["removed member"]
+        assert growing.result().status == 1
+        assert "someone else has removed m1 meanwhile" in growing.result().stderr
+        assert voters(running) == ["m0"]
+
+
+def test_refusals_and_a_dry_run_change_nothing(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FLAGS) as running:
+        m0, m1, m2 = running.members
+        (m3,) = newcomers(running, "m3")
+        before = listed(running)
+
+        def refused(members: list[Process], *flags: str) -> str:
+            result = attempt(running, members, *flags)
+            assert (result.status, result.stdout) == (1, b""), result.stderr
+            return result.stderr
+
+        assert "the list omits m2: list all members, or use --allow-removal" in refused([m0, m1, m3])
+        assert "the list has none of the voters (m0, m1, m2)" in refused([m3], "--allow-removal")
+        assert "m3 must be added before a voter is removed" in refused([m0, m1, m3], "--remove-only")
+        assert reconcile(running, [m0, m1, m2, m3], "--remove-only") == []
+        assert "is listed twice" in refused([m0, m0, m1, m2])
+        planned = attempt(running, [m0, m1, m3], "--allow-removal", "--dry-run").stdout.decode().splitlines()
+        assert [line.split()[1:3] for line in planned] == [["add", "m3"], ["promote", "m3"], ["remove", "m2"]]
+
+        # Without m2, the quorum would need m1, which has only just stopped. A listed member stays, even if it is down.
+        m1.pause()
+        until(
+            lambda: "are healthy, but m1 does not answer" in refused([m0, m1], "--allow-removal", "--timeout=1s"),
+            "the command names the obstacle",
+        )
+        assert reconcile(running, [m0, m1, m2], "--allow-removal") == []
+        m1.signal(signal.SIGCONT)
+        assert listed(running) == before
+
+
+def test_peer_tls_is_turned_on_and_a_member_is_added_with_tls_and_authentication(tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "pki")
+    tls, (certificate, key) = authority.client_tls("nobody"), authority.issue("server")
+    flags = [*FLAGS, *CHEAP, "--client-cert-auth", "--peer-client-cert-auth"]
+    for side in ("--", "--peer-"):
+        flags += [f"{side}cert-file={certificate}", f"{side}key-file={key}", f"{side}trusted-ca-file={authority.file}"]
+    anonymous = [f"--cacert={tls.ca}", f"--cert={tls.certificate}", f"--key={tls.key}"]
+    root, login = [*anonymous, f"--user=root:{PASSWORD}"], {"user": "root", "password": PASSWORD}
+    with cluster(tmp_path, 3, *flags, tls=tls) as running, ThreadPoolExecutor(1) as pool:
+        with running.client() as client:
+            for name in ("root", "guest"):
+                client.auth.add_user(name, PASSWORD)
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
+        three = list(running.members)
+        (new,) = newcomers(running, "m3")
+        assert "permission denied" in attempt(running, three, *anonymous, f"--user=guest:{PASSWORD}").stderr
+        for member in running.members:
+            for flag in ("--listen-peer-urls", "--initial-advertise-peer-urls", "--initial-cluster"):
+                member.set_flag(flag, member.flag(flag).replace("http:", "https:"))
+
+        def secured() -> list[str]:
+            members = listed(running, **login)
+            return [name for name in sorted(members) if members[name].peer_urls[0].startswith("https:")]
+
+        with writing(running, running.members, **login):
+            run = pool.submit(reconcile, running, three, *root)
+            for done, member in enumerate(reversed(three)):
+                assert len(secured()) == done
+                member.stop()
+                member.start()
+                until(lambda member=member: member.name in secured(), f"{member} is moved")  # type: ignore[misc]
+                member.wait_ready(**login)
+            assert set(run.result()) <= {"moved m0", "moved m1", "moved m2"}
+            new.start()
+            assert reconcile(running, running.members, *root) == ["added m3", "promoted m3"]
+        assert secured() == voters(running, **login) == ["m0", "m1", "m2", "m3"]
+
+
+@pytest.mark.parametrize("state", ["new", "existing"])
+def test_new_members_found_no_cluster_while_the_old_one_is_down(tmp_path: Path, state: str) -> None:
+    """They are a majority of their --initial-cluster."""
+    with cluster(tmp_path, 1, *FLAGS) as running:
+        (old,) = running.members
+        new = newcomers(running, "m1", "m2")
+        with writing(running, running.members):
+            old.stop()
+            for member in new:
+                member.set_flag("--initial-cluster-state", state)
+                member.start()
+            for member in new:
+                wait_log(member, "waiting for other members" if state == "new" else "no member responds")
+                assert not list(member.data.rglob("*.wal"))
+            old.start()
+            assert reconcile(running, running.members) == ["added m1", "promoted m1", "added m2", "promoted m2"]
