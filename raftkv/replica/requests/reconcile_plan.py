@@ -74,7 +74,7 @@ def needed_steps(members: Sequence[Member], wanted: Sequence[Member], *, allow_r
     """
     pairs = [(one, _find(members, one)) for one in wanted]
     kept = [found.ID for _, found in pairs if found is not None]
-    unlisted = [one for one in members if one.ID not in kept]
+    unlisted = sorted((one for one in members if one.ID not in kept), key=_name)
     if len(kept) != len({*kept}):
         raise Refusal("the list gives the peer URLs of one member to two: correct it")
     if all(found is None or found.isLearner for _, found in pairs):

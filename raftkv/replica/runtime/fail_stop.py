@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable
 
 from raftkv.raft import NodeId
-from raftkv.replica.runtime.failures import explain
+from raftkv.replica.runtime.failures import Removed, explain
 
 logger = logging.getLogger(__name__)
 
@@ -47,7 +47,8 @@ class FailStop:
         if not self.failed.done():
             explanation = explain(error, self._member_id)
             traceback = error if explanation is None or logger.isEnabledFor(logging.DEBUG) else None
-            logger.critical("member %x stops: %s", self._member_id, explanation or error, exc_info=traceback)
+            level = logging.INFO if isinstance(error, Removed) else logging.CRITICAL
+            logger.log(level, "member %x stops: %s", self._member_id, explanation or error, exc_info=traceback)
             self.stopped = True
             self.failed.set_result(error)
             for listener in self._listeners:

@@ -292,8 +292,10 @@ class MemberLifecycle:
 
     def _drain_before_leaving(self, replica: Replica) -> None:
         """Drain clients from a replica that has just failed, unless the process exits at once."""
-        stays = self._after_failure(replica).state is not State.STOPPED
-        if stays or markers.needs_marker(replica.fail_stop.failed.result()):
+        following = self._after_failure(replica).state
+        if following is State.WAITING:
+            self._current.withhold_data("this member has been removed from its cluster")
+        elif following is not State.STOPPED or markers.needs_marker(replica.fail_stop.failed.result()):
             replica.components.availability.damaged()
 
     def _start_tasks(self, replica: Replica, stay_seconds: float) -> None:
@@ -426,7 +428,8 @@ class MemberLifecycle:
         if isinstance(lost, DataLost):
             identity, known = await self._rejoiner().replace(lost)
         else:
-            identity, known = await self._rejoiner().wait_until_added()
+            has_data = await host.blocking(partial(data_dir.has_log, host.disk))
+            identity, known = await self._rejoiner().wait_until_added(has_data=has_data)
         await host.blocking(partial(rejoin.start_anew, host.disk, data_dir, lost, identity, known, host.segment_bytes))
         what = "has rejoined as a learner" if isinstance(lost, DataLost) else "has been added, and joins its cluster"
         logger.warning("member %s (%x) %s", self._config.name, identity.member_id, what)

@@ -168,13 +168,14 @@ class Rejoiner:
             if any(former.member_id in known.removed for known in answers.values()):
                 return
 
-    async def wait_until_added(self) -> tuple[Identity, KnownMembers]:
+    async def wait_until_added(self, *, has_data: bool) -> tuple[Identity, KnownMembers]:
         """Wait until the cluster lists a member that has never started at this member's URLs. This asks for no change.
 
-        Return the identity of that member, and the members.
+        Return the identity of that member, and the members. A caller that `has_data` is known to be a former member, so
+        it never takes the place of one that has started, which may run elsewhere.
 
         Raises:
-            TookPart: the member at these URLs has started before, and has this member's name.
+            TookPart: the member at these URLs has started before, so the caller may be that one without its data.
             StartError: this member is too old for the cluster.
         """
         config = dataclasses.replace(self._config, initial_cluster_state="existing")
@@ -186,7 +187,7 @@ class Rejoiner:
             for known in [known for known in answers.values() if known.leading] or answers.values():
                 members, urls = all_members(known), await self._own_urls(known)
                 own = listed_at(members, urls)
-                if own is not None and own.name == config.name and known.leading:
+                if own is not None and own.name == config.name and known.leading and not has_data:
                     check_never_started(config, own)
                 if own is None or own.name:
                     reason = (

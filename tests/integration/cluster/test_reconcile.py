@@ -19,7 +19,7 @@ from raftkv.system import failpoints
 from raftkv.testing import until
 from tests.support.certificates import Authority
 from tests.support.membership import FAST
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
+from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, wait_log
 from tests.support.users import CHEAP, PASSWORD
 from tests.support.zygote import Result, raftctl
 
@@ -33,7 +33,8 @@ def as_list(members: Sequence[Process]) -> str:
 
 def arguments(running: Cluster, members: Sequence[Process], *flags: str) -> list[str]:
     limit = f"--timeout={START_SECONDS}s"
-    return ["member", "reconcile", as_list(members), f"--endpoints={running.endpoints}", limit, *flags]
+    endpoints = ",".join(one.endpoint for one in running.serving_members())
+    return ["member", "reconcile", as_list(members), f"--endpoints={endpoints}", limit, *flags]
 
 
 def attempt(running: Cluster, members: Sequence[Process], *flags: str) -> Result:
@@ -208,7 +209,7 @@ def test_of_two_runs_with_different_lists_one_stops(tmp_path: Path) -> None:
 
 
 def test_refusals_and_a_dry_run_change_nothing(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *FLAGS) as running:
+    with cluster(tmp_path, 3, *FLAGS, *STABLE_LEADER) as running:
         m0, m1, m2 = running.members
         (m3,) = newcomers(running, "m3")
         before = listed(running)
@@ -226,14 +227,14 @@ def test_refusals_and_a_dry_run_change_nothing(tmp_path: Path) -> None:
         planned = attempt(running, [m0, m1, m3], "--allow-removal", "--dry-run").stdout.decode().splitlines()
         assert [line.split()[1:3] for line in planned] == [["add", "m3"], ["promote", "m3"], ["remove", "m2"]]
 
-        # Without m2, the quorum would need m1, which has only just stopped. A listed member stays, even if it is down.
-        m1.pause()
-        until(
-            lambda: "are healthy, but m1 does not answer" in refused([m0, m1], "--allow-removal", "--timeout=1s"),
-            "the command names the obstacle",
-        )
+        # The quorum of the two would need the paused member, which still looks healthy to Raft.
+        leader = running.leader()
+        paused = running.serving_members(leader)[0]
+        paused.pause()
+        obstacle = f"are healthy, but {paused.name} does not answer"
+        assert obstacle in refused([leader, paused], "--allow-removal", "--timeout=1s", "--command-timeout=1m")
         assert reconcile(running, [m0, m1, m2], "--allow-removal") == []
-        m1.signal(signal.SIGCONT)
+        paused.signal(signal.SIGCONT)
         assert listed(running) == before
 
 
@@ -276,7 +277,22 @@ def test_peer_tls_is_turned_on_and_a_member_is_added_with_tls_and_authentication
         assert secured() == voters(running, **login) == ["m0", "m1", "m2", "m3"]
 
 
-@pytest.mark.parametrize("state", ["new", "existing"])
+def test_the_data_of_a_removed_member_does_not_replace_its_successor(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FLAGS) as running:
+        *others, member = running.members
+        assert reconcile(running, others, "--allow-removal") == ["removed m2"]
+        wait_log(member, WAITS)
+        shutil.copytree(member.data, tmp_path / "removed")
+        assert reconcile(running, running.members) == ["added m2", "promoted m2"]
+        member.stop()
+        before, waited = listed(running), member.log().count(WAITS)
+        member.set_flag("--data-dir", str(tmp_path / "removed"))
+        member.start()
+        wait_log(member, WAITS, waited + 1)
+        assert listed(running) == before
+
+
+@pytest.mark.parametrize("state", ["new", pytest.param("existing", marks=pytest.mark.soak)])
 def test_new_members_found_no_cluster_while_the_old_one_is_down(tmp_path: Path, state: str) -> None:
     """They are a majority of their --initial-cluster."""
     with cluster(tmp_path, 1, *FLAGS) as running:

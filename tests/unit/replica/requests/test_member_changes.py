@@ -6,6 +6,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.protocol.status import StatusError
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.state.membership import Membership
@@ -58,3 +59,10 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
     assert node.conf_state.learners == (changed.member.ID,)
     with pytest.raises(errors.TooManyLearners):
         await changes.change(learner("http://three:2380"))
+
+    removal = peer_pb2.MemberChange(remove=rpc_pb2.MemberRemoveRequest(ID=changed.member.ID))
+    with pytest.raises(StatusError, match="another membership change came first"):
+        await changes.change_here(removal, as_of=0)
+    assert node.conf_state.learners
+    await changes.change_here(removal, as_of=membership.changed_at)
+    assert not node.conf_state.learners
