@@ -11,7 +11,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("raftkv")
 
+STATUS_SECONDS = 0.2
+"""Interval at which the status for systemd is checked for changes."""
 WAL_USAGE = """\
 Usage: raftkv wal dump DIR
        raftkv wal accept-loss DIR
@@ -103,8 +105,9 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return new_event_loop
 
 
-def _say(line: str) -> None:
-    print(f"raftkv: {line}", file=sys.stderr, flush=True)
+def _say(line: str, level: int = logging.ERROR) -> None:
+    line = f"raftkv: {line}"
+    print(systemd.with_priority(line, level) if systemd.is_journal(sys.stderr) else line, file=sys.stderr, flush=True)
 
 
 def _refuse(problem: object) -> int:
@@ -214,8 +217,13 @@ COMMANDS = {
 async def _run(config: Config) -> int:
     from raftkv.server.member import MemberServer
 
-    asked = _stop_event()
     member = MemberServer(config, collect_garbage=_collect_garbage)
+    with _stop_event() as asked:
+        async with _reporting_to_systemd(member):
+            return await _start_and_serve(member, config, asked)
+
+
+async def _start_and_serve(member: "MemberServer", config: Config, asked: "asyncio.Future[None]") -> int:
     starting = asyncio.ensure_future(member.start())
     await _first(starting, asked)
     if not starting.done():
@@ -240,20 +248,37 @@ async def _run(config: Config) -> int:
         ", ".join(member.peer_addresses),
         os.path.abspath(config.data_dir),
     )
-    announcing = asyncio.ensure_future(_announce_ready(member))
+    return await _until_stopped(member, asked)
+
+
+@contextlib.asynccontextmanager
+async def _reporting_to_systemd(member: "MemberServer") -> AsyncIterator[None]:
+    """Tell systemd what the member is doing, and when it is ready, so that a rolling restart can go on."""
+    if not systemd.expects_notifications():
+        yield
+        return
+    ended = False
+
+    async def report() -> None:
+        shown = None
+        while True:
+            if (now := (member.activity(), member.is_ready)) != shown:
+                shown = now
+                await asyncio.to_thread(systemd.notify, now[0], ready=now[1])
+            elif ended:
+                return
+            else:
+                await asyncio.sleep(STATUS_SECONDS)
+
+    logger.addHandler(member.waiting_reason)
+    reporting = asyncio.ensure_future(report())
     try:
-        return await _until_stopped(member, asked)
+        yield
     finally:
-        announcing.cancel()
-
-
-async def _announce_ready(member: "MemberServer") -> None:
-    """Notify systemd when the member is ready, so that a rolling restart can go on to the next member.
-
-    As in etcd, a member is ready once it has a quorum.
-    """
-    await member.wait_ready()
-    await asyncio.to_thread(systemd.notify_ready)
+        # systemd keeps showing the last status after the exit.
+        ended = True
+        await reporting
+        logger.removeHandler(member.waiting_reason)
 
 
 def _tune_interpreter() -> None:
@@ -306,13 +331,17 @@ async def _until_stopped(member: "MemberServer", asked: "asyncio.Future[None]") 
         # --force-new-cluster removes the other members even if they are a running majority. In that case this directory
         # may hold writes that the new cluster lacks.
         unless = "unless another member was started with --force-new-cluster by mistake"
-        _say(f"{who} has been permanently removed from the cluster; its data can be deleted, {unless}")
+        _say(f"{who} has been permanently removed from the cluster; its data can be deleted, {unless}", logging.WARNING)
     removed.cancel()
     return 0
 
 
-def _stop_event() -> "asyncio.Future[None]":
-    """Return a future that completes on SIGTERM or SIGINT; a second signal ends the process."""
+@contextlib.contextmanager
+def _stop_event() -> Iterator["asyncio.Future[None]"]:
+    """Provide a future that completes on SIGTERM or SIGINT; a second signal ends the process.
+
+    It also completes when the terminal closes, because the member would otherwise keep its ports and data unnoticed.
+    """
     loop = asyncio.get_running_loop()
     asked: asyncio.Future[None] = loop.create_future()
 
@@ -324,7 +353,8 @@ def _stop_event() -> "asyncio.Future[None]":
 
     for number in (signal.SIGTERM, signal.SIGINT):
         signals.on_signal(loop, number, partial(stop, number.name))
-    return asked
+    with signals.surviving_hang_up(loop, lambda: None if asked.done() else stop("the terminal has closed")):
+        yield asked
 
 
 async def _first(*futures: "asyncio.Future[None] | asyncio.Future[BaseException]") -> None:

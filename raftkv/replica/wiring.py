@@ -9,10 +9,11 @@ that of the Ready loop to the `Wakeup`. docs/decisions/0019 lists them.
 
 import asyncio
 import random
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from raftkv.raft import InstallSnapshot, RaftNode
+from raftkv.raft import InstallSnapshot, NodeId, RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.driver.applier import Applier
@@ -113,6 +114,8 @@ class Components:
     repairs: Repairs
     votes: VoteExchange
     ticker: Ticker
+    is_connected: Callable[[NodeId], bool]
+    """Returns whether messages reach a member."""
 
 
 def connect(
@@ -199,6 +202,7 @@ def connect(
         repairs=integrity.repairs,
         votes=VoteExchange(node, runtime.fail_stop, runtime.wakeup),
         ticker=ticker,
+        is_connected=environment.is_connected,
     )
 
 

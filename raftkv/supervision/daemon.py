@@ -17,7 +17,7 @@ from raftkv.supervision.process import ServerProcess, read_lines
 from raftkv.supervision.program import Program
 from raftkv.supervision.run_directory import Launch, RunDirectory, open_file, replace_text
 from raftkv.supervision.supervisor import Supervisor
-from raftkv.system import files, logs, processes
+from raftkv.system import files, logs, processes, signals
 from raftkv.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
@@ -137,6 +137,8 @@ def _main(path: str) -> None:
     directory = RunDirectory(Path(path))
     # Otherwise the application's choices could hide SIGTERM from the member, and its exit status from this process.
     processes.reset_signals()
+    # `systemctl kill` sends the signal with which an application reloads to every process of its unit.
+    signals.ignore_hang_up()
     logs.set_up("info", "json")
     # Read the launch only with the lock, because until then a process may replace it.
     if (lock := _take_lock(directory)) is None or (launch := directory.read_launch()) is None:

@@ -9,7 +9,7 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 - `processes`: fork hooks, child processes and thread names.
 - `resources`: limits on open files and memory.
 - `memory`: the memory that the machine and the control group have left.
-- `terminal`: broken pipes, and whether there is a desktop.
+- `terminal`: broken pipes, and whether there is a terminal or a desktop.
 - `clocks`: a clock that tests cannot freeze.
 
 Their functions raise OSError if the system refuses a call. On Windows, those that only members need raise
@@ -19,7 +19,7 @@ The other modules are the same on every system:
 
 - `disk`: the file system as an interface, which the simulation replaces.
 - `stdio`, `logs`, `progress_bars`: the output of a process.
-- `systemd`: notifications to the service manager.
+- `systemd`: notifications to the service manager, and priorities for its journal.
 - `failpoints`: named places at which tests inject faults.
 - `histogram`: bucket counts for metrics.
 - `build_info`: how this installation was built.

@@ -6,6 +6,9 @@ import logging.handlers
 import sys
 import time
 from collections.abc import Sequence
+from typing import TextIO
+
+from raftkv.system import systemd
 
 _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING, "error": logging.ERROR}
 _NAMES = {level: name for name, level in _LEVELS.items()} | {logging.CRITICAL: "fatal"}
@@ -38,8 +41,15 @@ def set_up(level: str, log_format: str, outputs: Sequence[str] = ()) -> None:
 def _handler(output: str) -> logging.Handler:
     streams = {"stderr": sys.stderr, "stdout": sys.stdout}
     if output in streams:
-        return logging.StreamHandler(streams[output])
+        return (_Journal if systemd.is_journal(streams[output]) else logging.StreamHandler)(streams[output])
     return _LogFile(output.removeprefix("file://"), encoding="utf-8", errors="backslashreplace")
+
+
+class _Journal(logging.StreamHandler[TextIO]):
+    """Writes to a stream that is connected to systemd's journal, with the priority of each line."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return systemd.with_priority(super().format(record), record.levelno)
 
 
 class _LogFile(logging.handlers.WatchedFileHandler):

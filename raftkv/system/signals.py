@@ -1,9 +1,12 @@
 """Signal numbers and handlers that work on Windows too."""
 
+import contextlib
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
+
+from raftkv.system.terminal import has_terminal
 
 if TYPE_CHECKING:
     import asyncio
@@ -18,11 +21,40 @@ else:
     _HANG_UP = signal.SIGHUP
 
 _SIGNAL_POLL_SECONDS = 0.1
+_TERMINAL_SECONDS = 1.0
+"""Time after SIGHUP at which the terminal is checked. A shell sends the signal before it exits and closes it."""
 
 
 def termination_signals() -> list[signal.Signals]:
     """Return SIGTERM and SIGHUP, or on Windows SIGTERM and SIGBREAK. SIGHUP is left out if nohup has ignored it."""
     return [signal.SIGTERM] if signal.getsignal(_HANG_UP) is signal.SIG_IGN else [signal.SIGTERM, _HANG_UP]
+
+
+def ignore_hang_up() -> None:
+    """Ignore SIGHUP in this process and its future children."""
+    signal.signal(_HANG_UP, signal.SIG_IGN)
+
+
+@contextlib.contextmanager
+def surviving_hang_up(loop: "asyncio.AbstractEventLoop", on_close: Callable[[], object]) -> Iterator[None]:
+    """Ignore SIGHUP during the block, but call `on_close` if it means that this process's terminal has closed.
+
+    Under nohup, `on_close` is never called. It may be called twice, because both the shell and the kernel send SIGHUP.
+    """
+
+    def check() -> None:
+        if not has_terminal():
+            on_close()
+
+    previous = signal.getsignal(_HANG_UP)
+    if previous is not signal.SIG_IGN and has_terminal():
+        on_signal(loop, _HANG_UP, lambda: loop.call_later(_TERMINAL_SECONDS, check))
+    else:
+        ignore_hang_up()
+    try:
+        yield
+    finally:
+        signal.signal(_HANG_UP, previous)
 
 
 def on_signal(loop: "asyncio.AbstractEventLoop", number: signal.Signals, callback: Callable[[], object]) -> None:

@@ -1,4 +1,4 @@
-"""The surroundings of a command: the pipe that it writes to, and the user's desktop."""
+"""The surroundings of a command: the pipe that it writes to, its terminal, and the user's desktop."""
 
 import errno
 import os
@@ -10,6 +10,15 @@ def is_broken_pipe(error: BaseException | None) -> bool:
     if sys.platform == "win32" and isinstance(error, OSError) and error.errno == errno.EINVAL:
         return True
     return isinstance(error, BrokenPipeError)
+
+
+def has_terminal() -> bool:
+    """Return whether this process has a controlling terminal that is still open. Always false on Windows."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY))
+    except OSError:
+        return False
+    return True
 
 
 def has_desktop() -> bool:

@@ -19,6 +19,7 @@ from raftkv.server.config.tls import check_files, make_files
 from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.first_start import etcd_import_command
 from raftkv.server.datadir.identity import Identity
+from raftkv.server.member.activity import WaitingReason, describe
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
 from raftkv.server.member.lifecycle import MemberLifecycle
@@ -65,6 +66,8 @@ class MemberServer:
         self._current = CurrentState()
         self._running: tuple[MemberLifecycle, asyncio.Task[BaseException]] | None = None
         self._listeners: dict[str, Listeners] = {}
+        self.waiting_reason = WaitingReason(self._current)
+        """A log handler. If it is installed, `activity` also says why a member without a replica waits."""
 
     @property
     def _lifecycle(self) -> MemberLifecycle:
@@ -75,6 +78,22 @@ class MemberServer:
     def state(self) -> State:
         """What this member is doing."""
         return self._current.state
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether this member serves, and has caught up since its start. After a rejoin, it must be a voter again."""
+        return self.state is State.SERVING and self._lifecycle.ready.is_set()
+
+    def activity(self) -> str:
+        """Return one line that says what this member is doing or waiting for."""
+        lifecycle = self._running[0] if self._running else None
+        if lifecycle and lifecycle.removed.is_set():
+            return "removed from the cluster"
+        if self.state is State.STOPPED:
+            return "stopped"
+        if lifecycle and lifecycle.replica:
+            return describe(self.state, lifecycle.replica, ready=lifecycle.ready.is_set())
+        return self.waiting_reason.text or self._current.absence
 
     @property
     def identity(self) -> Identity:

@@ -64,7 +64,8 @@ def test_systemd_is_notified_once_the_member_serves(new_one: Cluster, abstract: 
         manager.settimeout(CALL_SECONDS)
         member.set_variable("NOTIFY_SOCKET", f"@{name}" if abstract else f"{short}/notify")
         member.start()
-        assert manager.recv(100) == b"READY=1"
+        while not manager.recv(4096).startswith(b"READY=1\n"):
+            pass
     assert b"\netcd_server_has_leader 1\n" in page(member.endpoint, "/metrics")
 
 

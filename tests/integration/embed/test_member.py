@@ -97,6 +97,10 @@ def test_the_grace_period_keeps_the_member_for_the_same_settings_only(root):
         assert not is_alive(first)
         assert client.get("k").value == b"v"
         assert "--max-txn-ops\x007" in Path(f"/proc/{member_pids(data)[-1]}/cmdline").read_text()
+        for pid in (supervisor_pid(data), *member_pids(data)[-1:]):
+            os.kill(pid, signal.SIGHUP)
+        client.put("k", "after SIGHUP")
+        assert is_supervised(data)
     # The guide's way to end the grace period.
     os.kill(supervisor_pid(data), signal.SIGTERM)
     wait_until_ended(data)

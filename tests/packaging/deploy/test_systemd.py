@@ -86,13 +86,14 @@ def test_three_members_notify_serve_and_stop_within_the_filters(tmp_path: Path) 
     wanted = [f"{host}:{port}" for host in hosts for port in (2379, 2380, 2381)]
     addresses = {old: f"localhost:{port}" for old, port in zip(wanted, free_ports(len(wanted)), strict=True)}
     own, separator, shared = SETTINGS.partition("# The same on all machines")
-    trace, address = tmp_path / "trace", f"raftkv-{uuid.uuid4().hex}"
-    members = []
+    trace = tmp_path / "trace"
+    members, managers = [], []
     with contextlib.ExitStack() as stack:
-        manager = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
-        manager.bind(f"\0{address}")
-        manager.settimeout(START_SECONDS)
         for number, host in enumerate(hosts, 1):
+            address = f"raftkv-{uuid.uuid4().hex}"
+            managers.append(stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)))
+            managers[-1].bind(f"\0{address}")
+            managers[-1].settimeout(START_SECONDS)
             settings = own.replace(hosts[0], host).replace("n1", f"n{number}") + separator + shared
             settings = re.sub(r"10\.0\.0\.\d:\d+", lambda found: addresses[found[0]], settings)
             environment = variables(f"{settings}RAFTKV_DATA_DIR={tmp_path}/n{number}\nNOTIFY_SOCKET=@{address}")
@@ -103,7 +104,11 @@ def test_three_members_notify_serve_and_stop_within_the_filters(tmp_path: Path) 
             stack.callback(member.wait)
             stack.callback(member.kill)
             members.append(member)
-        assert [manager.recv(100) for _ in hosts] == [b"READY=1"] * 3
+        for manager in managers:
+            while not manager.recv(4096).startswith(b"READY=1\n"):
+                pass
+            # An unread queue would block the member's later notifications.
+            manager.close()
         with Client(addresses[wanted[0]], timeout=CALL_SECONDS) as client:
             assert sorted(member.name for member in client.admin.members()) == ["n1", "n2", "n3"]
             until(lambda: client.put("key", "value"), "a write succeeds")

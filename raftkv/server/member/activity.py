@@ -1,0 +1,59 @@
+"""Says in one line what a member is doing or waiting for. `systemctl status` shows that line."""
+
+import logging
+from collections.abc import Iterable
+
+from raftkv.raft import NodeId
+from raftkv.replica.replica import Replica
+from raftkv.server.member.states import CurrentState, State
+
+
+class WaitingReason(logging.Handler):
+    """Remembers why a member without a replica waits.
+
+    Each loop that waits for other members logs its reason in a message that begins with "waiting". The logger is shared
+    by the whole process, so only the `raftkv` command, which runs a single member, installs this handler.
+    """
+
+    def __init__(self, current: CurrentState) -> None:
+        super().__init__()
+        self.text = ""
+        """The last such message since the state has changed."""
+        current.subscribe(self._forget)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if str(record.msg).startswith("waiting "):
+            self.text = record.getMessage()
+
+    def _forget(self) -> None:
+        self.text = ""
+
+
+def describe(state: State, replica: Replica, *, ready: bool) -> str:
+    """Return the activity of a member with a replica. `ready` is whether it has caught up since its start."""
+    node, components = replica.node, replica.components
+    members = {one.ID: one for one in replica.state.membership.members}
+
+    def name(member: NodeId) -> str:
+        return members[member].name or f"{member:x}" if member in members else f"{member:x}"
+
+    def listed(ids: Iterable[NodeId]) -> str:
+        return ", ".join(sorted(" at ".join([name(one), *members[one].peerURLs[:1]]) for one in ids if one in members))
+
+    if not node.leader:
+        voters = node.conf_state.voters
+        missing = {one for one in voters if one != node.id and not components.is_connected(one)}
+        goal = "an election" if node.conf_state.has_quorum({*voters} - missing) else "a quorum"
+        parts = [f"waiting for {goal}: {len(voters) - len(missing)} of {len(voters)} voters can be reached"]
+        if missing:
+            parts.append(f"no connection to {listed(missing)}")
+        if node.recovering:
+            parts.append("this member's log is recovering, so the election may need every voter")
+        return "; ".join(parts)
+    if outage := components.availability.outage:
+        return f"draining clients, because {outage.value}"
+    if state is State.JOINING or not ready:
+        return f"catching up with the leader {name(node.leader)}"
+    if node.leader == node.id:
+        return "serving as the leader"
+    return f"serving as a {'learner' if replica.api.status.learner else 'follower'}; the leader is {name(node.leader)}"
