@@ -12,6 +12,7 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
@@ -25,8 +26,9 @@ from raftkv.server.config.flags import (
     with_sources,
 )
 from raftkv.server.config.help import help_text, versions
+from raftkv.server.config.memory import MIN_LIMIT_BYTES, describe, memory_budget
 from raftkv.server.config.tls import tls_warnings
-from raftkv.system import failpoints, logs, platforms, resources, signals, systemd
+from raftkv.system import failpoints, logs, memory, platforms, resources, signals, systemd
 from raftkv.system.build_info import VERSION
 from raftkv.system.stdio import run_command
 
@@ -90,7 +92,22 @@ def _main(arguments: Sequence[str]) -> int:
         logger.warning(warning)
     resources.raise_file_limit()
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-        return runner.run(_run(config))
+        return runner.run(_run(_with_memory_limit(config)))
+
+
+def _with_memory_limit(config: Config) -> Config:
+    """Fill in the limit of the control group, unless the settings have one, and log what follows from it."""
+    limit = config.memory_limit_bytes or memory.limit_bytes() or 0
+    config = replace(config, memory_limit_bytes=limit)
+    if limit > 0:
+        logger.info(describe(memory_budget(config)))
+    if 0 < limit < MIN_LIMIT_BYTES:
+        logger.warning(
+            "the memory limit of %d MiB is too low, so this member may be killed under load: raise it to %d MiB",
+            limit >> 20,
+            MIN_LIMIT_BYTES >> 20,
+        )
+    return config
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

@@ -86,6 +86,16 @@ class ReplicaOptions:
     """Size above which a watch response is split, for clients that ask for it."""
     max_watch_bytes: int = 1 << 62
     """Maximum bytes buffered for all watchers together."""
+    max_event_bytes: int = 1 << 62
+    """Maximum size of the events of one revision for one watcher."""
+    max_index_bytes: int = 1 << 62
+    """Memory of the index at which the member raises NOSPACE."""
+    max_log_bytes: int = 1 << 62
+    """Memory for applied entries, and separately for entries that are not applied yet."""
+    max_unflushed_bytes: int = 1 << 62
+    """Memory for records that wait for a flush."""
+    max_cached_bytes: int = 1 << 62
+    """Memory for shared ranges that no call waits for."""
     slow_request_seconds: float = 0.1
     """Requests that take longer are logged."""
     snapshot_count: int = 10_000

@@ -265,7 +265,7 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
     conf_changes = ConfChanges(
         node, membership, set_addresses=environment.set_addresses, on_removed=runtime.fail_stop.set_removed
     )
-    inbox = Inbox(node, leadership, runtime.fail_stop, runtime.wakeup)
+    inbox = Inbox(node, leadership, runtime.fail_stop, runtime.wakeup, max_unapplied_bytes=options.max_log_bytes)
     return _Inputs(leadership, proposals, reads, conf_changes, inbox)
 
 
@@ -330,6 +330,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         timings=runtime.timings,
         slow_requests=runtime.slow_requests,
         clock=environment.clock,
+        max_cached_bytes=options.max_cached_bytes,
     )
     authenticator = Authenticator(
         state.auth,
@@ -408,6 +409,7 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         propose=core.consensus.propose,
         may_raise=alarm_owners.may_raise,
         max_bytes=options.quota_bytes,
+        max_index_bytes=options.max_index_bytes,
         volume=environment.volume,
         jobs=runtime.jobs,
         thread=environment.wal_thread,
@@ -431,7 +433,12 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         fetch_value=ValueFetcher(node, environment.call_peer).fetch_value,
         thread=environment.background_thread,
     )
-    retention = LogRetention(node, snapshot_count=options.snapshot_count, catch_up_entries=options.catch_up_entries)
+    retention = LogRetention(
+        node,
+        snapshot_count=options.snapshot_count,
+        catch_up_entries=options.catch_up_entries,
+        max_bytes=options.max_log_bytes,
+    )
     writer = LogWriter(
         node,
         wal,
@@ -454,6 +461,7 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         thread=environment.flush_thread,
         fail_stop=runtime.fail_stop,
         disk=runtime.disk,
+        max_bytes=options.max_unflushed_bytes,
     )
     reclaimer = Reclaimer(
         state.store,
@@ -501,6 +509,7 @@ def _build_appliers(
         clock=environment.clock,
         fragment_bytes=options.watch_fragment_bytes,
         max_bytes=options.max_watch_bytes,
+        max_event_bytes=options.max_event_bytes,
     )
     watches = Watches(hub, unsynced, run_job=runtime.read_job, fail_stop=runtime.fail_stop, budget=options.watch_budget)
     applier = Applier(

@@ -7,6 +7,7 @@ log.
 import asyncio
 import logging
 from collections.abc import Coroutine
+from dataclasses import replace
 
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
@@ -20,6 +21,7 @@ from raftkv.replica.state.membership import Membership, added_voter
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.api.messages import decode
 from raftkv.server.config import Config
+from raftkv.server.config.memory import memory_budget
 from raftkv.server.datadir.identity import Identity
 from raftkv.store import cluster_version
 from raftkv.store.auth import MEMBER
@@ -38,13 +40,20 @@ REJOIN = "/raftkvpb.Peer/Rejoin"
 
 def replica_options(config: Config) -> ReplicaOptions:
     """Return the options of a replica with these settings."""
+    budget = memory_budget(config)
     return ReplicaOptions(
         tick_seconds=config.heartbeat_interval_ms / 1000,
         election_ticks=max(2, round(config.election_timeout_ms / config.heartbeat_interval_ms)),
         bcrypt_cost=config.bcrypt_cost,
         quota_bytes=config.quota_backend_bytes,
         watch_fragment_bytes=config.max_request_bytes + REQUEST_OVERHEAD_BYTES,
-        max_watch_bytes=config.max_watch_bytes,
+        max_pending_bytes=budget.proposal_bytes,
+        max_watch_bytes=budget.watch_bytes,
+        max_event_bytes=budget.event_bytes,
+        max_index_bytes=budget.index_bytes,
+        max_log_bytes=budget.log_bytes,
+        max_unflushed_bytes=budget.unflushed_bytes,
+        max_cached_bytes=budget.cached_bytes,
         slow_request_seconds=config.warning_apply_duration_seconds,
         snapshot_count=config.snapshot_count,
         catch_up_entries=config.snapshot_catchup_entries,
@@ -77,6 +86,11 @@ def assemble(
     """
     if raft_config is None:
         raft_config = RaftConfig(id=identity.member_id, random=environment.rng, election_ticks=options.election_ticks)
+        raft_config = replace(
+            raft_config,
+            max_inflight_bytes=min(raft_config.max_inflight_bytes, options.max_log_bytes // 4),
+            max_uncommitted_bytes=min(raft_config.max_uncommitted_bytes, options.max_log_bytes),
+        )
     found = contents or WalContents(b"")
     term, voted_for, commit = found.hard_state
     snapshot_index, snapshot_term, _ = found.snapshot

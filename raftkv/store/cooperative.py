@@ -35,6 +35,21 @@ BYTES_PER_UNIT: Final = 4096
 """Number of bytes that cost one unit to copy."""
 
 
+def reserve(size: int) -> int:
+    """Return the marker that a task yields before it allocates `size` bytes for its result. Its caller may make it
+    wait, or end it. Markers are negative, unlike costs.
+
+    >>> reserved_bytes(reserve(100))
+    100
+    """
+    return LARGE - size
+
+
+def reserved_bytes(marker: int) -> int:
+    """Return the size that was passed to `reserve`."""
+    return LARGE - marker
+
+
 def finish(task: Task[T]) -> T:
     """Run a task and its jobs to the end now, and return its result."""
     try:
@@ -56,7 +71,8 @@ def advance(task: Task[object], budget: int) -> tuple[int | None, Job | None]:
     for step in task:
         if not isinstance(step, int):
             return None, step
-        budget -= step
+        if step > 0:
+            budget -= step
         if budget <= 0:
             return None, None
     return budget, None

@@ -8,7 +8,7 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 - `signals`: signal numbers and handlers.
 - `processes`: fork hooks, child processes and thread names.
 - `resources`: limits on open files and memory.
-- `memory`: the memory that the machine and the control group have left.
+- `memory`: the limit of the control group, and the memory that is used and left.
 - `terminal`: broken pipes, and whether there is a terminal or a desktop.
 - `clocks`: a clock that tests cannot freeze.
 

@@ -66,11 +66,14 @@ restore:
 # required: each member has a node of its own. preferred: members share nodes if they must, and can then fail together.
 spreading: required
 
-# There are no limits, because a throttled leader misses heartbeats and memory grows with the number of keys.
+# A member derives its own limits from the memory limit. 2Gi holds about three million keys and versions, and suits the
+# default quota; see docs/guides/sizing.md. There is no CPU limit, because a throttled leader misses heartbeats.
 resources:
   requests:
     cpu: 500m
     memory: 512Mi
+  limits:
+    memory: 2Gi
 
 # Further flags of raftkv, each as --NAME=VALUE.
 extraArgs: []

@@ -7,7 +7,7 @@ the member.
 from collections.abc import Sequence
 
 from raftkv import errors
-from raftkv.raft import InstallSnapshot, Message, NodeId, RaftNode
+from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose, RaftNode
 from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
@@ -16,7 +16,15 @@ from raftkv.replica.runtime.wakeup import Wakeup
 class Inbox:
     """Steps the Raft node with the input from other members."""
 
-    def __init__(self, node: RaftNode, leadership: Leadership, fail_stop: FailStop, wakeup: Wakeup) -> None:
+    def __init__(
+        self,
+        node: RaftNode,
+        leadership: Leadership,
+        fail_stop: FailStop,
+        wakeup: Wakeup,
+        *,
+        max_unapplied_bytes: int = 1 << 62,
+    ) -> None:
         """Create the inbox of a node.
 
         Args:
@@ -24,7 +32,12 @@ class Inbox:
             leadership: records which peers are reachable.
             fail_stop: stops the member after an unexpected error.
             wakeup: wakes the Ready loop.
+            max_unapplied_bytes: the size of the committed entries that wait to be applied, above which no further
+                entries are accepted.
         """
+        self._max_unapplied_bytes = max_unapplied_bytes
+        self._unchecked_bytes = 0
+        """Size of the entries that have arrived since those that wait were last found to be below their limit."""
         self._node = node
         self._leadership = leadership
         self._fail_stop = fail_stop
@@ -39,8 +52,31 @@ class Inbox:
             # Skip InstallSnapshot: `offer_snapshot` processes it once the snapshot's data has arrived.
             if not isinstance(message, InstallSnapshot):
                 self._leadership.heard_from(message.sender)
-                self._node.step(message)
+                if self._has_room(message):
+                    self._node.step(message)
         self._wakeup.set()
+
+    def _has_room(self, message: Message) -> bool:
+        """Return False for a message that would add entries while too many wait to be applied.
+
+        The other members can commit faster than this one applies. Raft treats the message as lost. Only committed
+        entries count, because uncommitted ones may need a further entry to be committed.
+        """
+        size = 0
+        if isinstance(message, AppendEntries):
+            for entry in message.entries:
+                size += len(entry.data)
+        elif isinstance(message, Propose):
+            for data in message.data:
+                size += len(data)
+        self._unchecked_bytes += size
+        if size and self._unchecked_bytes > self._max_unapplied_bytes // 8:
+            log = self._node.log
+            unapplied = log.slice(log.applied + 1, log.commit + 1)
+            if sum([len(entry.data) for entry in unapplied]) > self._max_unapplied_bytes:
+                return False
+            self._unchecked_bytes = 0
+        return True
 
     def offer_snapshot(self, message: InstallSnapshot) -> bool:
         """Process the message of a snapshot that is complete on disk, and return whether Raft wants it installed.

@@ -20,8 +20,16 @@ class LogRetention:
     store.
     """
 
-    def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int) -> None:
-        """Create the policy for the log of `node`, which is only read. `point` explains the two limits."""
+    def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, max_bytes: int = 1 << 62) -> None:
+        """Create the policy for one log.
+
+        Args:
+            node: the Raft node, which is only read.
+            snapshot_count: the number of new entries after which the log is compacted.
+            catch_up_entries: the number of entries that stay.
+            max_bytes: the memory for the log. It lowers the four sizes of this module.
+        """
+        self._max_bytes = max_bytes
         self._node = node
         self._snapshot_count = snapshot_count
         self._catch_up_entries = catch_up_entries
@@ -40,12 +48,13 @@ class LogRetention:
         """
         node = self._node
         entries = durable_index - node.log.snapshot_index
-        few = entries < self._snapshot_count + self._catch_up_entries and self._grown_bytes < LOG_BYTES
+        quarter = self._max_bytes // 4
+        few = entries < self._snapshot_count + self._catch_up_entries and self._grown_bytes < min(LOG_BYTES, quarter)
         if entries <= 0 or (few and not (disk_full and entries > self._catch_up_entries)):
             return None
-        if sending and self._grown_bytes < HELD_BYTES:
+        if sending and self._grown_bytes < min(HELD_BYTES, 3 * quarter):
             return None
-        kept_bytes = KEPT_BYTES if len(node.conf_state.members()) > 1 else KEPT_ALONE_BYTES
+        kept_bytes = min(KEPT_BYTES if len(node.conf_state.members()) > 1 else KEPT_ALONE_BYTES, quarter)
         point = node.snapshot_point(durable_index, max_entries=self._catch_up_entries, max_bytes=kept_bytes)
         if point.index <= node.log.snapshot_index:
             return None

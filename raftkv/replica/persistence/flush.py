@@ -46,6 +46,7 @@ class Flusher:
         thread: Blocking,
         fail_stop: FailStop,
         disk: DiskMonitor,
+        max_bytes: int = 1 << 62,
     ) -> None:
         """Create an idle flusher.
 
@@ -56,7 +57,9 @@ class Flusher:
             thread: writes the files.
             fail_stop: shows whether the member has stopped.
             disk: times each flush, to detect a stalled disk.
+            max_bytes: the memory for records that wait for a flush. Those of the flush in progress are additional.
         """
+        self._max_bytes = max_bytes
         self._state = state
         self._on_flushed = on_flushed
         self._jobs = jobs
@@ -93,8 +96,13 @@ class Flusher:
         """Return whether applying must pause for the flush in progress, to bound the memory of unflushed records.
 
         Applying never pauses for a full disk: the NOSPACE alarm, which stops the growth then, must itself be applied.
+        Above `max_bytes`, this starts a flush, because too much could be applied before the next tick.
         """
-        return self._writing and self._state.store.backend.pending_bytes > MAX_PENDING_BYTES
+        pending = self._state.store.backend.pending_bytes
+        if pending > self._max_bytes and not self._postponed:
+            self.begin()
+            pending = self._state.store.backend.pending_bytes
+        return self._writing and (pending > MAX_PENDING_BYTES or pending > self._max_bytes)
 
     def begin(self) -> None:
         """Start a flush after the entry that is being applied, unless one is in progress."""

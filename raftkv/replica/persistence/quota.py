@@ -1,10 +1,11 @@
-"""The space quota: maximum size of the store and minimum free disk space, beyond which a member raises NOSPACE.
+"""The space quota: limits on the store, its index and the free disk space, beyond which a member raises NOSPACE.
 
 The member clears its alarm at lower thresholds than those that raise it, so that the alarm does not flap.
 """
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Callable
 
 from raftkv import errors
@@ -14,6 +15,8 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import Proposer, RaftView, Volume
 from raftkv.replica.state.alarms import NOSPACE, Alarms, clear_alarm, raise_alarm
 from raftkv.store.mvcc import Store
+
+logger = logging.getLogger(__name__)
 
 DEFAULT_BYTES = 2 << 30
 RESERVE_BYTES = 64 << 20
@@ -26,13 +29,15 @@ CLEAR_MARGIN = 1.5
 segment of the log (64 MiB), because free space changes by that much whenever a segment is created or deleted."""
 MEASURE_SECONDS = 0.5
 """Interval at which the free disk space is measured."""
+LEASE_BYTES = 600
+"""Memory of a lease with one key, and of its timer on the leader."""
 
 
 class Quota:
     """The space quota of one member, with etcd's rules and costs.
 
     The size is that of the data in use, flushed or not, so it falls with each compaction. A nearly full disk counts
-    as an exceeded quota.
+    as an exceeded quota, and so does an index that fills its share of the memory.
     """
 
     def __init__(
@@ -48,6 +53,7 @@ class Quota:
         jobs: BackgroundJobs,
         thread: Blocking,
         fail_stop: FailStop,
+        max_index_bytes: int = 1 << 62,
     ) -> None:
         """Create a quota. The first tick measures the disk.
 
@@ -62,6 +68,7 @@ class Quota:
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: the log's thread, which measures `volume`.
             fail_stop: shows whether the member has stopped.
+            max_index_bytes: the maximum memory of the keys, versions and leases.
         """
         self._node = node
         self._store = store
@@ -84,6 +91,11 @@ class Quota:
         """The last proposal to raise or clear the alarm that no request waits for."""
         self.bytes = max_bytes or DEFAULT_BYTES
         """Maximum size of the store; less than 0: no limit."""
+        self.max_index_bytes = max_index_bytes
+        self.index_bytes = 0
+        """Estimated memory of the keys, versions and leases at the last tick."""
+        self._index_full = False
+        self._measure_index()
 
     def tick(self) -> None:
         """Measure the free disk space periodically. Raise the alarm if the disk is nearly full, or clear it.
@@ -92,6 +104,7 @@ class Quota:
         write of the log instead of the event loop.
         """
         now = self._loop.time()
+        self._measure_index()
         if self._volume is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
             self._jobs.run(self._wal_thread, self._measure, self._measured)
@@ -99,6 +112,16 @@ class Quota:
         disk_known = self._volume is None or self._measured_bytes is not None
         if self._alarms.is_automatic(self._node.id) and disk_known and self._has_room():
             self._propose_once(lambda: clear_alarm(self._propose, self._node.id, "has space again"))
+
+    def _measure_index(self) -> None:
+        self.index_bytes = self._store.history.index_bytes() + LEASE_BYTES * len(self._store.leases)
+        was_full, self._index_full = self._index_full, self.index_bytes >= self.max_index_bytes
+        if self._index_full and not was_full:
+            logger.warning(
+                "the index has reached its limit of %d MiB of memory, so puts are refused: delete keys, compact the "
+                "history and defragment, or raise the memory limit or --max-index-bytes",
+                self.max_index_bytes >> 20,
+            )
 
     def _measured(self) -> None:
         self._measuring = False
@@ -117,14 +140,14 @@ class Quota:
 
     @property
     def used_up(self) -> bool:
-        """Whether the store has reached its maximum size."""
-        return 0 <= self.bytes <= self._store.backend.size_in_use_bytes
+        """Whether the store or its index has reached its maximum size."""
+        return self._index_full or 0 <= self.bytes <= self._store.backend.size_in_use_bytes
 
     def admits(self, cost_bytes: int) -> bool:
         """Whether a request of this cost fits. A cost of 0 always fits."""
         if not cost_bytes:
             return True
-        if not (self.bytes < 0 or self._store.backend.size_in_use_bytes + cost_bytes < self.bytes):
+        if self._index_full or not (self.bytes < 0 or self._store.backend.size_in_use_bytes + cost_bytes < self.bytes):
             return False
         # Fast clients can write more than the reserve between two measurements, so measure again if the admitted
         # requests may have filled the disk. Each counts twice: once for the log and once for the store.
@@ -142,7 +165,7 @@ class Quota:
         that alarm at once, and each retry would interrupt the writes of all clients again.
 
         Raises:
-            NoSpace: the store or the disk is full.
+            NoSpace: the store, its index or the disk is full.
         """
         if not self.admits(cost_bytes):
             if not self._alarms.is_on(NOSPACE, self._node.id) and not self._has_room() and self._may_raise():
@@ -150,8 +173,9 @@ class Quota:
             raise errors.NoSpace
 
     def _has_room(self) -> bool:
-        """Whether both the store and the disk are within the thresholds for clearing the alarm."""
+        """Whether the store, its index and the disk are within the thresholds for clearing the alarm."""
         below = self.bytes < 0 or self._store.backend.size_in_use_bytes * 100 < self.bytes * CLEAR_PERCENT
+        below = below and self.index_bytes * 100 < self.max_index_bytes * CLEAR_PERCENT
         return below and self.fits(int(CLEAR_MARGIN * self._reserve_bytes))
 
     def fits(self, cost_bytes: int) -> bool:

@@ -10,7 +10,7 @@ from functools import partial
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.shared import SharedMessage
-from raftkv.protocol.status import StatusError
+from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.consensus import Consensus
 from raftkv.replica.requests.shared_ranges import RangeCall, SharedRanges
 from raftkv.replica.requests.status import MemberStatus
@@ -21,6 +21,8 @@ from raftkv.store.auth import Caller
 from raftkv.store.auth.permissions import NOBODY
 from raftkv.store.cooperative import Task
 from raftkv.store.mvcc import TxnExecutor
+from raftkv.store.mvcc.interval import interval
+from raftkv.store.mvcc.responses import VERSION_BYTES
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.transport.grpc import Deferred, Response
 
@@ -42,6 +44,7 @@ class KeyReader:
         timings: Timings,
         slow_requests: SlowRequestLog,
         clock: Callable[[], float],
+        max_cached_bytes: int = 1 << 62,
     ) -> None:
         """Create the reader of one replica.
 
@@ -53,6 +56,7 @@ class KeyReader:
             timings: the histograms to update.
             slow_requests: logs slow ranges.
             clock: returns monotonic time in seconds.
+            max_cached_bytes: the memory for shared ranges that no call waits for.
         """
         self._store = state.store
         self._auth = state.auth
@@ -63,7 +67,7 @@ class KeyReader:
         self._timings = timings
         self._slow_requests = slow_requests
         self._clock = clock
-        self.shared = SharedRanges(state.store, scheduler, status.header, clock)
+        self.shared = SharedRanges(state.store, scheduler, status.header, clock, max_cached_bytes)
         """Serves the ranges that are requested repeatedly."""
 
     def read(self, request: Read, caller: Caller | None, serializable: bool) -> Deferred | asyncio.Future[Response]:
@@ -83,6 +87,29 @@ class KeyReader:
         if isinstance(request, rpc_pb2.RangeRequest) and request.range_end:
             return Deferred(ready, partial(self._list, request, caller, requested))
         return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready)
+
+    def may_be_too_large(self, request: rpc_pb2.DeleteRangeRequest) -> bool:
+        """Return whether a deletion needs `check_deletion`."""
+        if not request.prev_kv or not request.range_end:
+            return False
+        store = self._store
+        return store.history.live_bytes + store.position * VERSION_BYTES > self._scheduler.max_response_bytes
+
+    async def check_deletion(self, request: rpc_pb2.DeleteRangeRequest, caller: Caller | None) -> None:
+        """Refuse a deletion whose previous values this member could not return, before they are lost.
+
+        Raises:
+            StatusError: RESOURCE_EXHAUSTED if they are too large now, or an error of `Authorizer`.
+        """
+        span = interval(request.key, request.range_end)
+        size = await self._scheduler.run(partial(self._store.response_bytes, span))
+        if size > self._scheduler.max_response_bytes:
+            self._authorize(rpc_pb2.RangeRequest(key=request.key, range_end=request.range_end), caller)
+            raise StatusError(
+                Code.RESOURCE_EXHAUSTED,
+                f"raftkv: the previous values need {size} bytes of memory, but this member allows "
+                f"{self._scheduler.max_response_bytes}: delete smaller ranges, or omit prev_kv. Nothing was deleted",
+            )
 
     def _list(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> asyncio.Future[Response]:
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()

@@ -107,7 +107,12 @@ class SharedRanges:
     """
 
     def __init__(
-        self, store: Store, scheduler: ReadScheduler, header: Callable[[], bytes], clock: Callable[[], float]
+        self,
+        store: Store,
+        scheduler: ReadScheduler,
+        header: Callable[[], bytes],
+        clock: Callable[[], float],
+        max_bytes: int = 1 << 62,
     ) -> None:
         """Start without any shared range.
 
@@ -116,7 +121,10 @@ class SharedRanges:
             scheduler: runs the reads.
             header: encodes the current response header.
             clock: returns monotonic time in seconds.
+            max_bytes: lowers `MAX_KEPT_BYTES`, and `MAX_BUSY_BYTES` to eight times as much.
         """
+        self._max_kept_bytes = min(MAX_KEPT_BYTES, max_bytes)
+        self._max_busy_bytes = min(MAX_BUSY_BYTES, 8 * max_bytes)
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._store = store
@@ -217,7 +225,7 @@ class SharedRanges:
             self._ready.append(shared)
             return
         shared.busy = False
-        if shared.body is not None and self._kept_bytes + shared.body.bytes <= MAX_KEPT_BYTES:
+        if shared.body is not None and self._kept_bytes + shared.body.bytes <= self._max_kept_bytes:
             self._kept_bytes += shared.body.bytes
         else:
             shared.body = None
@@ -304,7 +312,7 @@ class SharedRanges:
         """Return whether a new body may wait beside those of the ready ranges. `MAX_RANGES` limits the small ones."""
         if body.bytes <= CHUNK_BYTES:
             return True
-        return sum([other.body.bytes for other in self._ready if other.body is not None]) <= MAX_BUSY_BYTES
+        return sum([other.body.bytes for other in self._ready if other.body is not None]) <= self._max_busy_bytes
 
     def _respond(self, shared: _Range) -> None:
         """Answer the next call of the round, if there is one."""

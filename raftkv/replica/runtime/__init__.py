@@ -4,6 +4,7 @@ Scheduling:
     wakeup              merges the requests to run the Ready loop, or another callback
     background          runs blocking jobs in threads
     read_scheduler      spreads large reads over event loop iterations
+    read_memory         lets reads wait for the memory of their responses
     fair_queue          lets clients take turns
 
 Failures and measurements:

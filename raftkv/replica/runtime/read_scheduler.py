@@ -11,7 +11,8 @@ from typing import Any, TypeVar
 
 from raftkv.protocol.status import StatusError
 from raftkv.replica.runtime.protocols import RunJob
-from raftkv.store.cooperative import LARGE, Job, Task
+from raftkv.replica.runtime.read_memory import ReadMemory, Reservation
+from raftkv.store.cooperative import LARGE, Job, Task, reserved_bytes
 from raftkv.store.mvcc import StoreReplacedError
 
 T = TypeVar("T")
@@ -24,7 +25,7 @@ PUTS_PER_BUDGET = 32
 that budget."""
 MAX_EXTRA_BUDGETS = 4
 MAX_LARGE_READS = 2
-"""Maximum number of large responses assembled concurrently. They do not count as in flight until they are complete."""
+"""Maximum number of large responses assembled concurrently. The list of their keys does not count as in flight."""
 MAX_JOBS = 64
 """Maximum number of jobs that are passed to the threads. Entries and watchers need the same threads, and must not wait
 for a backlog of reads."""
@@ -36,12 +37,13 @@ def _at_once(job: Job, then: Callable[[], None]) -> None:
 
 
 class _Read:
-    __slots__ = ("begin", "future", "task")
+    __slots__ = ("begin", "future", "reservation", "task")
 
     def __init__(self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]") -> None:
         self.begin = begin
         self.future = future
         self.task = begin()
+        self.reservation: Reservation | None = None
 
 
 class ReadScheduler:
@@ -50,9 +52,9 @@ class ReadScheduler:
     New reads have a budget of their own, so a small read does not wait for large ones.
 
     Invariants:
-    1. An unfinished read is in `_running`, in `_waiting`, in `_reading` or in `_queued`.
-    2. `_large` holds the other reads that have yielded `LARGE`. `_waiting` is empty unless there are
-       `MAX_LARGE_READS` of them.
+    1. An unfinished read is in `_running`, in `_waiting`, in `_reading`, in `_queued` or in `_starved`.
+    2. `_large` holds the other reads that have yielded `LARGE`, up to `MAX_LARGE_READS`. `_waiting` is empty unless
+       there are that many.
     3. `_queued` is empty unless `_reading` holds `MAX_JOBS` reads.
     """
 
@@ -70,7 +72,24 @@ class ReadScheduler:
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
         self._waiting: deque[_Read] = deque()
+        self._starved: dict[_Read, None] = {}
+        """The reads that wait for memory."""
+        self._memory: ReadMemory | None = None
         self._scheduled = False
+
+    def limit_memory(self, memory: ReadMemory) -> None:
+        """Make reads reserve their memory. The client port calls this once, because it is created after the replica."""
+        self._memory = memory
+
+    @property
+    def max_response_bytes(self) -> int:
+        """Memory above which a response is refused."""
+        return 1 << 62 if self._memory is None else self._memory.max_response_bytes
+
+    @property
+    def waiting_for_memory(self) -> int:
+        """Number of reads that wait for memory."""
+        return len(self._starved)
 
     def run(self, begin: Callable[[], Task[T]], *, after: "asyncio.Future[None] | None" = None) -> "asyncio.Future[T]":
         """Run the task that `begin` returns, as soon as `after` is done. Return a future for its result or error.
@@ -117,14 +136,16 @@ class ReadScheduler:
 
     def fail_all(self, error: Callable[[], Exception]) -> None:
         """End every unfinished read when the member stops."""
-        for read in (*self._running, *self._waiting, *self._reading, *self._queued):
+        for read in (*self._running, *self._waiting, *self._reading, *self._queued, *self._starved):
             read.task.close()
+            self._release(read)
             if not read.future.done():
                 read.future.set_exception(error())
         self._running.clear()
         self._waiting.clear()
         self._reading.clear()
         self._queued.clear()
+        self._starved.clear()
         self._large.clear()
 
     def _schedule(self) -> None:
@@ -154,11 +175,15 @@ class ReadScheduler:
                 if not isinstance(cost, int):
                     self._submit(read, cost)
                     return left
-                if cost != LARGE:
+                if cost >= 0:
                     left -= cost
+                elif cost != LARGE:
+                    if not self._reserve(read, reserved_bytes(cost)):
+                        return left
                 elif read in self._large or len(self._large) < MAX_LARGE_READS:
                     self._large.add(read)
-                else:
+                elif read.reservation is None:
+                    # A read that holds memory continues, because the large ones may be waiting for that memory.
                     self._waiting.append(read)
                     return left
                 if left <= 0:
@@ -167,14 +192,45 @@ class ReadScheduler:
         except StopIteration as end:
             read.future.set_result(end.value)
         except StoreReplacedError:
+            self._release(read)
             read.task = read.begin()
             self._running.append(read)
             return left
         except Exception as error:
+            read.task.close()
             # The traceback refers to the future, so keeping it would create a reference cycle.
             read.future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
         self._ended(read)
         return left
+
+    def _reserve(self, read: _Read, size: int) -> bool:
+        """Return whether a read may allocate `size` bytes now. Errors are those of `ReadMemory.reserve`."""
+        if self._memory is None:
+            return True
+        if read.reservation is None:
+            read.reservation = Reservation(partial(self._wait_ended, read))
+        if self._memory.reserve(read.reservation, size):
+            return True
+        self._starved[read] = None
+        read.future.add_done_callback(partial(self._cancel_wait, read))
+        return False
+
+    def _wait_ended(self, read: _Read, error: Exception | None) -> None:
+        del self._starved[read]
+        if error is not None and not read.future.done():
+            read.future.set_exception(error)
+        self._running.append(read)
+        self._schedule()
+
+    def _cancel_wait(self, read: _Read, _: object) -> None:
+        if read in self._starved:
+            self._release(read)
+            self._wait_ended(read, None)
+
+    def _release(self, read: _Read) -> None:
+        if self._memory is not None and read.reservation is not None:
+            self._memory.release(read.reservation)
+            read.reservation = None
 
     def _submit(self, read: _Read, job: Job) -> None:
         if len(self._reading) < MAX_JOBS:
@@ -199,6 +255,8 @@ class ReadScheduler:
                 self._submit(following, job)
 
     def _ended(self, read: _Read) -> None:
+        if read.reservation is not None:
+            self._release(read)
         if read in self._large:
             self._large.remove(read)
             if self._waiting:

@@ -58,7 +58,13 @@ class KVService:
         """Delete the keys in a range."""
         proposal = self._consensus.prepare("delete_range", request, context.caller)
         validate.check_delete_range(proposal.request)
+        if self._reader.may_be_too_large(proposal.request):
+            return self._delete_if_it_fits(proposal, len(request), context)
         return self._submit(proposal, len(request))
+
+    async def _delete_if_it_fits(self, proposal: Proposal, request_bytes: int, context: Context) -> list[bytes]:
+        await self._reader.check_deletion(proposal.request, context.caller)
+        return await self._submit(proposal, request_bytes)
 
     def txn(self, request: bytes, context: Context) -> Awaitable[Response]:
         """Run a transaction. A read-only one does not go through the log."""

@@ -1,15 +1,17 @@
 """etcdserverpb.Maintenance: the status of this member, alarms, snapshots, hashes and defragmentation."""
 
+import contextlib
 import hashlib
 import logging
 import re
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from functools import partial
 
 from raftkv import ETCD_API_VERSION, errors
 from raftkv.backup.snapshot.etcd_writer import etcd_database
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.messages import decode, encode
@@ -37,8 +39,10 @@ def _snapshot_response(remaining_bytes: int, blob: bytes) -> bytes:
 class MaintenanceService:
     """Alarm, Status, Defragment, Hash, HashKV, Snapshot, MoveLeader and Downgrade."""
 
-    def __init__(self, replica: ReplicaApi) -> None:
+    def __init__(self, replica: ReplicaApi, max_snapshots: int = 1 << 62) -> None:
+        """`max_snapshots` limits the concurrent calls of Snapshot, each of which buffers several `READ_BYTES`."""
         self._replica = replica
+        self._snapshots_left = max_snapshots
 
     async def alarm(self, request: bytes, context: Context) -> list[bytes]:
         """List, raise or disarm alarms. All of these go through the log."""
@@ -126,7 +130,21 @@ class MaintenanceService:
 
         The store is sent even without a quorum, because a backup is the way to recover from that state. Only then do
         the responses have a header, which tells raftctl to warn that writes may be missing.
+
+        Raises:
+            Overloaded: too many other calls are in progress.
         """
+        if not self._snapshots_left:
+            raise Overloaded("snapshots are being sent for this member's memory limit")
+        self._snapshots_left -= 1
+        try:
+            async with contextlib.aclosing(self._snapshot_responses()) as responses:
+                async for response in responses:
+                    yield response
+        finally:
+            self._snapshots_left += 1
+
+    async def _snapshot_responses(self) -> AsyncGenerator[bytes, None]:
         replica = self._replica
         maintenance = replica.maintenance
         started = time.perf_counter()

@@ -31,15 +31,34 @@ class WatchService:
         self._replica = replica
         self._progress = ProgressTimers(progress_seconds)
         self._sender = WatchSender()
+        self._streams: dict[_Stream, None] = {}
+        self._shedding = False
+        replica.hub.memory.subscribe(self._shed_soon)
 
     async def watch(self, requests: Incoming, context: Context) -> AsyncIterator[FramedMessages]:
         """Create and cancel watchers as requested, and send their events."""
         stream = _Stream(self._replica, requests, context, self._sender, self._progress)
+        self._streams[stream] = None
         try:
             while (responses := await stream.responses()) is not None:
                 yield responses
         finally:
+            del self._streams[stream]
             stream.close()
+
+    def _shed_soon(self) -> None:
+        if not self._shedding:
+            self._shedding = True
+            asyncio.get_running_loop().call_soon(self._shed)
+
+    def _shed(self) -> None:
+        """End the streams that have read nothing for longest, until the queues fit. Their clients resume them."""
+        self._shedding = False
+        stalled = [stream for stream in self._streams if stream.outlet.stalled]
+        for stream in sorted(stalled, key=lambda stream: stream.outlet.last_write):
+            if not self._replica.hub.memory.overdrawn:
+                break
+            stream.end(Overloaded("events wait for clients that do not read them"))
 
 
 class _Stream:
@@ -60,13 +79,13 @@ class _Stream:
         """The user that created the latest watcher."""
         replica.state.auth.subscribe(self._recheck)
         self._progress = progress
-        self._outlet = Outlet(replica.hub, sender, context)
-        self._watches = self._outlet.watches
+        self.outlet = Outlet(replica.hub, sender, context)
+        self._watches = self.outlet.watches
         self._reader: asyncio.Task[None] | None = asyncio.get_running_loop().create_task(self._read(requests))
         self._reader.add_done_callback(self._reader_done)
 
     def _reader_done(self, _: object) -> None:
-        self._outlet.call.wake()
+        self.outlet.call.wake()
 
     async def responses(self) -> FramedMessages | None:
         """Wait for the next responses and return them, or None when there can be no more.
@@ -77,7 +96,7 @@ class _Stream:
         Raises:
             StatusError: the client has sent a malformed request.
         """
-        outlet, push = self._outlet, self._context.push
+        outlet, push = self.outlet, self._context.push
         while True:
             if push is None:
                 if (responses := outlet.take()) is not None:
@@ -94,6 +113,12 @@ class _Stream:
             if push is None or not (push.congested and self._watches.queue.size):
                 await outlet.call.wait()
 
+    def end(self, error: Overloaded) -> None:
+        """Drop the queued responses now, and end the call with an error."""
+        if self._context.cancel_scope is not None:
+            self._context.cancel_scope(error)
+            self._watches.close()
+
     def close(self) -> None:
         """Cancel the watchers and stop reading requests."""
         self._progress.remove(self._watches)
@@ -108,7 +133,7 @@ class _Stream:
         async for data in requests:
             request = decode(rpc_pb2.WatchRequest, data)
             while self._watches.queue.full:
-                await self._outlet.space.wait()
+                await self.outlet.space.wait()
             kind = request.WhichOneof("request_union")
             if kind == "create_request":
                 refusal = await self._refusal(request.create_request)
@@ -128,7 +153,7 @@ class _Stream:
                 self._watches.cancel(request.cancel_request.watch_id)
             elif kind == "progress_request":
                 self._watches.request_progress()
-        self._outlet.half_close()
+        self.outlet.half_close()
 
     async def _wait_for_memory(self, request: rpc_pb2.WatchRequest) -> bool:
         """Wait briefly if the watchers of other streams leave no memory for a new one. Return whether it waited.

@@ -29,6 +29,12 @@ class WatchSender:
         self._ready: deque[Outlet] = deque()
         self._scheduled: set[Outlet] = set()
         """The streams in `_ready`."""
+        self._writes = 0
+
+    def count_write(self) -> int:
+        """Count a write to any stream, and return its number."""
+        self._writes += 1
+        return self._writes
 
     def schedule(self, outlet: "Outlet") -> None:
         """Send the responses of a stream in the next event loop iteration, together with those of others."""
@@ -57,7 +63,10 @@ class Outlet:
     """A stream of the hub, and the way from its queue to the client of one call."""
 
     def __init__(self, hub: WatchHub, sender: WatchSender, context: Context) -> None:
+        self._sender = sender
         self._budget = sender.budget
+        self.last_write = 0
+        """Number of the latest write to this stream, among those to all streams."""
         self._push = context.push
         self._try_send = context.try_send
         self._refused: FramedMessages | None = None
@@ -85,6 +94,11 @@ class Outlet:
     def finished(self) -> bool:
         """Whether all responses are sent, there is no watcher, and none can be created any more."""
         return self._half_closed and not self.watches.watchers and not self.watches.queue.size
+
+    @property
+    def stalled(self) -> bool:
+        """Whether queued responses wait for the client to read earlier ones."""
+        return self.watches.queue.size > 0 and (not self.call.awaited if self._push is None else self._push.congested)
 
     def take(self) -> FramedMessages | None:
         """Return the next responses for the task of the call to send, or None if there are none."""
@@ -124,5 +138,6 @@ class Outlet:
     def _take(self, max_bytes: int) -> FramedMessages:
         data = self.watches.take(max_bytes)
         self.space.wake()
+        self.last_write = self._sender.count_write()
         before, self._sent = self._sent, self.watches.queue.responses
         return FramedMessages(data, self._sent - before)

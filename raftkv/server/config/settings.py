@@ -150,15 +150,27 @@ class Config:
     max_concurrent_streams: int = _setting(
         2**32 - 1, "Maximum number of concurrent calls on one client connection.", kinds.integer(1, 2**32 - 1)
     )
+    memory_limit_bytes: int = _setting(
+        0,
+        "Memory of this member, which lowers the defaults of the next five flags; 0: the limit of its cgroup, "
+        "below 0: no limit.",
+        kinds.integer(-(2**63), 2**62 - 1, "BYTES"),
+    )
     max_connections: int = _setting(
         0, "Maximum number of client connections; 0: as many as the limit on open files allows.", kinds.COUNT
     )
     max_inflight_bytes: int = _setting(
-        1 << 30, "Maximum bytes of client requests in progress and of responses not yet read.", kinds.BYTES
+        0, "Maximum bytes of client requests in progress and of responses not yet read.", kinds.BYTES, shown="1 GiB"
     )
-    max_streams: int = _setting(1 << 16, "Maximum number of open streaming calls of all clients.")
+    max_streams: int = _setting(0, "Maximum number of open streaming calls of all clients.", shown="65536")
     max_watch_bytes: int = _setting(
-        1 << 30, "Maximum memory of all watchers, and likewise of the events waiting for them.", kinds.BYTES
+        0, "Maximum memory of all watchers, and likewise of the events waiting for them.", kinds.BYTES, shown="1 GiB"
+    )
+    max_index_bytes: int = _setting(
+        0,
+        "Memory of keys, versions and leases at which writes are refused (alarm NOSPACE).",
+        kinds.BYTES,
+        shown="no limit",
     )
     grpc_keepalive_min_time_seconds: float = _setting(
         5.0, "Disconnect clients that send keepalive pings more often than this; 0s: no limit.", shown="5s"

@@ -4,7 +4,7 @@
 - `json_gateway`: translates JSON requests into gRPC calls within the process, so that the same handlers, limits and
   errors apply to both. `websocket` adds WebSockets.
 - `json_paths`, `json_messages`, `json_text`: the mapping to JSON. `json_events` is a fast path for watch events.
-  `json_shared` converts a list once for all clients that request it.
+  `json_shared` converts a list once for all clients that request it. `rope` slices a response without joining it.
 - `pages`, `health`, `metrics`: the pages for operators.
 """
 

@@ -5,7 +5,7 @@ The call goes to the gRPC application of the same process.
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -15,16 +15,18 @@ from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES
-from raftkv.protocol.shared import SharedMessage
+from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.gateway import websocket
 from raftkv.server.gateway.json_events import WatchLines, result_line
-from raftkv.server.gateway.json_messages import decode, transcode
+from raftkv.server.gateway.json_messages import decode, json_chunks, transcode
 from raftkv.server.gateway.json_paths import Route, json_routes
 from raftkv.server.gateway.json_shared import SharedJson
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps
+from raftkv.server.gateway.rope import Rope
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout, single_message
-from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
+from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time, no_room
+from raftkv.transport.grpc.responses import READ_SECONDS
 from raftkv.transport.http.asgi import (
     BODY_COMPLETE,
     DIRECT,
@@ -62,6 +64,13 @@ _GRPC_REQUEST = [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
 _METADATA = b"grpc-metadata-"
 _LARGE_BYTES = 4 << 10
 _MAX_FRAME_BYTES = (1 << 32) - 1
+STREAMED_SHARE = 32
+"""A response above this fraction of the limit on bytes in flight is converted while it is sent, and has no
+content-length. Converting it at once takes about four times its size."""
+_STREAMED_BYTES = 1 << 20
+"""Size of the JSON that is converted at a time for such a response. A smaller response is never streamed."""
+_COUNTED_LINE_BYTES = 64 << 10
+"""Size of a streamed message above which it counts as in flight until its line is sent."""
 
 T = TypeVar("T")
 DrainCheck = Callable[[str, Iterable[tuple[bytes, bytes]], Message], StatusError | None]
@@ -130,7 +139,7 @@ class Gateway:
         except StatusError as error:
             await _send_error(send, error.code, error.message)
             return
-        responses = _Responses(route, send, self._watch_lines, self._shared_json)
+        responses = _Responses(route, send, self._watch_lines, self._shared_json, self._load)
         if refusal := self._drain_error(route.call, headers, first):
             await responses.end(refusal.code, refusal.message)
             return
@@ -225,7 +234,10 @@ class _Requests:
 class _Responses:
     """Translates the ASGI events of a gRPC call into an HTTP response."""
 
-    def __init__(self, route: Route, send: Send, watch_lines: WatchLines, shared_json: SharedJson) -> None:
+    def __init__(
+        self, route: Route, send: Send, watch_lines: WatchLines, shared_json: SharedJson, load: ServerLoad
+    ) -> None:
+        self._load = load
         self._route = route
         self._watch_lines = watch_lines
         self._shared_json = shared_json
@@ -246,7 +258,10 @@ class _Responses:
                 self._chunks.append(event["body"])
         elif event["type"] == "http.response.body":
             for message in self._frames.feed(event["body"]):
-                await self._send_line(200, await self._line(message), more=True)
+                if len(message) <= _COUNTED_LINE_BYTES:
+                    await self._send_line(200, await self._line(message), more=True)
+                else:
+                    await self._send_large_line(message)
         elif event["type"] == "http.response.trailers":
             trailers = dict(event["headers"])
             await self.end(Code(int(trailers[b"grpc-status"])), unquote(trailers.get(b"grpc-message", b"").decode()))
@@ -256,15 +271,77 @@ class _Responses:
         if self._route.response_streams:
             line = b"" if code is Code.OK else dumps({"error": {"code": int(code), "message": text}}) + b"\n"
             await self._send_line(_STATUS.get(code, 500), line, more=False)
-        elif code is Code.OK and self._shared is not None:
-            message = await self._shared_json.convert(self._route.response, self._shared)
-            first, *others = message.body.chunks
-            await self._respond(len(message), chain([message.head + first], others))
-        elif code is Code.OK:
-            body = await _convert(sum(map(len, self._chunks)), self._to_json)
-            await self._respond(len(body), (body[at : at + CHUNK_BYTES] for at in range(0, len(body), CHUNK_BYTES)))
-        else:
+        elif code is not Code.OK:
             await _send_error(self._send, code, text)
+        elif self._shared is not None:
+            with self._holding(self._shared.body):
+                await self._respond_shared(self._shared)
+        else:
+            await self._respond_unshared(Rope(self._chunks)[PREFIX_BYTES:])
+
+    def _is_streamed(self, size: int) -> bool:
+        return size > max(_STREAMED_BYTES, self._load.max_bytes // STREAMED_SHARE)
+
+    async def _respond_shared(self, shared: SharedMessage) -> None:
+        if self._is_streamed(len(shared)):
+            await self._stream(Rope(list(shared)))
+            return
+        message = await self._shared_json.convert(self._route.response, shared)
+        first, *others = message.body.chunks
+        with self._holding(message.body):
+            await self._respond(len(message), chain([message.head + first], others))
+
+    async def _respond_unshared(self, encoded: Rope) -> None:
+        size = len(encoded)
+        if self._is_streamed(size):
+            with self._counting(size):
+                await self._stream(encoded)
+            return
+        with self._counting(3 * size):
+            body = await _convert(size, partial(transcode, self._route.response, encoded))
+            await self._respond(len(body), (body[at : at + CHUNK_BYTES] for at in range(0, len(body), CHUNK_BYTES)))
+
+    async def _stream(self, encoded: Rope) -> None:
+        """Send the only response, and convert it as fast as the client reads."""
+        chunks = json_chunks(self._route.response, encoded)
+        with suppress(OSError), self._counting(2 * _STREAMED_BYTES):
+            await self._send({"type": "http.response.start", "status": 200, "headers": [_JSON, _GRPC_RESPONSE]})
+            while part := await asyncio.to_thread(_next_part, chunks):
+                for at in range(0, len(part), CHUNK_BYTES):
+                    await self._send_in_time(part[at : at + CHUNK_BYTES], more=True)
+            await self._send_in_time(b"", more=False)
+
+    async def _send_in_time(self, chunk: bytes, *, more: bool) -> None:
+        async with asyncio.timeout(READ_SECONDS):
+            await self._send({"type": "http.response.body", "body": chunk, "more_body": more})
+
+    async def _send_large_line(self, message: bytes) -> None:
+        """Send a message of a stream.
+
+        Raises:
+            StatusError: UNAVAILABLE if half of the bytes in flight are used. A stream may wait for its client forever,
+                so it must leave room for other calls.
+        """
+        if self._load.bytes > self._load.max_bytes // 2:
+            raise no_room(self._load)
+        with self._counting(3 * len(message)):
+            await self._send_line(200, await self._line(message), more=True)
+
+    @contextmanager
+    def _counting(self, size: int) -> Iterator[None]:
+        self._load.bytes += size
+        try:
+            yield
+        finally:
+            self._load.bytes -= size
+
+    @contextmanager
+    def _holding(self, body: SharedBody) -> Iterator[None]:
+        self._load.hold(body)
+        try:
+            yield
+        finally:
+            self._load.release(body)
 
     def try_send_watch(self, try_send: Callable[[bytes], bool], body: bytes) -> bool:
         """Send a body that is exactly one watch response now, or return False if it must go through `handle`."""
@@ -280,11 +357,6 @@ class _Responses:
             return await self._watch_lines.convert(message)
         return result_line(await _convert(len(message), partial(transcode, kind, message)))
 
-    def _to_json(self) -> bytes:
-        # Copy with `join`, which releases the interpreter lock for large data, unlike most other ways to copy.
-        framed, self._chunks = b"".join(self._chunks), []
-        return transcode(self._route.response, memoryview(framed)[PREFIX_BYTES:])
-
     async def _respond(self, size: int, chunks: Iterable[bytes]) -> None:
         """Send the only response, whose chunks have `size` bytes in total."""
         headers = [_JSON, _GRPC_RESPONSE, (b"content-length", b"%d" % size)]
@@ -296,7 +368,10 @@ class _Responses:
                     # Yield to the event loop, because sending to a fast client never suspends this task.
                     await asyncio.sleep(0)
                 sent += len(chunk)
-                await self._send({"type": "http.response.body", "body": chunk, "more_body": sent < size})
+                if size > CHUNK_BYTES:
+                    await self._send_in_time(chunk, more=sent < size)
+                else:
+                    await self._send({"type": "http.response.body", "body": chunk, "more_body": sent < size})
 
     async def _send_line(self, status: int, line: bytes, *, more: bool) -> None:
         if not self._started:
@@ -305,6 +380,15 @@ class _Responses:
             headers = [_JSON, _GRPC_RESPONSE] if status == 200 else [_JSON]
             await self._send({"type": "http.response.start", "status": status, "headers": headers})
         await self._send({"type": "http.response.body", "body": line, "more_body": more})
+
+
+def _next_part(chunks: Iterator[bytes]) -> bytes:
+    """Return about `_STREAMED_BYTES` of the chunks; nothing at their end."""
+    part, size = [], 0
+    while size < _STREAMED_BYTES and (chunk := next(chunks, None)) is not None:
+        part.append(chunk)
+        size += len(chunk)
+    return b"".join(part)
 
 
 def _try_send_of(scope: Scope) -> Callable[[bytes], bool] | None:

@@ -26,6 +26,7 @@ from google.protobuf.message_factory import GetMessageClass
 from raftkv.pb.descriptors import is_repeated
 from raftkv.protocol.wire import LENGTH_DELIMITED, decode_varint, split_tag
 from raftkv.server.gateway.json_text import InvalidJson, JsonNumber, dumps, parse_first_value
+from raftkv.server.gateway.rope import Rope
 
 M = TypeVar("M", bound=Message)
 
@@ -33,6 +34,8 @@ MAX_DEPTH = 100
 """Maximum depth of nested messages, the same as protobuf's."""
 CHUNK_BYTES = 32 << 10
 """Size of the encoded fields that are converted to JSON at once."""
+_FIELD_HEAD_BYTES = 20
+"""Maximum size of a tag and the varint after it."""
 
 _INTEGERS = {
     "enum": (-(1 << 31), 1 << 31),
@@ -51,16 +54,18 @@ def encode(message: Message) -> bytes:
     return dumps(json_format.MessageToDict(message, preserving_proto_field_name=True))
 
 
-def transcode(kind: type[Message], encoded: bytes | memoryview) -> bytes:
+def transcode(kind: type[Message], encoded: bytes | Rope) -> bytes:
     """Convert an encoded response to a JSON object.
 
     A large one is converted in chunks, because the JSON encoder does not release the interpreter lock. Even in a
     thread, it would stop the event loop for seconds.
     """
-    return b"".join(_chunks(kind, memoryview(encoded)))
+    if len(encoded) <= CHUNK_BYTES:
+        return encode(kind.FromString(bytes(encoded)))
+    return b"".join(json_chunks(kind, encoded if isinstance(encoded, Rope) else Rope([encoded])))
 
 
-def _chunks(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
+def json_chunks(kind: type[Message], encoded: Rope) -> Iterator[bytes]:
     """Yield the JSON object of a message in which the elements of each field are adjacent, as in all responses."""
     if len(encoded) <= CHUNK_BYTES:
         yield encode(kind.FromString(bytes(encoded)))
@@ -72,7 +77,7 @@ def _chunks(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
         name = b'"%b":%b' % (field.name.encode(), b"[" if is_repeated(field) else b"")
         for index, (_, run) in enumerate(runs):
             if len(run) > CHUNK_BYTES and field.message_type is not None:
-                value = _chunks(GetMessageClass(cast(Descriptor, field.message_type)), run[_field(run, 0)[1] :])
+                value = json_chunks(GetMessageClass(cast(Descriptor, field.message_type)), run[_field(run, 0)[1] :])
             elif (whole := encode(kind.FromString(bytes(run)))) != b"{}":
                 value = iter([whole[1 + len(name) : -2 if is_repeated(field) else -1]])
             else:
@@ -86,7 +91,7 @@ def _chunks(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
     yield b"}"
 
 
-def _runs(encoded: memoryview) -> Iterator[tuple[int, memoryview]]:
+def _runs(encoded: Rope) -> Iterator[tuple[int, Rope]]:
     """Split a message into runs of one field, of up to `CHUNK_BYTES` or one larger element.
 
     Yield them with the number of the field.
@@ -101,13 +106,15 @@ def _runs(encoded: memoryview) -> Iterator[tuple[int, memoryview]]:
     yield current, encoded[start:]
 
 
-def _field(encoded: memoryview, offset: int) -> tuple[int, int, int]:
+def _field(encoded: Rope, offset: int) -> tuple[int, int, int]:
     """Return the number of the field at an offset, and start and end of its value.
 
     Only varints and length-delimited values are handled, because etcd's API has no fixed-size fields.
     """
-    tag, start = decode_varint(encoded, offset)
-    value, end = decode_varint(encoded, start)
+    head = encoded.read(offset, _FIELD_HEAD_BYTES)
+    tag, start = decode_varint(head, 0)
+    value, end = decode_varint(head, start)
+    start, end = offset + start, offset + end
     number, wire_type = split_tag(tag)
     return (number, end, end + value) if wire_type == LENGTH_DELIMITED else (number, start, end)
 

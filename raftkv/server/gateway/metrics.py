@@ -26,6 +26,7 @@ from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.replica.wiring import Components
 from raftkv.server.config import Config
 from raftkv.server.config.etcd_flags import ENABLED_GATES, FEATURE_GATES
+from raftkv.server.config.memory import UNLIMITED
 from raftkv.server.gateway.health import HealthChecks
 from raftkv.system import resources
 from raftkv.system.disk import DiskTimes
@@ -286,6 +287,13 @@ class Metrics:
         yield gauge("raftkv_client_streams", "Open streams of clients.", load.streams)
         watch_bytes = hub.memory.watcher_bytes + hub.memory.queued_bytes
         yield gauge("raftkv_watch_bytes", "Bytes of watchers and their queues.", watch_bytes)
+        api, limit = self._components.api, max(0, self._config.memory_limit_bytes)
+        yield gauge("raftkv_memory_limit_bytes", "Memory from which the limits are derived; 0: no limit.", limit)
+        yield gauge("raftkv_inflight_limit_bytes", "Limit on the bytes in flight.", load.max_bytes)
+        yield gauge("raftkv_reads_waiting_for_memory", "Reads that wait for memory.", api.scheduler.waiting_for_memory)
+        yield gauge("raftkv_index_bytes", "Estimated memory of keys, versions and leases.", api.quota.index_bytes)
+        limit = api.quota.max_index_bytes if api.quota.max_index_bytes < UNLIMITED else 0
+        yield gauge("raftkv_index_limit_bytes", "Size of the index at which puts are refused; 0: no limit.", limit)
         yield counter("raftkv_refused_calls_total", "Calls and watchers refused by limits.", refused_calls)
         yield counter("raftkv_refused_connections_total", "Connections refused by limits.", load.refused_connections)
 

@@ -6,6 +6,7 @@
 - `resource_scope`: the resources that are closed together when a replica, a repair or a rejoin ends.
 - `launcher`: opens the data, and starts a replica. `first_election` speeds up the start of a new cluster.
 - `peer_port`, `client_port`: what the ports serve. `listeners` binds them.
+- `memory_gauge`: compares the memory of the process with its limit.
 - `drain`: moves clients to other members while this one cannot serve them.
 - `backup`: runs the continuous backup beside each replica.
 """

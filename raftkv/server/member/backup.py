@@ -7,6 +7,7 @@ import os
 import random
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.server.config import Config, StartError
+from raftkv.server.config.memory import memory_budget
 from raftkv.server.datadir.data_dir import VERIFICATION, member_directory
 from raftkv.server.gateway.backup_metrics import archiver_metrics, stopped_metrics
 from raftkv.server.member.resource_scope import ResourceScope
@@ -41,11 +43,14 @@ class Backup:
         self._config = config
         self._scope = scope
         self._directory = member_directory(os.path.abspath(config.data_dir))
-        self._options = ArchiveOptions(
+        options = ArchiveOptions(
             retention_seconds=config.backup_retention_seconds,
             upload_seconds=config.backup_interval_seconds,
             check_seconds=config.backup_check_interval_seconds,
         ).paced()
+        backlog_bytes = min(options.backlog_bytes, memory_budget(config).backup_bytes)
+        object_bytes = min(options.object_bytes, backlog_bytes // 4)
+        self._options = replace(options, backlog_bytes=backlog_bytes, object_bytes=object_bytes)
         self._metrics: Callable[[], Iterable[str]] = tuple
         flag = "--backup-url"
         try:

@@ -6,6 +6,7 @@ from functools import partial
 
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.read_memory import ReadMemory
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE, unavailable
 from raftkv.server.api.drain import served_when_joining, served_without_replica
@@ -13,6 +14,7 @@ from raftkv.server.api.rate_limits import URGENT
 from raftkv.server.api.services import client_methods
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
+from raftkv.server.config.memory import CALL_BYTES, UNLIMITED, memory_budget
 from raftkv.server.gateway import (
     Gateway,
     HealthChecks,
@@ -26,6 +28,7 @@ from raftkv.server.gateway.metrics import Metrics, starting_metrics
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.drain import ClientDrain
 from raftkv.server.member.listeners import Listeners
+from raftkv.server.member.memory_gauge import MemoryGauge
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.recovery.repair_status import RepairStatus
@@ -73,6 +76,7 @@ class ClientPort:
             clock: returns monotonic seconds, for rate limits.
         """
         self._config = config
+        self._budget = memory_budget(config)
         self._listeners = listeners
         self._scope = scope
         self._current = current
@@ -123,11 +127,13 @@ class ClientPort:
             self._drain.follow(app, replica.api.leadership, replica.components.availability.outage)
 
     def _new_load(self) -> ServerLoad:
-        config = self._config
+        budget = self._budget
         return ServerLoad(
-            config.max_inflight_bytes,
-            config.max_connections or connections_allowed(),
-            config.max_streams,
+            budget.inflight_bytes,
+            self._config.max_connections or min(connections_allowed(), budget.connections),
+            budget.streams,
+            max_response_bytes=budget.response_bytes,
+            call_bytes=CALL_BYTES if budget.limit_bytes < UNLIMITED else 0,
             paced_paths=frozenset({AUTHENTICATE}),
             urgent_paths=frozenset(URGENT),
         )
@@ -165,6 +171,7 @@ class ClientPort:
             flush_seconds: the durations of the store's flushes, for metrics.
         """
         config, current, checks, load = self._config, self._current, self._checks, self._new_load()
+        replica.api.scheduler.limit_memory(ReadMemory(load, MemoryGauge(self._budget.ceiling_bytes).fits))
         methods = client_methods(
             config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
         )

@@ -14,7 +14,7 @@ from google_crc32c import value as crc32c
 
 from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, Task
 from raftkv.store.engine.files import StoreDamaged
-from raftkv.store.engine.segment import RECORD_BYTES, Segment
+from raftkv.store.engine.segment import INDEX_BYTES, RECORD_BYTES, Segment
 
 SEGMENT_RECORDS = 1 << 15
 SEGMENT_BYTES = 32 << 20
@@ -78,6 +78,13 @@ class RecordHistory:
         self.pending_bytes = 0
         """Size of the records that were appended since the last flush began."""
 
+    def index_bytes(self) -> int:
+        """Return the memory of all versions without their values. A dead one counts until its segment is rewritten.
+
+        Deletions do not count. Compaction keeps those of the last revision, and a full index allows no put after them.
+        """
+        return sum([segment.index_bytes for segment in self.segments])
+
     # Finding records
 
     def find(self, number: int) -> tuple[Segment, int]:
@@ -132,6 +139,14 @@ class RecordHistory:
             segment, row = self.find(number)
             found.append(getattr(segment, name)[row])
         return found
+
+    def key_bytes(self, numbers: Sequence[int]) -> int:
+        """Return the total size of the keys of some records."""
+        size = 0
+        for number in numbers:
+            segment, row = self.find(number)
+            size += len(segment.keys[row])
+        return size
 
     # Reading values
 
@@ -209,6 +224,7 @@ class RecordHistory:
         last.size.append(len(value))
         last.checksum.append(checksum)
         last.dead.append(0)
+        last.index_bytes += len(key) + INDEX_BYTES
         self._appended(1, len(key) + len(value) + RECORD_BYTES)
 
     def _skip(self, number: int, checksum: int) -> int:

@@ -23,6 +23,8 @@ COLUMNS: Final = (
 )  # fmt: skip
 RECORD_BYTES: Final = 40
 """Bytes accounted for each record in addition to its key and value: about the size of its columns."""
+INDEX_BYTES: Final = 100
+"""Memory of a flushed record besides its key, including its share of the key index (docs/guides/sizing.md)."""
 
 _NOT: Final = bytes.maketrans(b"\0\1", b"\1\0")
 _TO_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
@@ -98,6 +100,10 @@ class Segment:
         self.dead = bytearray(len(keys))
         """1 for each record that compaction has removed."""
         self.stored_bytes: int = self.offset[-1] + sum(map(len, keys)) + RECORD_BYTES * len(keys)
+        self.index_bytes: int = sum(map(len, compress(keys, self.size))) + INDEX_BYTES * (
+            len(keys) - self.size.count(0)
+        )
+        """Memory of the records that are not deletions, without their values."""
         self.dead_bytes = 0
         self._packed = (0, b"")
         self._has_gaps = bool(keys) and self.number[-1] - first >= len(keys)

@@ -24,8 +24,10 @@ class Events:
     Reads raise `StoreReplacedError` once a snapshot has replaced the store.
     """
 
-    def __init__(self, keyspace: Keyspace, first: int) -> None:
+    def __init__(self, keyspace: Keyspace, first: int, max_bytes: int = 1 << 62) -> None:
         """Open the changes from position `first` on, which compaction must not have visited yet."""
+        self.max_bytes = max_bytes
+        """Maximum size of the events of one response."""
         self._view = ReadView(keyspace, first)
         self.end = self._view.now
         """The position after the last change."""

@@ -12,12 +12,13 @@ from typing import Any, Final
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.wire import field_tag, int_field, true_field
-from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Task
+from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Task
 from raftkv.store.engine import RecordHistory
+from raftkv.store.engine.history import BATCH_BYTES
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.keyspace import Keyspace
-from raftkv.store.mvcc.responses import append_versions, collect
+from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, LARGE_KEYS, allocate, append_versions, collect
 from raftkv.store.mvcc.validate import has_revision_filter
 from raftkv.store.mvcc.view import ReadView
 
@@ -35,8 +36,8 @@ COUNT_OF_ONE: Final = int_field(_RANGE_COUNT, 1)
 
 FIRST_PART_KEYS: Final = 16
 MAX_PART_KEYS: Final = 4096
-_KEY_ONLY_BYTES: Final = 56
-"""Maximum size of an encoded version without a value, besides its key."""
+_RANKED_BYTES: Final = 180
+"""Memory of a key while it is sorted, besides the value by which it is sorted."""
 
 
 def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, response: ChunkedMessage) -> Task[None]:
@@ -67,13 +68,17 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
     ranking: Ranking[tuple[Any, int, int]] | None = None
     if field is not None:
         ranking = Ranking(limit=max(limit, 0), descending=descending)
+        if not filtered and min(unread, limit if limit > 0 else unread) > LARGE_KEYS:
+            # Wait for a turn now, before the ranking holds memory.
+            yield from collect(view, unread)
     selected = array("q")
     found = 0
     rest: Interval | None = span
     while unread and not (field is None and 0 < limit < found):
         if rest is None:
             raise RuntimeError(f"{unread} of {count} keys are missing before position {position}")
-        numbers, rest, cost = view.keyspace.batch_at(rest, position, unread, descending and field is None)
+        most = min(unread, values_per_step(view, rest, position)) if field == "value" else unread
+        numbers, rest, cost = view.keyspace.batch_at(rest, position, most, descending and field is None)
         unread -= len(numbers)
         if filtered:
             cost += len(numbers)
@@ -86,8 +91,9 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
             # Ties keep key order, in both directions.
             sign = -1 if descending else 1
             kept = ranking.add(list(zip(values, itertools.count(sign * before, sign), numbers, strict=False)))
-            if field == "value":
-                kept += kept * sum(map(len, values)) // max(1, len(values)) // BYTES_PER_UNIT
+            value_bytes = kept * sum(map(len, values)) // max(1, len(values)) if field == "value" else 0
+            yield from allocate(view, kept * _RANKED_BYTES + value_bytes)
+            kept += value_bytes // BYTES_PER_UNIT
         else:
             selected.extend(numbers)
         yield cost
@@ -100,6 +106,12 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
     yield from append_versions(view, selected, response, keys_only=request.keys_only)
     tail = _tail(count, more=0 < limit < found)
     response.add([tail], len(tail))
+
+
+def values_per_step(view: ReadView, span: Interval, position: int) -> int:
+    """Return how many values to pass to `read_field` next, so that a batch of large ones is not in memory at once."""
+    numbers = view.keyspace.batch_at(span, position, BATCH_ITEMS, False)[0]
+    return max(1, BATCH_BYTES // max([1, *view.history.column("size", numbers)]))
 
 
 def read_field(view: ReadView, numbers: list[int], field: str) -> Task[list[Any]]:
@@ -181,7 +193,7 @@ class RangeStream:
             numbers, rest, cost = view.keyspace.batch_at(rest, position, wanted - len(selected), False)
             for number in numbers:
                 segment, row = view.history.find(number)
-                size += len(segment.keys[row]) + _KEY_ONLY_BYTES if request.keys_only else segment.size[row]
+                size += len(segment.keys[row]) + KEY_ONLY_BYTES if request.keys_only else segment.size[row]
                 if selected and size > self._max_bytes:
                     rest, wanted = (segment.keys[row], end), len(selected)
                     break

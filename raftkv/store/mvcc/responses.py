@@ -7,7 +7,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import field_tag, int_field
-from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, LARGE, Task
+from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, LARGE, Task, reserve
 from raftkv.store.engine import RecordHistory
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.view import ReadView
@@ -19,6 +19,12 @@ LARGE_KEYS: Final = 2_000
 """Number of small keys above which a response is large."""
 MAX_RESPONSE_BYTES = (1 << 31) - 1
 """Size of the largest message that gRPC and protobuf allow."""
+UNRESERVED_BYTES: Final = 16 << 10
+"""Memory that a request may use for its response without a reservation."""
+VERSION_BYTES: Final = 64
+"""Memory of a version in a response, besides its encoded bytes."""
+KEY_ONLY_BYTES: Final = 56
+"""Maximum size of an encoded version without a value, besides its key."""
 
 
 def collect(view: ReadView, cost: int) -> Task[None]:
@@ -27,6 +33,14 @@ def collect(view: ReadView, cost: int) -> Task[None]:
         view.collected += cost
         if view.collected > LARGE_KEYS:
             yield LARGE
+
+
+def allocate(view: ReadView, size: int) -> Task[None]:
+    """Reserve the memory that a request is about to use, unless it is little."""
+    view.unreserved += size
+    if view.unreserved > UNRESERVED_BYTES:
+        size, view.unreserved = view.unreserved, 0
+        yield reserve(size)
 
 
 def append_versions(
@@ -45,13 +59,18 @@ def append_versions(
         StatusError: RESOURCE_EXHAUSTED if no message can hold them. Nothing was read then.
         StoreDamaged: a version cannot be read, or fails its checksum.
     """
+    size = 0
     if keys_only:
+        for start in range(0, len(numbers), BATCH_ITEMS):
+            size += view.history.key_bytes(numbers[start : start + BATCH_ITEMS])
+            if start:
+                yield BATCH_ITEMS // 2
+        yield from allocate(view, size + (KEY_ONLY_BYTES + VERSION_BYTES) * len(numbers))
         for start in range(0, len(numbers), BATCH_ITEMS):
             keys = [without_value(view.history, number) for number in numbers[start : start + BATCH_ITEMS]]
             response.add(keys)
             yield 2 * len(keys)
         return
-    size = 0
     for start in range(0, len(numbers), BATCH_ITEMS):
         sizes = view.history.column("size", numbers[start : start + BATCH_ITEMS])
         size += sum(sizes)
@@ -64,6 +83,7 @@ def append_versions(
             "read the keys in pages, with a limit",
         )
     yield from collect(view, size // BYTES_PER_UNIT)
+    yield from allocate(view, size + VERSION_BYTES * len(numbers))
     done = 0
     while done < len(numbers):
         some = yield from view.history.read_some(numbers, done)

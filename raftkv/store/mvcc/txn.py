@@ -20,7 +20,7 @@ from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.keyspace import Keyspace
-from raftkv.store.mvcc.ranges import COUNT_OF_ONE, read_field, read_range
+from raftkv.store.mvcc.ranges import COUNT_OF_ONE, read_field, read_range, values_per_step
 from raftkv.store.mvcc.responses import append_deletion, append_put, append_versions
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.store.mvcc.view import ReadView
@@ -199,7 +199,8 @@ def _holds_for_all(view: ReadView, compare: rpc_pb2.Compare) -> Task[bool]:
     rest: Interval | None = interval(compare.key, compare.range_end)
     empty = True
     while rest is not None:
-        numbers, rest, cost = view.keyspace.batch_at(rest, view.now, BATCH_ITEMS, False)
+        most = values_per_step(view, rest, view.now) if compare.target == _Compare.VALUE else BATCH_ITEMS
+        numbers, rest, cost = view.keyspace.batch_at(rest, view.now, min(most, BATCH_ITEMS), False)
         yield cost + len(numbers)
         if numbers:
             empty = False

@@ -24,7 +24,17 @@ class ReadView:
     Reads raise `StoreReplacedError` once a snapshot has replaced the store.
     """
 
-    __slots__ = ("_compacted", "_generation", "_keyspace", "_oldest", "collected", "now", "response_bytes", "revision")
+    __slots__ = (
+        "_compacted",
+        "_generation",
+        "_keyspace",
+        "_oldest",
+        "collected",
+        "now",
+        "response_bytes",
+        "revision",
+        "unreserved",
+    )
 
     def __init__(self, keyspace: Keyspace, since: int = 0) -> None:
         """Open a view at the current revision.
@@ -39,6 +49,8 @@ class ReadView:
         """Cost of the keys that the request has kept for its response."""
         self.response_bytes = 0
         """Bytes of the stored versions in the request's response so far."""
+        self.unreserved = 0
+        """Memory that the request needs for its response, and has not reserved yet."""
         self._generation = keyspace.generation
         self._compacted = keyspace.compacted_revision
         self._oldest = keyspace.retain(since or self.now)

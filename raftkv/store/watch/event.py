@@ -96,7 +96,8 @@ def next_batch(
         fragment_bytes: maximum size of a response fragment. A single event may exceed it.
 
     Raises:
-        StatusError: RESOURCE_EXHAUSTED if no message can hold the events of a revision. Nothing was read then.
+        StatusError: RESOURCE_EXHAUSTED if the events of a revision fit into no message, or exceed `Events.max_bytes`.
+            Nothing was read then.
         StoreDamaged: a version cannot be read, or fails its checksum.
     """
     batch, with_previous = EventBatch(), bool(options & PREV_KV)
@@ -118,10 +119,11 @@ def next_batch(
         if not (at - start) % BATCH_ITEMS:
             yield BATCH_ITEMS
     batch.used = at
-    if size + MAX_HEAD_BYTES > responses.MAX_RESPONSE_BYTES:
+    if size + MAX_HEAD_BYTES > min(responses.MAX_RESPONSE_BYTES, events.max_bytes):
+        limit = "this member's memory limit allows" if size > events.max_bytes else "a gRPC message can hold"
         raise StatusError(
             Code.RESOURCE_EXHAUSTED,
-            f"raftkv: the events of revision {batch.last} have about {size} bytes, more than a gRPC message can hold: "
+            f"raftkv: the events of revision {batch.last} have about {size} bytes, more than {limit}: "
             "read the keys again, and watch from there",
         )
     chunk: list[bytes] = []

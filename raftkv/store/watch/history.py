@@ -55,7 +55,13 @@ class HistoryBatch:
     """All changes of the revisions from `first` to `last`. It must be loaded, and closed."""
 
     def __init__(
-        self, store: Store, first: int, header: Callable[[int], bytes], fragment_bytes: int, clock: Callable[[], float]
+        self,
+        store: Store,
+        first: int,
+        header: Callable[[int], bytes],
+        fragment_bytes: int,
+        clock: Callable[[], float],
+        max_event_bytes: int = 1 << 62,
     ) -> None:
         """Open the history at a revision. `load` then decides where the batch ends.
 
@@ -65,6 +71,7 @@ class HistoryBatch:
             header: encodes the response header of a revision.
             fragment_bytes: maximum size of a response fragment.
             clock: returns seconds, for the limit of `BATCH_SECONDS`.
+            max_event_bytes: maximum size of the events of one response.
         """
         self.first, self.last = first, store.revision
         self._store = store
@@ -73,7 +80,7 @@ class HistoryBatch:
         self._clock = clock
         self._deadline = clock() + BATCH_SECONDS
         self._start = min(store.history.first_at(first), store.position)
-        self._events = Events(store, self._start)
+        self._events = Events(store, self._start, max_event_bytes)
         self._runs: list[tuple[list[bytes], array[int]]] = []
         """Keys and numbers of consecutive changes, each run sorted by key."""
         self._selected: dict[Interval, list[int]] = {}

@@ -82,6 +82,7 @@ class WatchHub(StreamHub):
         rng: random.Random,
         fragment_bytes: int = 2 << 20,
         max_bytes: int = 1 << 62,
+        max_event_bytes: int = 1 << 62,
         on_unsynced: Callable[[], None] = lambda: None,
         clock: Callable[[], float] = lambda: 0.0,
     ) -> None:
@@ -93,10 +94,12 @@ class WatchHub(StreamHub):
             rng: balances the index of watchers. Clients must not know its seed.
             fragment_bytes: maximum size of a response fragment, for watchers that ask for fragments.
             max_bytes: memory limit for all watchers, and separately for all queues.
+            max_event_bytes: size of a revision's events above which their watcher is canceled.
             on_unsynced: called when `sync` has work.
             clock: returns seconds, to limit the duration of a history batch.
         """
-        super().__init__(WatchMemory(max_bytes))
+        super().__init__(WatchMemory(max_bytes, max_event_bytes))
+        self._max_event_bytes = max_event_bytes
         self._store = store
         self._header = header
         self._on_unsynced = on_unsynced
@@ -207,7 +210,7 @@ class WatchHub(StreamHub):
         step. The batches of unsynced watchers grow with the writes, unless the member is `overloaded`."""
         store = self._store
         if self._index and self._position < store.position:
-            events = Events(store, self._position)
+            events = Events(store, self._position, self._max_event_bytes)
             try:
                 yield from self._notify(events)
             finally:
@@ -436,7 +439,9 @@ class WatchHub(StreamHub):
         if first.next_revision < self._store.compacted_revision:
             self._cancel_compacted(first.stream)
         else:
-            history = HistoryBatch(self._store, first.next_revision, self._header, self.fragment_bytes, self._clock)
+            history = HistoryBatch(
+                self._store, first.next_revision, self._header, self.fragment_bytes, self._clock, self._max_event_bytes
+            )
             try:
                 yield from history.load(share)
                 for watcher in self._watchers_within(history, first):

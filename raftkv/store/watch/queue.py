@@ -15,8 +15,11 @@ SHARED_BYTES = 1 << 10
 class WatchMemory:
     """Bytes held by all watchers and by all queues of one member. `max_bytes` limits each of the two."""
 
-    def __init__(self, max_bytes: int) -> None:
+    def __init__(self, max_bytes: int, max_event_bytes: int = 1 << 62) -> None:
+        """`max_event_bytes` is the size of the largest response."""
         self._max_bytes = max_bytes
+        self._max_event_bytes = max_event_bytes
+        self._on_overdrawn: Callable[[], None] = _ignore
         self.watcher_bytes = 0
         self.queued_bytes = 0
         self._queues: dict[int, int] = {}
@@ -32,6 +35,15 @@ class WatchMemory:
     def queues_full(self) -> bool:
         """Whether the queues together have reached the memory limit. Only empty queues then accept responses."""
         return self.queued_bytes >= self._max_bytes
+
+    @property
+    def overdrawn(self) -> bool:
+        """Whether the queues exceed the limit by more than the largest response. Each stream can add one response."""
+        return self.queued_bytes - self._max_event_bytes > self._max_bytes
+
+    def subscribe(self, on_overdrawn: Callable[[], None]) -> None:
+        """Set the function to call whenever a buffer is added while the queues are `overdrawn`."""
+        self._on_overdrawn = on_overdrawn
 
     @property
     def plentiful(self) -> bool:
@@ -59,6 +71,8 @@ class WatchMemory:
         queues = self._queues.get(id(buffer), 0)
         if not queues:
             self.queued_bytes += len(buffer)
+            if self.overdrawn:
+                self._on_overdrawn()
         self._queues[id(buffer)] = queues + 1
 
     def release(self, buffer: bytes) -> None:

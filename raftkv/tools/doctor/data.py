@@ -112,7 +112,12 @@ def missing_space(facts: Facts) -> Iterator[Finding]:
 def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> Finding:
     remedies: list[Remedy] = [*_SHRINK_OR_RAISE]
     summary = f"{one.name} has reached its quota, so the whole cluster refuses puts."
-    if not near and one.seen.is_raftkv:
+    index, index_limit = (one.seen.after.total(f"raftkv_index{name}_bytes") for name in ("", "_limit"))
+    if not near and index_limit and index >= NEARLY_FULL * index_limit:
+        summary = f"The index of {one.name} fills its share of the memory, so the whole cluster refuses puts."
+        usage = f"Its keys, versions and leases take {size(int(index))} of {size(int(index_limit))}."
+        remedies, near = [Remedy.COMPACT, Remedy.DELETE_KEYS, Remedy.RAISE_MEMORY], True
+    elif not near and one.seen.is_raftkv:
         summary = f"The disk of {one.name} is full, so the whole cluster refuses puts."
         remedies = [Remedy.FREE_DISK]
         commands = ["df -h DATA_DIR", *(commands if one.seen.status and one.seen.status.db_size > FREE_BYTES else [])]

@@ -45,7 +45,27 @@ def check_response_fits(load: ServerLoad, size: int) -> None:
     """Raise UNAVAILABLE if a large response would exceed the limit. Any size is allowed while less than an
     eighth of the limit is in flight."""
     if load.bytes + size > load.max_bytes and load.bytes > load.max_bytes >> 3:
-        raise _no_room(load)
+        raise no_room(load)
+
+
+def has_room(load: ServerLoad, size: int, others: int) -> bool:
+    """Return whether a response may be assembled while `others` bytes are in flight.
+
+    This is stricter than `check_response_fits`: it leaves an eighth of the limit to requests, so that writes continue.
+    """
+    eighth = load.max_bytes >> 3
+    return others + size <= load.max_bytes - eighth or others <= eighth
+
+
+def response_too_large(load: ServerLoad, size: int) -> StatusError:
+    """Count a response that needs more than `ServerLoad.max_response_bytes`, and return its status."""
+    load.refused_calls += 1
+    return StatusError(
+        Code.RESOURCE_EXHAUSTED,
+        f"raftkv: the response needs at least {size} bytes of memory, but this member allows "
+        f"{load.max_response_bytes}: read the keys in pages with a limit, or raise the member's memory limit. Any "
+        "writes of this request have taken effect",
+    )
 
 
 def check_response_may_wait(load: ServerLoad, size: int, stream: Stream) -> None:
@@ -54,10 +74,10 @@ def check_response_may_wait(load: ServerLoad, size: int, stream: Stream) -> None
     Otherwise the connection might be closed, which would end its other calls too.
     """
     if size > UNREAD_STREAM_BYTES and size > stream.available_window():
-        raise _no_room(load)
+        raise no_room(load)
 
 
-def _no_room(load: ServerLoad) -> StatusError:
+def no_room(load: ServerLoad) -> StatusError:
     """Count a refused response, and return its status. It is not `Overloaded`: a write has taken effect by now."""
     load.refused_calls += 1
     return StatusError(Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")

@@ -117,7 +117,7 @@ class UnaryCall(CancelScope):
             self._wait(future)
 
     def _wait(self, future: "asyncio.Future[Any]") -> None:
-        self._reserved = self._request_bytes
+        self._reserved = self._request_bytes + self._load.call_bytes
         self._load.bytes += self._reserved
         if self._deadline is not None and self._deadlines is not None:
             self._deadlines.add(self._deadline, self)

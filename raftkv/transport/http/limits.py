@@ -120,7 +120,7 @@ class ServerLoad:
     """The current load and its limits, shared by the servers and applications of a process.
 
     `bytes` counts request messages that are arriving or being processed, large headers of open HTTP/2 streams, and
-    responses that wait for their client. A shared body counts once, however many responses end with it.
+    responses that are being assembled or wait for their client. A shared body counts once for all its responses.
     `streams` counts streaming calls, and requests of any kind that were incomplete when they started.
     """
 
@@ -131,6 +131,10 @@ class ServerLoad:
     """Unary methods that arrive in storms, and whose calls therefore wait for `stream_pacer` like new streams."""
     urgent_paths: frozenset[str] = frozenset()
     """Methods whose streams use `urgent_pacer`, such as lease renewals."""
+    max_response_bytes: int = UNLIMITED
+    """Memory above which a response is refused even if nothing else is in flight."""
+    call_bytes: int = 0
+    """Bytes in flight of a unary call that waits, in addition to its request."""
     bytes: int = 0
     connections: int = 0
     streams: int = 0

@@ -513,6 +513,17 @@ def test_a_store_at_its_quota_shrinks_or_gets_more(tmp_path: Path, code: str, re
         check_healthy(one)
 
 
+def test_a_member_with_a_full_index_gets_more_memory(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "--max-index-bytes", "5000") as one:
+        fill(one, "full", history=False)
+        advised(one.endpoints, "full", Remedy.RAISE_MEMORY)
+        one.stop()
+        one.members[0].set_flag("--max-index-bytes", "10000000")
+        one.start()
+        wait_no_problem(one.endpoints)
+        check_healthy(one)
+
+
 @pytest.mark.parametrize("kind", [ETCD])
 def test_the_alarm_of_etcd_is_cleared_by_hand_after_its_quota_was_raised(kind: str, tmp_path: Path) -> None:
     with serve_members(kind, tmp_path, 1, "--quota-backend-bytes", str(QUOTA_BYTES)) as one:

@@ -39,3 +39,22 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
     reopened = Store(open_backend(tmp_path / "store"))
     assert (applied_position(reopened.backend), [kv.key for kv in all_keys(reopened)]) == ((1, 1), [b"before"])
     reopened.backend.close()
+
+
+@in_virtual_time
+async def test_a_memory_limit_starts_a_flush_and_then_pauses_applying(tmp_path: Path) -> None:
+    backend = open_backend(tmp_path / "store")
+    state, fail_stop, thread = new_state(Store(backend)), FailStop(1), Thread()
+    disk, jobs = DiskMonitor(election_ticks=10, tick_seconds=0.1), BackgroundJobs(fail_stop)
+    flusher = Flusher(
+        state, on_flushed=lambda _: None, jobs=jobs, thread=thread.run, fail_stop=fail_stop, disk=disk, max_bytes=1000
+    )
+    thread.held = True
+    seen = []
+    for _ in range(4):
+        apply(state, put=rpc_pb2.PutRequest(key=b"k", value=bytes(600)))
+        seen.append((flusher.falls_behind(), flusher.busy))
+    assert seen == [(False, False), (False, True), (False, True), (True, True)]
+    thread.resume()
+    await settle()
+    backend.close()

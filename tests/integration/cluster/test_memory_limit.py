@@ -1,0 +1,272 @@
+"""A member in a control group with a memory limit delays or refuses calls, and is never killed."""
+
+import base64
+import contextlib
+import json
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+import grpc
+import pytest
+
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.testing import until
+from raftkv.tools.doctor.pages import MetricsPage
+from tests.integration.cluster.http_pages import get, post
+from tests.integration.cluster.large_txns import nested
+from tests.support.cgroups import CONFINED, MemoryGroup, memory_group
+from tests.support.processes import STABLE_LEADER, Cluster, Process, wait_log
+from tests.support.watching import PATH as WATCH
+from tests.support.watching import Stream
+
+T = TypeVar("T")
+
+MIB = 1 << 20
+SECONDS = 600.0
+ALL: dict[str, Any] = {"key": b"k/", "range_end": b"k0"}
+UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
+soak = pytest.mark.soak
+pytestmark = pytest.mark.timeout(1800)
+
+
+@contextlib.contextmanager
+def limited(directory: Path, size: int, limit: int, *flags: str, killed: bool = False) -> Iterator[Cluster]:
+    """Run members in a control group each. At the end, check whether the kernel has `killed` one."""
+    with contextlib.ExitStack() as stack:
+        groups: list[MemoryGroup] = [stack.enter_context(memory_group(limit)) for _ in range(size)]
+        running = stack.enter_context(Cluster(directory, size, *STABLE_LEADER, *flags, program=CONFINED))
+        for member, group in zip(running.members, groups, strict=True):
+            group.confine(member)
+        running.start()
+        try:
+            yield running
+            print("peak resident MiB:", [one.peak_resident_bytes() // MIB for one in running.serving_members()])
+        finally:
+            assert any(group.kills() for group in groups) == killed
+
+
+def connect(member: Process, *, reads: bool = True) -> grpc.Channel:
+    """Return a connection of its own. Unless it `reads`, its flow-control windows stay small."""
+    options = {"max_receive_message_length": -1, "use_local_subchannel_pool": 1, "http2.bdp_probe": int(reads)}
+    return grpc.insecure_channel(member.endpoint, [(f"grpc.{name}", value) for name, value in options.items()])
+
+
+def call(member: Process, method: str, request: Any) -> bytes:
+    """Call a method of KV on a new connection. Repeat it after UNAVAILABLE, as etcd's client does with reads."""
+    deadline = time.monotonic() + SECONDS
+    with connect(member) as channel:
+        while True:
+            try:
+                return bytes(channel.unary_unary(f"/etcdserverpb.KV/{method}")(request.SerializeToString(), SECONDS))
+            except grpc.RpcError as error:
+                if error.code() is not UNAVAILABLE or not member.running() or time.monotonic() > deadline:
+                    raise
+                time.sleep(0.05)
+
+
+def at_once(calls: list[Callable[[], T]]) -> list[T]:
+    with ThreadPoolExecutor(len(calls)) as pool:
+        return [future.result() for future in [pool.submit(one) for one in calls]]
+
+
+def fill(member: Process, keys: int, value_bytes: int, prefix: bytes = b"k/") -> None:
+    step = max(1, min(1000, MIB // value_bytes))
+    for first in range(0, keys, step):
+        names = [b"%b%029d" % (prefix, number) for number in range(first, min(keys, first + step))]
+        puts = [pb.RequestOp(request_put=pb.PutRequest(key=name, value=bytes(value_bytes))) for name in names]
+        call(member, "Txn", pb.TxnRequest(success=[nested(puts)]))
+
+
+def listed(member: Process, **fields: Any) -> int:
+    """Return the number of keys in the response to a list."""
+    return len(pb.RangeResponse.FromString(call(member, "Range", pb.RangeRequest(**ALL, **fields))).kvs)
+
+
+def listed_in_txn(member: Process, limit: int) -> int:
+    """Like `listed`, in the response to a write."""
+    half = pb.RequestOp(request_range=pb.RangeRequest(**ALL, limit=limit // 2))
+    request = pb.TxnRequest(success=[half, pb.RequestOp(request_put=pb.PutRequest(key=b"txn")), half])
+    return sum(len(one.response_range.kvs) for one in pb.TxnResponse.FromString(call(member, "Txn", request)).responses)
+
+
+def listed_as_json(member: Process) -> int:
+    request = {name: base64.b64encode(value).decode() for name, value in ALL.items()}
+    while (answer := post(member, "/v3/kv/range", request, SECONDS))[0] == 503:
+        time.sleep(0.05)
+    assert answer[0] == 200, answer
+    return len(json.loads(answer[1])["kvs"])
+
+
+def metric(member: Process, name: str) -> float:
+    return MetricsPage(get(member, "/metrics")[1]).total(name)
+
+
+@contextlib.contextmanager
+def idle_watchers(member: Process, requests: list[pb.WatchCreateRequest]) -> Iterator[list[Any]]:
+    """Open a stream for each request, and read only the confirmation."""
+    with connect(member, reads=False) as channel:
+        watch = channel.unary_stream(WATCH, pb.WatchRequest.SerializeToString, pb.WatchResponse.FromString)
+        streams = [watch(pb.WatchRequest(create_request=request)) for request in requests]
+        for stream in streams:
+            assert next(stream).created
+        yield streams
+
+
+@contextlib.contextmanager
+def repeatedly(*calls: Callable[[], object]) -> Iterator[None]:
+    """Repeat each call in a thread until the context ends, at least once."""
+    done = threading.Event()
+
+    def repeat(one: Callable[[], object]) -> None:
+        one()
+        while not done.is_set():
+            one()
+
+    with ThreadPoolExecutor(len(calls)) as pool:
+        futures = [pool.submit(repeat, one) for one in calls]
+        try:
+            yield
+        finally:
+            done.set()
+        for future in futures:
+            future.result()
+
+
+def test_lists_wait_for_memory_and_watchers_that_never_read_are_dropped(tmp_path: Path) -> None:
+    with limited(tmp_path, 1, 192 * MIB) as running:
+        member = running.members[0]
+        assert "the memory limit is 192 MiB" in member.log()
+        assert metric(member, "raftkv_memory_limit_bytes") == 192 * MIB
+        fill(member, 200, 1_000_000)
+        assert at_once([partial(listed, member, limit=limit) for limit in range(25, 33)]) == list(range(25, 33))
+        with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*read the keys in pages with a limit"):
+            listed(member)
+        deletion = pb.DeleteRangeRequest(**ALL, prev_kv=True)
+        with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*Nothing was deleted"):
+            call(member, "DeleteRange", deletion)
+        assert listed(member, keys_only=True) == 200
+
+        requests = [pb.WatchCreateRequest(key=b"k/%029d" % number, start_revision=number + 2) for number in range(200)]
+        with idle_watchers(member, requests) as streams:
+            until(lambda: metric(member, "etcd_debugging_mvcc_watch_stream_total") < 50, "most streams have ended")
+            with pytest.raises(grpc.RpcError) as ended:
+                list(streams[0])
+            assert ended.value.code() is UNAVAILABLE
+            with contextlib.closing(Stream(member.endpoint)) as reader:
+                reader.create(**ALL, start_revision=195)
+                assert sum(len(response.events) for response in reader.until(201)) == 7
+        assert (
+            pb.DeleteRangeResponse.FromString(call(member, "DeleteRange", pb.DeleteRangeRequest(**ALL))).deleted == 200
+        )
+
+
+def test_a_full_index_stops_puts_on_all_members_until_it_is_emptied(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2, *STABLE_LEADER) as running:
+        large, small = running.members
+        small.set_flag("--max-index-bytes", "500000")
+        running.start()
+        with large.client() as client:
+            lease = client.lease(600)
+            with pytest.raises(grpc.RpcError, match="database space exceeded"):
+                fill(large, 1_000_000, 1)
+            wait_log(small, "the index has reached its limit")
+            assert listed(large, keys_only=True) == listed(small, keys_only=True)
+            assert client.renew_lease(lease.id) == 600
+            deleted = pb.DeleteRangeResponse.FromString(call(small, "DeleteRange", pb.DeleteRangeRequest(**ALL)))
+            client.admin.compact(deleted.header.revision, physical=True)
+            client.admin.defragment(small.endpoint)
+            until(lambda: not client.admin.alarms(), "the alarm has ended")
+            fill(large, 10, 1)
+
+
+@soak
+@pytest.mark.parametrize("equal", [True, False], ids=["equal", "distinct"])
+def test_eight_lists_of_100_mb_at_512_mib(tmp_path: Path, equal: bool) -> None:
+    with limited(tmp_path, 1, 512 * MIB) as running:
+        member = running.members[0]
+        fill(member, 100_000, 1000)
+        started = time.monotonic()
+        lists: list[Callable[[], int]] = [partial(listed, member, limit=0 if equal else 10**6 + n) for n in range(8)]
+        assert at_once(lists) == [100_000] * 8
+        print(f"{time.monotonic() - started:.1f} s, {metric(member, 'raftkv_refused_calls_total'):g} refusals")
+
+
+@soak
+def test_a_member_that_ignores_its_limit_is_killed(tmp_path: Path) -> None:
+    """Shows that the other tests would notice."""
+    with limited(tmp_path, 1, 512 * MIB, "--memory-limit-bytes", "-1", killed=True) as running:
+        member = running.members[0]
+        fill(member, 100, 1_000_000)
+        with connect(member, reads=False) as channel:
+            read = channel.unary_stream("/etcdserverpb.KV/Range")
+            unread = [read(pb.RangeRequest(**ALL, limit=100 + number).SerializeToString()) for number in range(8)]
+            until(lambda: not member.running(), f"the member is killed with {len(unread)} unread lists")
+
+
+@soak
+def test_every_kind_of_list_at_256_mib(tmp_path: Path) -> None:
+    with limited(tmp_path, 1, 256 * MIB) as running:
+        member, keys = running.members[0], 100_000
+        fill(member, keys, 400)
+        lists: list[Callable[[], int]] = [
+            *[partial(listed, member)] * 4,
+            *[partial(listed, member, limit=keys + number) for number in range(4)],
+            *[partial(listed, member, keys_only=True, sort_target="MOD", limit=keys + number) for number in range(4)],
+            *[partial(listed_in_txn, member, keys)] * 2,
+            *[partial(listed_as_json, member)] * 3,
+        ]
+        pages: list[Callable[[], int]] = [partial(listed, member, limit=5000 + number) for number in range(150)]
+        with repeatedly(partial(fill, member, 1, 100, b"other/")):
+            assert at_once(lists + pages) == [keys] * len(lists) + list(range(5000, 5150))
+        until(lambda: not metric(member, "raftkv_inflight_bytes"), "nothing is in flight")
+
+
+@soak
+def test_watchers_that_never_read_at_256_mib(tmp_path: Path) -> None:
+    with limited(tmp_path, 1, 256 * MIB) as running:
+        member = running.members[0]
+        fill(member, 100_000, 400)
+        behind = [pb.WatchCreateRequest(key=b"k/%029d" % n, range_end=b"k0", start_revision=2) for n in range(1000)]
+        current = [pb.WatchCreateRequest(key=b"large/%029d" % number, prev_kv=True) for number in range(500)]
+        with idle_watchers(member, behind + current), contextlib.closing(Stream(member.endpoint)) as reader:
+            reader.create(key=b"last")
+            assert reader.next().created
+            with repeatedly(partial(listed, member, limit=50_000)):
+                fill(member, 500, 1_000_000, b"large/")
+            call(member, "Put", pb.PutRequest(key=b"last"))
+            assert reader.next().events
+
+
+@soak
+def test_a_storm_of_large_writes_with_a_backup_at_256_mib(tmp_path: Path) -> None:
+    with limited(tmp_path, 3, 256 * MIB, "--backup-url", f"file://{tmp_path}/archive") as running:
+        fill(running.leader(), 100_000, 400)
+        writers = enumerate(running.members * 40)
+        with repeatedly(*[partial(listed, member) for member in running.members]):
+            at_once([partial(fill, member, 5, 1_000_000, b"large/%d/" % number) for number, member in writers])
+        with running.leader().client() as client:
+            at_once([partial(client.admin.save_snapshot, tmp_path / "snapshot.db")])
+
+
+@soak
+def test_a_snapshot_is_sent_and_received_at_256_mib(tmp_path: Path) -> None:
+    with limited(tmp_path, 3, 256 * MIB) as running:
+        leader = running.leader()
+        follower = next(member for member in running.members if member is not leader)
+        fill(leader, 100_000, 400)
+        assert listed(follower) == 100_000
+        follower.stop()
+        fill(leader, 400, 1_000_000, b"large/")
+        # The receiver serves its old store meanwhile, so it has two indexes and a response in memory.
+        lists = [partial(listed, leader, limit=100_000 + number) for number in range(3)]
+        with repeatedly(*lists, partial(fill, leader, 10, 1000, b"small/")):
+            follower.start()
+            follower.wait_listening()
+            with repeatedly(*[partial(listed, follower, serializable=True, limit=100_000 + n) for n in range(3)]):
+                until(lambda: "continues from a snapshot" in follower.log(), "it is installed", SECONDS)
+        assert listed(follower) == 100_000

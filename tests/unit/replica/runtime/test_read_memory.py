@@ -1,0 +1,123 @@
+"""Reads reserve the memory of their responses, and wait for it."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+import pytest
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.chunked import ChunkedMessage
+from raftkv.protocol.overload import Overloaded
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.runtime.read_memory import MEASURED_BYTES, WAIT_SECONDS, ReadMemory
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.store.cooperative import Task, reserve, reserved_bytes
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.transport.http import ServerLoad
+from tests.support.replica.alone import in_virtual_time
+from tests.support.store_steps import apply_put
+
+UNIT = MEASURED_BYTES
+
+
+class World:
+    """Eight units may be in flight, and one response may have six."""
+
+    def __init__(self, fits: Callable[[int], bool] = lambda size: True) -> None:
+        self.load = ServerLoad(8 * UNIT, max_response_bytes=6 * UNIT)
+        self.scheduler = ReadScheduler(10)
+        self.scheduler.limit_memory(ReadMemory(self.load, fits))
+        self.most = 0
+
+    def read(self, *units: int) -> asyncio.Future[None]:
+        return self.scheduler.run(partial(self._task, units))
+
+    def _task(self, units: tuple[int, ...]) -> Task[None]:
+        for some in units:
+            yield reserve(some * UNIT)
+            self.most = max(self.most, self.load.bytes // UNIT)
+            yield from [10] * 5
+
+
+@in_virtual_time
+async def test_reads_take_turns_and_leave_room_for_requests() -> None:
+    world = World()
+    await asyncio.gather(*[world.read(2) for _ in range(20)])
+    assert (world.most, world.load.bytes, world.load.refused_calls) == (6, 0, 0)
+
+
+@in_virtual_time
+async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_it() -> None:
+    world = World()
+    await world.read(6)
+    second = world.read(6)
+    assert world.scheduler.waiting_for_memory == 1
+    await second
+
+
+@in_virtual_time
+async def test_a_small_read_passes_one_that_waits_until_it_is_refused() -> None:
+    world, clock = World(), asyncio.get_running_loop().time
+    world.load.bytes, started = 4 * UNIT, clock()
+    large = world.read(6)
+    await world.read(1)
+    with pytest.raises(StatusError) as caught:
+        await large
+    assert clock() - started == pytest.approx(WAIT_SECONDS, abs=0.1)
+    # `Overloaded` would claim that a write whose response this is has had no effect.
+    assert (caught.value.code, isinstance(caught.value, Overloaded)) == (Code.UNAVAILABLE, False)
+    assert world.load.bytes == 4 * UNIT
+
+
+@in_virtual_time
+async def test_a_response_that_can_never_fit_fails_at_once() -> None:
+    world = World()
+    with pytest.raises(StatusError, match="in pages") as caught:
+        await world.read(4, 3)
+    assert (caught.value.code, world.load.bytes) == (Code.RESOURCE_EXHAUSTED, 0)
+
+
+@in_virtual_time
+async def test_two_reads_do_not_wait_for_each_other() -> None:
+    world = World()
+    outcomes = await asyncio.wait_for(asyncio.gather(world.read(3, 3), world.read(3, 3), return_exceptions=True), 1)
+    assert [outcome and outcome.code for outcome in outcomes] == [None, Code.UNAVAILABLE]
+
+
+@in_virtual_time
+async def test_a_read_waits_for_the_measured_memory() -> None:
+    spare = UNIT
+    world = World(lambda size: size <= spare)
+    read = world.read(2)
+    await asyncio.sleep(1)
+    assert not read.done()
+    spare = 2 * UNIT
+    await read
+
+
+@in_virtual_time
+async def test_a_cancellation_and_a_stop_end_the_wait() -> None:
+    world = World(lambda size: size <= 2 * UNIT)
+    cancelled, stopped = world.read(1, 5), world.read(5)
+    await asyncio.sleep(1)
+    cancelled.cancel()
+    await asyncio.sleep(0)
+    assert (world.load.bytes, world.scheduler.waiting_for_memory) == (0, 1)
+    world.scheduler.fail_all(errors.Stopped)
+    await asyncio.sleep(2 * WAIT_SECONDS)
+    assert isinstance(stopped.exception(), errors.Stopped)
+
+
+@pytest.mark.parametrize("fields", [{}, {"keys_only": True}, {"sort_target": "VALUE", "sort_order": "DESCEND"}])
+def test_a_range_reserves_its_memory_before_it_fills_its_response(fields: dict[str, str]) -> None:
+    store, response, reserved = Store(Backend()), ChunkedMessage(), 0
+    for number in range(600):
+        apply_put(store, pb.PutRequest(key=b"k%0200d" % number, value=bytes(500)))
+    for step in store.read_range(pb.RangeRequest(key=b"k", range_end=b"l", **fields), response):
+        assert isinstance(step, int)
+        assert len(response) <= reserved
+        reserved += reserved_bytes(step) if step < 0 else 0
+    assert 120_000 < len(response) <= reserved < 3 * len(response)
