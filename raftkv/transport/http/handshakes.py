@@ -56,7 +56,8 @@ class Handshakes:
             address: the listener's address, for the log.
             timeout_seconds: returns the time for which a client may keep the server waiting.
         """
-        self.tls = tls
+        self._tls = tls
+        self._outgoing = ssl.MemoryBIO()
         self.pacer = pacer
         self._address = address
         self._timeout_seconds = timeout_seconds
@@ -97,6 +98,10 @@ class Handshakes:
         self.await_client(handshake)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_CHECK_SECONDS, self._check)
+
+    def new_transport(self, socket: asyncio.Transport) -> TlsTransport:
+        """Return the TLS state for a handshake that has its slot."""
+        return TlsTransport(socket, self._tls.current_context(), self._outgoing)
 
     def await_client(self, handshake: "Handshake") -> None:
         """Note that it is the client's turn. If it already was, the time continues: single bytes gain nothing."""
@@ -228,7 +233,7 @@ class Handshake(asyncio.Protocol):
     def _continue(self, socket: asyncio.Transport, protocol: asyncio.Protocol) -> None:
         data, self._received = bytes(self._received), bytearray()
         try:
-            self._tls = tls = self._tls or TlsTransport(socket, self._handshakes.tls.current_context())
+            self._tls = tls = self._tls or self._handshakes.new_transport(socket)
             flights = tls.flights
             complete = tls.handshake(data)
         except ssl.SSLError as error:

@@ -69,6 +69,8 @@ class Http1(asyncio.Protocol):
         self._task: asyncio.Task[None] | None = None
         self._bodiless = False
         """Whether the response has no body."""
+        self._head = b""
+        """The status line and headers of the response, which wait to share a write with its body."""
         self._body = bytearray()
         """The part of the request's body that the application has not read."""
         self._body_ended = self._body_delivered = False
@@ -250,14 +252,17 @@ class Http1(asyncio.Protocol):
             headers = list(event.get("headers", ()))
             if self._shutting_down:
                 headers.append((b"connection", b"close"))
-            self._write(h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b"")))
+            self._check_open()
+            self._head = self._h11.send(
+                h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b""))
+            )
         elif kind == "http.response.body" and self._h11.our_state is h11.SEND_BODY:
-            body = event.get("body", b"")
-            if body and not self._bodiless:
-                self._write(h11.Data(data=body))
-            if not event.get("more_body", False):
-                self._write(h11.EndOfMessage())
-            else:
+            body, more = event.get("body", b""), event.get("more_body", False)
+            events: list[h11.Event] = [h11.Data(data=body)] if body and not self._bodiless else []
+            if not more:
+                events.append(h11.EndOfMessage())
+            self._write(*events)
+            if more:
                 await self._writable.wait()
         elif self._closed:
             raise ConnectionResetError("the client disconnected")
@@ -272,11 +277,14 @@ class Http1(asyncio.Protocol):
         self._write(h11.Data(data=body))
         return True
 
-    def _write(self, event: Any) -> None:
+    def _check_open(self) -> None:
         if self._closed or self._transport.is_closing():
             raise ConnectionResetError("the client disconnected")
-        data = self._h11.send(event)
-        if data:
+
+    def _write(self, *events: h11.Event) -> None:
+        self._check_open()
+        head, self._head = self._head, b""
+        if data := b"".join([head, *(self._h11.send(event) or b"" for event in events)]):
             self._transport.write(data)
 
     @property

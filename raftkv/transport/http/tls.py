@@ -112,6 +112,8 @@ class Tls(_Versions):
         context.num_tickets = 0
         # As in Go. A second handshake would bypass these checks too, and the limits on handshakes.
         context.options |= ssl.OP_NO_RENEGOTIATION
+        # Follow the client's order of ciphers. Go prefers AES-128 with SHA-256, which is cheaper than OpenSSL's choice.
+        context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
         if self.requires_certificate:
             if self.client_ca is None:
                 context.load_default_certs(ssl.Purpose.CLIENT_AUTH)

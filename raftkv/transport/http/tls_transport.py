@@ -16,13 +16,6 @@ logger = logging.getLogger(__name__)
 
 RECORD_BYTES: Final = 16 << 10
 """Maximum plaintext of a TLS record (RFC 8446, section 5.1)."""
-SMALL_RECORD_BYTES: Final = 4 << 10
-SMALL_RECORDS_UNTIL_BYTES: Final = 128 << 10
-"""Bytes that a connection sends in small records, as in Go. OpenSSL's output buffer never shrinks, so a client that
-reads one list and then only events would otherwise keep the memory of a full record."""
-SINGLE_RECORDS_UNTIL_BYTES: Final = 4 << 20
-"""Bytes that a connection encrypts one record at a time, for the same reason. Afterwards it encrypts each write with
-one call, which takes a fifth less time."""
 
 
 class TlsTransport(asyncio.Protocol):
@@ -30,18 +23,24 @@ class TlsTransport(asyncio.Protocol):
 
     It has the methods of `asyncio.Transport` that this package uses. All that arrives is decrypted and passed on at
     once, and all that is written is encrypted at once, so buffering and flow control are those of the socket.
+
+    Invariants:
+    1. `_outgoing` is empty whenever other code runs: each call of OpenSSL that adds to it is followed by `_flush`.
     """
 
-    def __init__(self, socket: asyncio.Transport, context: ssl.SSLContext) -> None:
-        """Prepare the server's side of a handshake. Call `handshake` until it is complete, and then `start`."""
+    def __init__(self, socket: asyncio.Transport, context: ssl.SSLContext, outgoing: ssl.MemoryBIO) -> None:
+        """Prepare the server's side of a handshake. Call `handshake` until it is complete, and then `start`.
+
+        The connections of one event loop may share `outgoing`, the buffer for their encrypted data. Such a buffer never
+        shrinks, so a connection with one of its own would keep the memory of its largest write.
+        """
         self._socket = socket
         self._incoming = ssl.MemoryBIO()
-        self._outgoing = ssl.MemoryBIO()
+        self._outgoing = outgoing
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._protocol: asyncio.Protocol | None = None
         self.flights = 0
         """Number of times that the server has answered the client during the handshake."""
-        self._sent_bytes = 0
         self._closing = False
         self._lingering_close: LingeringClose | None = None
 
@@ -140,19 +139,10 @@ class TlsTransport(asyncio.Protocol):
         """Encrypt and send data. It is discarded if the connection is closing."""
         if self._closing:
             return
-        size, sent = len(data), self._sent_bytes
-        self._sent_bytes = sent + size
-        step = SMALL_RECORD_BYTES if sent < SMALL_RECORDS_UNTIL_BYTES else RECORD_BYTES
-        if size <= step or sent >= SINGLE_RECORDS_UNTIL_BYTES:
+        try:
             self._tls.write(data)
-            self._socket.write(self._outgoing.read())
-            return
-        view, encrypt, take = memoryview(data), self._tls.write, self._outgoing.read
-        records: list[bytes] = []
-        for start in range(0, size, step):
-            encrypt(view[start : start + step])
-            records.append(take())
-        self._socket.write(b"".join(records))
+        finally:
+            self._flush()
 
     def close(self) -> None:
         """Send close_notify after all that was written, and close the socket once the client has had time to read."""

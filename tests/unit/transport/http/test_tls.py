@@ -250,6 +250,9 @@ def test_versions_ciphers_and_alpn(world: World, run: Run) -> None:
         async with serving(replace(world.tls, ciphers=(cipher,))) as server:
             assert await spoken(server, old) == ("http/1.1", "TLSv1.2", cipher)
             assert (await spoken(server, new))[:2] == ("h2", "TLSv1.3")
+        async with serving(world.tls) as server:
+            old.set_ciphers(f"{cipher}:ECDHE-ECDSA-AES256-GCM-SHA384")
+            assert (await spoken(server, old))[2] == cipher, "the client's order counts"
         async with serving(replace(world.tls, minimum=ssl.TLSVersion.TLSv1_3)) as server:
             assert await ask(server, old) == "refused"
             assert await ask(server, world.client()) == ""

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import random
 import ssl
 from pathlib import Path
@@ -9,9 +10,11 @@ from pathlib import Path
 import pytest
 
 from raftkv.transport.http import Tls
-from raftkv.transport.http.tls_transport import SINGLE_RECORDS_UNTIL_BYTES, SMALL_RECORD_BYTES, TlsTransport
+from raftkv.transport.http.tls_transport import RECORD_BYTES, TlsTransport
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.memory import Transport, run, run_iterations
+
+SHARED_OUTPUT = ssl.MemoryBIO()
 
 
 class Session(asyncio.Protocol):
@@ -21,7 +24,9 @@ class Session(asyncio.Protocol):
         authority = Authority(directory)
         certificate, key = authority.issue("server")
         self.socket, self.received, self.lost = Transport(), b"", 0
-        self.server = TlsTransport(self.socket, Tls(certificate=certificate, key=key, maximum=version).context())
+        self.server = TlsTransport(
+            self.socket, Tls(certificate=certificate, key=key, maximum=version).context(), SHARED_OUTPUT
+        )
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.client = trusting(authority.file).wrap_bio(self.incoming, self.outgoing, server_hostname="127.0.0.1")
         while not self.server.handshake(self.outgoing.read()):
@@ -63,16 +68,24 @@ def test_records_may_be_split_anywhere(tmp_path: Path, version: ssl.TLSVersion) 
 
 
 @VERSIONS
-def test_only_the_first_records_are_small(tmp_path: Path, version: ssl.TLSVersion) -> None:
-    session, data = Session(tmp_path, version), random.Random(1).randbytes(SINGLE_RECORDS_UNTIL_BYTES // 2 + 1)
-    for largest in (SMALL_RECORD_BYTES, 16_384, 16_384):
-        session.server.write(data)
-        session.deliver()
-        records = []
-        while session.incoming.pending:
-            records.append(session.client.read(1 << 20))
-        assert b"".join(records) == data
-        assert max(map(len, records)) == largest
+def test_connections_that_share_a_buffer_get_only_their_own_records(tmp_path: Path, version: ssl.TLSVersion) -> None:
+    async def scenario() -> None:
+        session, chance = Session(tmp_path, version), random.Random(1)
+        for size in (1, 16_384, 1 << 20):
+            other = Session(tmp_path, version)
+            other.server.write(chance.randbytes(size))
+            other.server.data_received(b"\x17\x03\x03\x00\x20" + bytes(32))
+            assert other.socket.closing
+            data = chance.randbytes(size)
+            session.server.write(data)
+            session.deliver()
+            records = []
+            while session.incoming.pending:
+                records.append(session.client.read(1 << 20))
+            assert b"".join(records) == data
+            assert len(records) == math.ceil(size / RECORD_BYTES)
+
+    run(scenario)
 
 
 @VERSIONS
@@ -114,5 +127,6 @@ def test_a_connection_ends_once(tmp_path: Path, version: ssl.TLSVersion, ending:
         await run_iterations()
         assert session.received == (b"last" if ending == "close_notify" else b"")
         assert session.lost == 1
+        assert not SHARED_OUTPUT.pending
 
     run(scenario)
