@@ -39,6 +39,9 @@ logger = logging.getLogger("raftkv")
 
 STATUS_SECONDS = 0.2
 """Interval at which the status for systemd is checked for changes."""
+YOUNG_OBJECTS = 25_000
+"""Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""
+
 WAL_USAGE = """\
 Usage: raftkv wal dump DIR
        raftkv wal accept-loss DIR
@@ -304,13 +307,13 @@ def _tune_interpreter() -> None:
     These settings affect the whole process, so a member inside a test process does not change them.
 
     A full garbage collection stops the event loop for as long as it visits all objects: with a million of them, for
-    longer than an election timeout. So objects that survive one full collection are exempt from later ones, like those
-    that exist at the start, and a full collection runs after at most 400,000 new objects, the state of a few thousand
-    clients. The switch interval limits how long a thread that returns from fdatasync waits for the interpreter lock.
+    longer than an election timeout. So `_set_aside` exempts survivors from later collections, like the objects that
+    exist at the start. The switch interval limits how long a thread that returns from fdatasync waits for the
+    interpreter lock.
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(10_000, 10, 2)
+    gc.set_threshold(YOUNG_OBJECTS, 3, 2)
     gc.callbacks.append(_set_aside)
     sys.setswitchinterval(0.0005)
     # Freeing a large block raises glibc's mmap and trim thresholds (mallopt(3)). Otherwise glibc would return the
@@ -325,7 +328,12 @@ def _collect_garbage() -> None:
 
 
 def _set_aside(phase: str, info: dict[str, int]) -> None:
-    if phase == "stop" and info["generation"] == 2:
+    """Freeze the survivors of a full collection, and of any that has found hardly any garbage.
+
+    Such a collection means that the heap grows, for example with new clients, whose objects are thus visited only once.
+    If there is garbage, the survivors may be calls in progress that will leave cycles too. Freezing would leak them.
+    """
+    if phase == "stop" and (info["generation"] == 2 or info["collected"] < YOUNG_OBJECTS // 100):
         gc.freeze()
 
 

@@ -1,0 +1,39 @@
+"""A member's settings for the garbage collector keep its pauses short, and leak little."""
+
+import subprocess
+import sys
+
+from raftkv.main import YOUNG_OBJECTS
+
+SETUP = """
+import collections, gc
+from raftkv.main import _tune_interpreter
+_tune_interpreter()
+"""
+
+
+def printed_by(program: str) -> int:
+    """Run a program in a new interpreter, because the settings affect the whole process."""
+    return int(subprocess.run([sys.executable, "-c", SETUP + program], capture_output=True, check=True).stdout)
+
+
+def test_the_work_of_a_collection_does_not_grow_with_the_heap() -> None:
+    program = """
+sizes = []
+gc.callbacks.insert(0, lambda phase, info: sizes.append(len(gc.get_objects())))
+clients = [[] for _ in range(500_000)]
+print(max(sizes))
+"""
+    assert printed_by(program) < 1.1 * YOUNG_OBJECTS
+
+
+def test_calls_that_leave_cycles_are_rarely_frozen() -> None:
+    program = """
+before, in_progress = gc.get_freeze_count(), collections.deque(maxlen=1000)
+for _ in range(1_000_000):
+    call = []
+    call.append(call)
+    in_progress.append(call)
+print(gc.get_freeze_count() - before)
+"""
+    assert printed_by(program) < 5000
