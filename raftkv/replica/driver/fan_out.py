@@ -2,6 +2,8 @@
 
 Most of the cost of an event is the write to its client's socket, whatever the size. Under sustained load, delivery
 therefore pauses between its steps. Several events then share a write, and the other work of the member keeps its time.
+
+The transport's `Pacer` cannot do this. It only spreads work over iterations, and never pauses while it has any.
 """
 
 import asyncio

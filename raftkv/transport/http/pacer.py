@@ -7,11 +7,15 @@ from collections.abc import Callable
 from typing import Final
 
 MIN_SLICE_SECONDS: Final = 0.004
-MAX_SLICE_SECONDS: Final = 0.02
+MAX_SLICE_SECONDS: Final = 0.01
 """Bounds of the time that a pacer's jobs may use in one iteration."""
-SHARE: Final = 1 / 3
-"""Fraction of the previous iteration that the jobs may use, within these bounds (docs/decisions/0017)."""
-STREAM_SECONDS: Final = 0.00025
+SHARE: Final = 1 / 4
+"""Fraction of the previous iteration's CPU time that the jobs may use, within these bounds (docs/decisions/0017).
+
+The shares of a port's three pacers must add up to less than one, or their own jobs would keep the iterations long. A
+write needs about ten iterations. For the same reason, the time for which the process waits for a CPU does not count.
+"""
+STREAM_SECONDS: Final = 0.0005
 """Estimated cost of starting or ending a streaming call. It cannot be measured, because the call's tasks run later."""
 
 Job = Callable[[], float]
@@ -27,7 +31,7 @@ class Pacer:
         self._used = False
         """Whether anything was spent of the current slice."""
         self._began: float | None = None
-        """Time at which the current slice began; None while the pacer is idle, and no renewal is scheduled."""
+        """CPU time of the thread when the current slice began; None while the pacer is idle."""
 
     def has_room(self) -> bool:
         """Return whether a job would run immediately."""
@@ -49,11 +53,11 @@ class Pacer:
         self._left -= seconds
         self._used = True
         if self._began is None:
-            self._began = time.perf_counter()
+            self._began = time.thread_time()
             asyncio.get_running_loop().call_soon(self._renew)
 
     def _renew(self) -> None:
-        began, now = self._began, time.perf_counter()
+        began, now = self._began, time.thread_time()
         if began is None or not (self._used or self._jobs):
             self._began, self._left = None, MIN_SLICE_SECONDS
             return

@@ -11,7 +11,7 @@ from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Incoming, Method
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.connection import MAX_PACED_BYTES
-from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, STREAM_SECONDS, Pacer
+from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, STREAM_SECONDS, Pacer
 from tests.unit.transport.http.memory import GET, POST, App, Client, run, run_iterations, wait
 
 PER_ITERATION = MAX_SLICE_SECONDS / STREAM_SECONDS + 1
@@ -152,6 +152,35 @@ def test_complete_requests_wait_for_the_pacer_if_their_path_is_paced() -> None:
         assert len(app.requests) < CLIENTS
         while len(app.requests) < CLIENTS:
             await run_iterations(1)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("other_seconds", "slice_seconds"), [(0.0, MIN_SLICE_SECONDS), (0.1, MAX_SLICE_SECONDS)])
+def test_only_other_work_keeps_the_slices_large(
+    other_seconds: float, slice_seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a long iteration, the jobs of all pacers of a port must not keep the following ones long."""
+    cpu_seconds, job_seconds = 0.0, 2**-12
+    monkeypatch.setattr("time.thread_time", lambda: cpu_seconds)
+
+    def job() -> float:
+        nonlocal cpu_seconds
+        cpu_seconds += job_seconds
+        return job_seconds
+
+    async def scenario() -> None:
+        nonlocal cpu_seconds
+        load = ServerLoad()
+        pacers = load.connection_pacer, load.stream_pacer, load.urgent_pacer
+        for pacer in pacers * 2000:
+            pacer.run(job)
+        cpu_seconds += 1.0
+        for _ in range(30):
+            cpu_seconds += other_seconds
+            before = cpu_seconds
+            await run_iterations(1)
+        assert (cpu_seconds - before) / len(pacers) == pytest.approx(slice_seconds, abs=job_seconds)
 
     run(scenario)
 
