@@ -18,6 +18,8 @@ from tests.support.paths import ROOT
 from tests.support.processes import Process
 
 OUTPUT = Path(os.environ.get("TEST_SOAK_OUTPUT", ROOT / "build" / "soak"))
+PAUSE_MS_MAX = 1000
+"""Longest time for which a storm may stop the writes of another client."""
 
 
 class _ForkedGroup(MemberGroup):

@@ -13,13 +13,16 @@ import pytest
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
-from tests.interop.fleets import passed, save, serving
+from tests.interop.fleets import PAUSE_MS_MAX, passed, save, serving
 from tests.support.load.fleet import PASSWORD, Fleet, Result, Workload
 from tests.support.users import CHEAP
 
 AGENTS = int(os.environ.get("TEST_SOAK_AGENTS", "10000"))
 SECONDS = float(os.environ.get("TEST_SOAK_FLEET_SECONDS", "600"))
 TTL = int(os.environ.get("TEST_SOAK_TTL", "60"))
+
+ELECTION_MS_MAX = 2000
+"""Longest randomized election timeout, which writes wait for in addition after the leader is killed."""
 
 LIVE_KEY = b"/fleet/shared/00000199"
 small = partial(Workload, seconds=0.5, rest_seconds=0.2)
@@ -107,3 +110,5 @@ def test_a_large_fleet_survives_a_killed_leader_and_a_rolling_restart(tmp_path: 
         finally:
             save("fleet", fleet, results)
     assert [(result.step, result.problems) for result in results if result.problems] == []
+    for result in results:
+        assert result.writes.max_ms <= PAUSE_MS_MAX + ELECTION_MS_MAX * (result.step == "reconnect"), result

@@ -13,11 +13,10 @@ import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
-from tests.interop.fleets import passed, save, serving
+from tests.interop.fleets import PAUSE_MS_MAX, passed, save, serving
 from tests.support.load.fleet import Workload
 
 AGENTS = int(os.environ.get("TEST_SOAK_STORM_AGENTS", "3000"))
-PAUSE_MS_MAX = 1000
 
 
 def test_storms_cost_no_lease_election_or_watch(tmp_path: Path) -> None:

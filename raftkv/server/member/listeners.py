@@ -111,6 +111,11 @@ class Listeners:
         for server in self._servers:
             server.set_drain_policy(policy)
 
+    async def hand_over(self) -> None:
+        """Give up the addresses, and move the clients to other members gradually. Call `stop` afterwards."""
+        self.unbind()
+        await asyncio.gather(*(server.hand_over() for server in self._servers))
+
     async def stop(self) -> None:
         """Stop serving. Until `unbind`, new connections wait for the next `serve`. Safe to call twice."""
         servers, self._servers = self._servers, []

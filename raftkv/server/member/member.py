@@ -180,7 +180,7 @@ class MemberServer:
         return MemberLifecycle(config, data_dir, host, scope, current, repairs)
 
     async def stop(self) -> None:
-        """Transfer leadership, finish the calls in progress, flush and close. Safe to call twice."""
+        """Transfer leadership, hand over the clients, finish their calls, flush and close. Safe to call twice."""
         if self._running is None:
             await self._exit.aclose()
         else:
@@ -192,6 +192,9 @@ class MemberServer:
         replica = lifecycle.replica
         if replica is not None and lifecycle.started.is_set() and not replica.fail_stop.stopped:
             await replica.api.leadership.transfer_leadership()
+            others_serve = replica.node.leader not in (0, replica.node.id)
+            if others_serve and self.state is State.SERVING and not lifecycle.removed.is_set():
+                await self._listeners["client"].hand_over()
             if not replica.fail_stop.stopped:
                 # Close before cancelling the lifecycle, which must still notice if the disk fails during the last
                 # flush.

@@ -124,6 +124,8 @@ class Connection(Drainable):
         self._header_reader = HeaderReader(connection_scope(transport, user))
         self._last_started = 0
         """Last stream that the application may have seen, for GOAWAY."""
+        self.last_request_time = 0.0
+        """Loop time (seconds) at which the latest request was started."""
         self._running: set[Stream] = set()
         self._receive_window = CONNECTION_WINDOW_BYTES
         self._unacknowledged = 0
@@ -428,6 +430,7 @@ class Connection(Drainable):
     def start_requests(self) -> None:
         """Run the application for new requests, except for those that the client has already reset."""
         new, self.new_requests = self.new_requests, []
+        self.last_request_time = self._loop.time()
         try_inline = self._try_inline
         for stream in new:
             if stream.closed:

@@ -30,6 +30,11 @@ ACCEPT_SECONDS = 0.001
 """Cost of an accept for the pacer. It includes the connection's first read, which follows in a later iteration."""
 RETRY_SECONDS = 1.0
 """Pause after a failed accept, usually for lack of file descriptors."""
+HAND_OVER_PER_SECOND = 400
+"""Clients that `hand_over` sends away each second: about as many as one other server can take over."""
+MAX_HAND_OVER_SECONDS = 10.0
+"""Longest duration of `hand_over`. Above it, the rate rises, so that a stop ends before a supervisor kills it."""
+_MIN_PAUSE_SECONDS = 0.01
 _FULL_SECONDS = 0.02
 """Pause of accepts while incomplete handshakes leave no room."""
 _WRITE_BUFFER_BYTES = 256 << 10
@@ -104,6 +109,23 @@ class HttpServer:
         self._started = True
         self._listen()
 
+    async def hand_over(self) -> None:
+        """Stop listening, and send GOAWAY to one HTTP/2 client after the other. Call `stop` afterwards.
+
+        If thousands of clients left at once, each would wait behind the handshakes of the others. This way they are
+        served until it is their turn, and their streams continue while they connect elsewhere. The clients with the
+        latest requests go first, because they are the most likely to make another one.
+        """
+        self._stop_listening()
+        clients = [connection for connection in self._connections if isinstance(connection, Connection)]
+        clients.sort(key=lambda client: client.last_request_time, reverse=True)
+        clock = asyncio.get_running_loop().time
+        began, per_second = clock(), max(HAND_OVER_PER_SECOND, len(clients) / MAX_HAND_OVER_SECONDS)
+        for number, client in enumerate(clients):
+            if (pause := began + number / per_second - clock()) > _MIN_PAUSE_SECONDS:
+                await asyncio.sleep(pause)
+            client.shutdown()
+
     async def stop(self) -> None:
         """Send GOAWAY, end streaming calls, wait for other requests, and close. Safe to call twice.
 
@@ -112,13 +134,9 @@ class HttpServer:
         client gets GOAWAY, and repeats its request on another connection.
         """
         again, self._stopping = self._stopping, True
+        self._stop_listening()
         if again or not self._started:
-            self._listener.close()
             return
-        asyncio.get_running_loop().remove_reader(self._listener)
-        if self._retry is not None:
-            self._retry.cancel()
-        self._listener.close()
         for connection in tuple(self._connections):
             connection.shutdown()
         if hasattr(self._app, "stop_streams"):
@@ -156,6 +174,13 @@ class HttpServer:
 
     def _listen(self) -> None:
         asyncio.get_running_loop().add_reader(self._listener, self._accept)
+
+    def _stop_listening(self) -> None:
+        if self._started and self._listener.fileno() >= 0:
+            asyncio.get_running_loop().remove_reader(self._listener)
+        if self._retry is not None:
+            self._retry.cancel()
+        self._listener.close()
 
     def _pause(self, seconds: float) -> None:
         loop = asyncio.get_running_loop()

@@ -1,15 +1,17 @@
-"""What a stopping server does with connections that it has accepted, but whose first request has not arrived."""
+"""How a stopping server hands over its clients, and treats connections whose first request has not arrived."""
 
 import asyncio
+import contextlib
 import re
 from pathlib import Path
 
+import hpack
 import pytest
 
-from raftkv.transport.http import HttpServer, Tls, listen
+from raftkv.transport.http import HttpServer, Tls, frames, listen
 from tests.support.certificates import Authority, trusting
-from tests.unit.transport.http.memory import run_iterations
-from tests.unit.transport.http.sockets import WAIT_SECONDS, connect, read_to_end
+from tests.unit.transport.http.memory import GET, App, run_iterations
+from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, read_to_end, serving
 from tests.unit.transport.http.tls_server import tell_user
 
 REQUEST = b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -70,5 +72,42 @@ def test_a_silent_connection_is_closed(tmp_path: Path, tls: bool) -> None:
             await server.stop()
             assert not server.load.connections
             assert await read_to_end(silent) == b""
+
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_SECONDS))
+
+
+def test_the_latest_caller_is_handed_over_first_and_the_others_are_still_served(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("raftkv.transport.http.server.HAND_OVER_PER_SECOND", 1e-6)
+    monkeypatch.setattr("raftkv.transport.http.server.MAX_HAND_OVER_SECONDS", 1e6)
+
+    async def wait_for(reader: asyncio.StreamReader, wanted: int) -> None:
+        kind = None
+        while kind != wanted:
+            _, size, kind, _, _ = frames.FRAME_HEADER.unpack(await reader.readexactly(frames.FRAME_HEADER_BYTES))
+            await reader.readexactly(size)
+            assert kind != frames.GOAWAY or kind == wanted
+
+    async def call(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, stream: int) -> None:
+        flags = frames.END_HEADERS | frames.END_STREAM
+        writer.write(frames.frame(frames.HEADERS, flags, stream, hpack.Encoder().encode(GET)))
+        await wait_for(reader, frames.HEADERS)
+
+    async def scenario() -> None:
+        async with serving(App()) as server, contextlib.AsyncExitStack() as stack:
+            clients = [await asyncio.open_connection(*server.address.split(":")) for _ in range(20)]
+            for reader, writer in clients:
+                stack.callback(writer.close)
+                writer.write(HANDSHAKE)
+                await call(reader, writer, 1)
+            latest = clients.pop(7)
+            # Let the clock advance, however coarse it is.
+            await asyncio.sleep(0.02)
+            await call(*latest, 3)
+            stack.callback(asyncio.create_task(server.hand_over()).cancel)
+            await wait_for(latest[0], frames.GOAWAY)
+            for client in clients:
+                await call(*client, 3)
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_SECONDS))
