@@ -4,5 +4,5 @@ description: A key-value store that speaks the etcd v3 API and is replicated wit
 type: application
 version: 1.0.0-rc.1
 appVersion: 1.0.0rc1
-kubeVersion: ">=1.25.0-0"
+kubeVersion: ">=1.26.0-0"
 keywords: [etcd, raft, key-value]

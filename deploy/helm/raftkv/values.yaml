@@ -9,16 +9,16 @@ image:
   # Names of Secrets with credentials for the registry.
   pullSecrets: []
 
-# Number of members: 3 survive the loss of one, and 5 the loss of two. Fixed at the installation.
+# Number of members: 3 survive the loss of one, and 5 the loss of two. An upgrade resizes the running cluster.
 members: 3
 
-# Part of the cluster's ID. Default: NAMESPACE.NAME. After `raftctl snapshot restore`, set its token.
+# Part of the cluster's ID. Default: NAMESPACE.NAME.
 clusterToken: ""
 
 # DNS domain of the Kubernetes cluster. Fixed at the installation.
 clusterDomain: cluster.local
 
-# The volume of each member. Fixed at the installation.
+# The volume of each member. To change it later, see "Grow the volumes" in the guide.
 storage:
   # Four times the quota, plus 1 GiB: a member receives a store beside its old one, and each may be twice the quota.
   size: 9Gi
@@ -40,8 +40,10 @@ tls:
     # Admit only clients with a certificate from ca.crt.
     requireCertificates: true
   peer:
-    # Members always require certificates from each other. Turning this on or off needs a restore.
+    # Members always require certificates from each other.
     secretName: ""
+    # Give the members the certificates, but keep http. A running cluster turns peer TLS on or off by way of this.
+    prepareOnly: false
 
 # Continuous backup.
 backup:
@@ -56,10 +58,16 @@ backup:
   # Existing ReadWriteMany claim, which all members mount at /backup.
   claimName: ""
 
-# Restore when all volumes are empty. Put --restore-time, --restore-token and the like into extraArgs.
+# Restore when all volumes are empty. Put --restore-rev and --restore-timeline into extraArgs.
 restore:
-  # URL of an archive, usually backup.url, or a snapshot file in /backup. Empty: no restore.
+  # URL of an archive, usually backup.url, or a snapshot file in /backup or /data. Empty: no restore.
   from: ""
+  # Time to restore from an archive, such as 2026-03-01T14:05:00Z. Default: the newest.
+  time: ""
+  # First revision of the new cluster, above all that clients have seen. A file needs it; 0: 10^9 above the archive.
+  startRevision: 0
+  # Token that the members have logged when they refused to repeat a restore.
+  token: ""
   # Secret whose key `identity` has the private keys of an encrypted archive.
   identitySecretName: ""
 
@@ -78,7 +86,10 @@ resources:
 # Further flags of raftkv, each as --NAME=VALUE.
 extraArgs: []
 
-# Replace raftkv with an idle process in every pod, to restore the volumes. The cluster is down meanwhile.
+# Upgrade although a member is not ready, or a rollout is unfinished. This can take the quorum: set it only with --set.
+skipHealthCheck: false
+
+# Replace raftkv with an idle process in every pod, to work on the volumes. The cluster is down meanwhile.
 maintenance: false
 
 nodeSelector: {}

@@ -6,6 +6,7 @@ pod becomes a free port of this machine, and each mount becomes a directory.
 
 import contextlib
 import http.client
+import json
 import os
 import re
 import shutil
@@ -59,23 +60,26 @@ class Pod:
         text = re.sub(r"(?<=://)([\w.-]+):(\d+)", lambda found: hosts[found[1]].address(int(found[2])), text)
         return re.sub(rf"(?:^|(?<=[= ])|(?<=file://))({'|'.join(mounts)})\b", lambda found: str(mounts[found[1]]), text)
 
-    def _variables(self) -> dict[str, str]:
+    def _variables(self, container: Any) -> dict[str, str]:
         found: dict[str, str] = {}
-        for one in self._pods.container["env"]:
+        for one in container.get("env", ()):
             source = one.get("valueFrom", {})
             if reference := source.get("configMapKeyRef"):
-                if data := self._pods.config_maps.get(reference["name"]):
-                    found[one["name"]] = data[reference["key"]]
-                else:
-                    assert reference["optional"]
-                continue
-            value = {"metadata.name": self.name}[source["fieldRef"]["fieldPath"]] if source else one["value"]
-            found[one["name"]] = self._local(_expand(value, found))
+                value = self._pods.config_maps.get(reference["name"], {}).get(reference["key"])
+            elif reference := source.get("secretKeyRef"):
+                file = self._pods.directory / reference["name"] / reference["key"]
+                value = file.read_text() if file.exists() else None
+            else:
+                value = {"metadata.name": self.name}[source["fieldRef"]["fieldPath"]] if source else one["value"]
+            if value is None:
+                assert reference["optional"]
+            else:
+                found[one["name"]] = self._local(_expand(value, found))
         return found
 
     def start(self) -> None:
         """Start the container with an empty log."""
-        container, variables = self._pods.container, self._variables()
+        container, variables = self._pods.container, self._variables(self._pods.container)
         assert container["command"] == ["raftkv"]
         for directory in self._mounts().values():
             directory.mkdir(exist_ok=True)
@@ -84,21 +88,15 @@ class Pod:
         with self._log.open("wb") as log:
             self._process = spawn([*RAFTKV.command, *arguments], {"PYTHONPATH": PYTHONPATH, **variables}, log)
 
-    def execute(self, script: str, **variables: str) -> str:
+    def execute(self, script: str) -> str:
         """Run a shell script as `kubectl exec` would, and return its output."""
-        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        done = subprocess.run(
-            ["sh", "-ec", self._local(script)],
-            env=environment(PATH=path, RAFTCTL_COMMAND_TIMEOUT="60s", RAFTCTL_DIAL_TIMEOUT="30s")
-            | self._variables()
-            | variables,
-            capture_output=True,
-            text=True,
-            timeout=BOUND_SECONDS,
-            check=False,
-        )
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        patient = {"RAFTCTL_COMMAND_TIMEOUT": "60s", "RAFTCTL_DIAL_TIMEOUT": "30s"}
+        return _run(["sh", "-ec", self._local(script)], patient | self._variables(self._pods.container))
+
+    def run_beside(self, container: Any) -> None:
+        """Run the container of a Job, with its own variables and this pod's files."""
+        variables, command = self._variables(container), [*container["command"], *container.get("args", ())]
+        _run([self._local(_expand(word, variables)) for word in command], variables)
 
     def passes(self, kind: str) -> bool:
         """Run the `startup`, `liveness` or `readiness` probe once. The container must not have exited."""
@@ -149,6 +147,24 @@ class Pod:
         return self._log.read_text()
 
 
+def _run(command: list[str], variables: dict[str, str]) -> str:
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    done = subprocess.run(
+        command,
+        env=environment(PATH=path) | variables,
+        capture_output=True,
+        text=True,
+        timeout=BOUND_SECONDS,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def _annotation(one: Any, name: str) -> str:
+    return str(one["metadata"].get("annotations", {}).get(name, ""))
+
+
 def _expand(text: str, variables: dict[str, str]) -> str:
     return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
 
@@ -165,15 +181,21 @@ class Pods:
     def upgrade(self, **values: Any) -> None:
         """Render the chart again. Each pod uses the result from its next start."""
         self._objects = render(**values)
+        for one in self._objects:
+            if one["kind"] == "ConfigMap" and not _annotation(one, "helm.sh/hook"):
+                self.config_maps[one["metadata"]["name"]] = one["data"]
         self.spec = the("StatefulSet", self._objects)["spec"]
         (self.container,) = self.spec["template"]["spec"]["containers"]
 
-    def run_hooks(self) -> None:
-        """Run the command of the Job, with the first pod in place of the Service, and then create the ConfigMap."""
-        for job in (one for one in self._objects if one["kind"] == "Job"):
-            self._run_job(job)
-        config_map = the("ConfigMap", self._objects)
-        self.config_maps[config_map["metadata"]["name"]] = config_map["data"]
+    def run_hooks(self, event: str = "post-install") -> None:
+        """Run the hooks of an event in order. The first pod stands for the Service."""
+        hooks = [one for one in self._objects if event in _annotation(one, "helm.sh/hook").split(",")]
+        assert hooks
+        for hook in sorted(hooks, key=lambda one: int(_annotation(one, "helm.sh/hook-weight"))):
+            if hook["kind"] == "ConfigMap":
+                self.config_maps[hook["metadata"]["name"]] = hook["data"]
+            else:
+                self._run_container(*hook["spec"]["template"]["spec"]["containers"])
 
     def run_test(self, timeout: str = "60s") -> None:
         """Run the command of `helm test`, with another timeout for each endpoint."""
@@ -181,22 +203,14 @@ class Pods:
         arguments = [re.sub(r"(?<=-timeout=).*", timeout, one) for one in container["args"]]
         self._run_container(container | {"args": arguments})
 
-    def _run_job(self, job: Any) -> None:
-        self._run_container(*job["spec"]["template"]["spec"]["containers"])
-
     def _run_container(self, container: Any) -> None:
         assert all(mount in self.container["volumeMounts"] for mount in container.get("volumeMounts", ()))
         host, pod = next(iter(self.by_host().items()))
         # The Service leads only to pods that are ready.
         pod.wait_for("readiness")
-        command = " ".join([*container["command"], *container["args"]])
-        # The Job has none of the variables of a member.
-        clean = "unset RAFTCTL_ENDPOINTS RAFTCTL_CACERT RAFTCTL_CERT RAFTCTL_KEY RAFTCTL_COMMAND_TIMEOUT"
-        references = {one["name"]: one["valueFrom"]["secretKeyRef"] for one in container.get("env", ())}
-        files = {name: self.directory / one["name"] / one["key"] for name, one in references.items()}
-        secrets = {name: file.read_text() for name, file in files.items() if file.exists()}
-        command = command.replace(f"//raftkv.{NAMESPACE}.svc.cluster.local:", f"//{host}:")
-        pod.execute(f"{clean}; exec {command}", **secrets)
+        pod.run_beside(
+            json.loads(json.dumps(container).replace(f"//raftkv.{NAMESPACE}.svc.cluster.local:", f"//{host}:"))
+        )
 
     def by_host(self) -> dict[str, Pod]:
         """Return the pods by the names that Kubernetes' DNS gives them."""

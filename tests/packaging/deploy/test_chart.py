@@ -26,7 +26,9 @@ pytestmark = needs_helm
 def settings(objects: list[Any]) -> Config:
     (container,) = the("StatefulSet", objects)["spec"]["template"]["spec"]["containers"]
     assert container["command"] == ["raftkv"]
-    return parse([argument.replace("$(POD_NAME)", "raftkv-0") for argument in container["args"]], {})
+    (record,) = (one["data"] for one in objects if one["metadata"]["name"] == "raftkv-members")
+    variables = {"RAFTKV_INITIAL_CLUSTER": record["initialCluster"]}
+    return parse([argument.replace("$(POD_NAME)", "raftkv-0") for argument in container["args"]], variables)
 
 
 def test_the_defaults_keep_a_quorum() -> None:
@@ -49,6 +51,11 @@ def test_compaction_and_rejoining_are_on_by_default() -> None:
     config = settings(render())
     assert config.auto_rejoin
     assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", "1h")
+
+
+def test_a_resize_restarts_no_pod() -> None:
+    three, five = (the("StatefulSet", render(members=count))["spec"] for count in (3, 5))
+    assert five == three | {"replicas": 5}
 
 
 def test_the_default_tag_is_the_version_of_raftkv() -> None:
@@ -84,6 +91,8 @@ def test_client_certificates_can_be_optional() -> None:
         ({"compaction": {"mode": "revision"}}, "give a number of revisions"),
         ({"backup": {"url": "file:///tmp/backup"}}, "url"),
         ({"backup": {"url": "file:///backup"}}, "backup.claimName is empty"),
+        ({"restore": {"from": "/data/snapshot.db"}}, "restore.startRevision"),
+        ({"tls": {"peer": {"prepareOnly": True}}}, "tls.peer.secretName is empty"),
         ({"extraArgs": ["--force-new-cluster"]}, "separate clusters"),
         ({"extraArgs": ["--auto-rejoin=false"]}, "the chart sets this flag"),
     ],
@@ -168,28 +177,80 @@ def test_the_operators_definitions_accept_the_monitoring_objects(plane: ControlP
     assert "rules[0].for" in refusal(plane, *objects)
 
 
-def test_an_upgrade_changes_the_members_only_in_maintenance(plane: ControlPlane) -> None:
-    done = helm("install", "kept", "--no-hooks", values={}, variables=plane.variables)
-    assert done.returncode == 0, done.stderr
-    assert "Clients connect to http://kept-raftkv.store.svc.cluster.local:2379." in done.stdout
-    assert "Warning: there is no backup" in done.stdout
+class Kept:
+    """A release whose hooks never run, and whose status the test sets in place of a controller."""
 
-    def upgrade(**values: Any) -> str:
-        done = helm("upgrade", "kept", "--no-hooks", values=values, variables=plane.variables)
+    def __init__(self, plane: ControlPlane, release: str) -> None:
+        self._plane, self._release = plane, release
+
+    def attempt(self, *command: str, **values: Any) -> str:
+        """Install or upgrade, and return the error."""
+        done = helm(*command, self._release, "--no-hooks", values=values, variables=self._plane.variables)
         return done.stderr if done.returncode else ""
 
-    assert upgrade(quotaBytes=1 << 30) == ""
-    assert "restore a snapshot" in upgrade(members=5)
-    assert "restore a snapshot" in upgrade(tls={"peer": {"secretName": "a"}})
-    assert upgrade(members=5, maintenance=True) == ""
-    assert upgrade(members=5) == ""
+    def hooks(self, **values: Any) -> dict[str, str]:
+        """Return the commands that would run before an upgrade, by the last word of their Job's name."""
+        flags = "--dry-run=server", "--output=json"
+        done = helm("upgrade", self._release, *flags, values=values, variables=self._plane.variables)
+        assert done.returncode == 0, done.stderr
+        jobs = [
+            yaml.safe_load(one["manifest"])
+            for one in json.loads(done.stdout)["hooks"]
+            if "pre-upgrade" in one["events"]
+        ]
+        commands = [" ".join(job["spec"]["template"]["spec"]["containers"][0]["command"]) for job in jobs]
+        return {job["metadata"]["name"].rpartition("-")[2]: one for job, one in zip(jobs, commands, strict=True)}
+
+    def set_status(self, replicas: int, updated: int) -> None:
+        """Report that all pods are ready, and how many have the current template."""
+        status = {"status": {"replicas": replicas, "readyReplicas": replicas, "updatedReplicas": updated}}
+        flags = (f"--namespace={NAMESPACE}", "--subresource=status", "--type=merge", f"--patch={json.dumps(status)}")
+        self._plane.kubectl("patch", f"statefulset/{self._release}-raftkv", *flags)
+
+    def uninstall(self) -> None:
+        """Run `helm uninstall`."""
+        command = [str(HELM), "uninstall", self._release, f"--namespace={NAMESPACE}"]
+        subprocess.run(command, env=self._plane.variables, capture_output=True, timeout=START_SECONDS, check=True)
+
+
+def test_changes_that_the_volumes_cannot_follow_are_refused_also_after_an_uninstall(plane: ControlPlane) -> None:
+    kept, tls = Kept(plane, "kept"), {"peer": {"secretName": "a"}}
+    prepared = {"peer": {"secretName": "a", "prepareOnly": True}}
+    assert kept.attempt("install") == ""
+    assert "only a running cluster" in kept.attempt("upgrade", members=5)
+    kept.set_status(3, updated=2)
+    assert "the last rollout has not finished" in kept.attempt("upgrade")
+    kept.set_status(3, updated=3)
+    assert "prepareOnly=true" in kept.attempt("upgrade", tls=tls)
+    assert "one at a time" in kept.attempt("upgrade", members=5, tls=prepared)
+    assert "Grow the volumes" in kept.attempt("upgrade", storage={"size": "20Gi"})
+    assert "clusterDomain=cluster.local" in kept.attempt("upgrade", clusterDomain="example.internal")
+    assert kept.attempt("upgrade", members=5) == ""
+
+    kept.uninstall()
+    assert "the kept volumes have members=5" in kept.attempt("install")
+    assert "peer TLS off" in kept.attempt("install", members=5, tls=tls)
+    assert kept.attempt("install", members=5) == ""
+
+
+def test_the_override_skips_the_health_check_but_never_a_removal(plane: ControlPlane) -> None:
+    kept = Kept(plane, "gated")
+    assert kept.attempt("install", members=5) == ""
+    assert set(kept.hooks(members=5)) == {"settings"}
+    kept.set_status(5, updated=5)
+    hooks = kept.hooks(members=3)
+    assert set(hooks) == {"settings", "health", "remove"}
+    assert re.findall(r"raftkv-(\d)\.", hooks["health"]) == ["2", "1", "0"]
+    assert "--allow-unready=0" in hooks["health"]
+    assert set(kept.hooks(members=5, skipHealthCheck=True)) == {"settings"}
+    assert set(kept.hooks(members=3, skipHealthCheck=True)) == {"settings", "remove"}
 
 
 def test_helm_records_the_cluster_after_the_job_and_keeps_the_record(plane: ControlPlane) -> None:
     def exists(name: str) -> bool:
         return bool(plane.kubectl("get", name, f"--namespace={NAMESPACE}", "--ignore-not-found"))
 
-    job, record = "job/hooked-raftkv-founding", "configmap/hooked-raftkv-founded"
+    job, record = "job/hooked-raftkv-wait", "configmap/hooked-raftkv-founded"
     with ThreadPoolExecutor(1) as pool:
         installing = pool.submit(helm, "install", "hooked", values={}, variables=plane.variables)
         until(lambda: installing.done() or exists(job), "the Job exists", START_SECONDS, pause=0.3)
@@ -204,18 +265,18 @@ def test_helm_records_the_cluster_after_the_job_and_keeps_the_record(plane: Cont
         assert installing.result().returncode == 0, installing.result().stderr
     assert exists(record)
 
-    # A second Job would never end, like one in a cluster without a quorum.
-    done = helm("upgrade", "hooked", values={}, variables=plane.variables)
-    assert done.returncode == 0, done.stderr
-    uninstall = [str(HELM), "uninstall", "hooked", f"--namespace={NAMESPACE}"]
-    subprocess.run(uninstall, env=plane.variables, capture_output=True, timeout=START_SECONDS, check=True)
+    Kept(plane, "hooked").uninstall()
     assert exists(record)
 
 
 @pytest.mark.soak
 def test_the_controller_creates_all_pods_at_once_and_replaces_deleted_ones(plane: ControlPlane) -> None:
     """No pod ever becomes ready here, as in a cluster that has lost its quorum."""
-    selected = ("pods", f"--namespace={NAMESPACE}", "--selector=app.kubernetes.io/instance=raftkv")
+    selected = (
+        "pods",
+        f"--namespace={NAMESPACE}",
+        "--selector=app.kubernetes.io/name=raftkv,app.kubernetes.io/instance=raftkv",
+    )
 
     def wait_for(*command: str) -> None:
         def commands() -> list[list[str]]:
@@ -227,7 +288,9 @@ def test_the_controller_creates_all_pods_at_once_and_replaces_deleted_ones(plane
         assert helm("install", "raftkv", "--no-hooks", values={}, variables=plane.variables).returncode == 0
         wait_for("raftkv")
         for maintenance, command in ((True, ("sleep", "infinity")), (False, ("raftkv",))):
-            done = helm("upgrade", "raftkv", values={"maintenance": maintenance}, variables=plane.variables)
+            done = helm(
+                "upgrade", "raftkv", "--no-hooks", values={"maintenance": maintenance}, variables=plane.variables
+            )
             assert done.returncode == 0, done.stderr
             plane.kubectl("delete", *selected)
             wait_for(*command)

@@ -102,20 +102,16 @@ def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Pat
 
 
 def restore(pods: Pods, survivor: Pod) -> None:
-    """Follow the section "Restore" of the guide."""
-    guide = GUIDE.read_text()
-    (save,) = re.findall(r"kubectl exec raftkv-2 -- (.*)", guide)
-    (script,) = re.findall(r"sh -ec '(.*?)'", guide, re.DOTALL)
+    """Restore the survivor's snapshot, as the guide does without a shared claim."""
+    (save,) = re.findall(r"kubectl exec raftkv-2 -- (.*)", GUIDE.read_text())
     survivor.execute(save)
-    snapshot = survivor.path("/tmp/backup.db").read_bytes()
-    pods.upgrade(members=len(pods.all), maintenance=True)
-    pods.run_hooks()
+    snapshot = survivor.path("/tmp/snapshot.db").read_bytes()
     for pod in pods.all:
-        pod.kill()
-    for pod in pods.all:
-        pod.path("/tmp/backup.db").write_bytes(snapshot)
-        pod.execute(script, TOKEN="restored", BUMP="1000000000")
-    pods.upgrade(members=len(pods.all), clusterToken="restored")
+        pod.lose_volume()
+        pod.path("/data").mkdir()
+        pod.path("/data/snapshot.db").write_bytes(snapshot)
+    pods.upgrade(members=len(pods.all), restore={"from": "/data/snapshot.db", "startRevision": 17_000_000_000_000})
+    pods.config_maps["raftkv-founded"] = {"initial-cluster-state": "existing"}
     pods.start()
 
 
@@ -182,11 +178,30 @@ def test_after_the_loss_of_all_volumes_no_cluster_is_founded(tmp_path: Path) -> 
         check_waiting(pods.all)
 
         # Without the ConfigMap, it is a new installation.
-        pods.config_maps.clear()
+        del pods.config_maps["raftkv-founded"]
         for pod in pods.all:
             pod.stop()
         pods.start()
         assert keys(pods.all[0]) == set()
+
+
+@pytest.mark.soak
+def test_the_hooks_of_a_rollback_log_in_and_refuse_an_unready_member(tmp_path: Path) -> None:
+    with installed(tmp_path) as pods:
+        pods.start()
+        pods.all[0].execute("raftctl user add root:secret; raftctl user grant-role root root; raftctl auth enable")
+        with pytest.raises(AssertionError, match="user name is empty"):
+            pods.run_hooks("post-rollback")
+        (tmp_path / "raftkv-root").mkdir()
+        (tmp_path / "raftkv-root/user").write_text("root:secret")
+        pods.config_maps["raftkv-members"]["podTemplate"] = "that of a later revision"
+        pods.all[2].stop()
+        pods.run_hooks("pre-rollback")
+        pods.all[2].start()
+        pods.all[2].wait_for("readiness")
+        pods.all[1].stop()
+        with pytest.raises(AssertionError, match=f"first repair http://{pods.all[1].address(2381)}"):
+            pods.run_hooks("pre-rollback")
 
 
 def test_empty_volumes_are_restored_from_an_encrypted_archive(tmp_path: Path) -> None:

@@ -22,19 +22,23 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ include "raftkv.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* The scheme of a port, given tls.client or tls.peer. */}}
+{{/* The scheme of the client port, given tls.client. */}}
 {{- define "raftkv.scheme" -}}
 {{ if .secretName }}https{{ else }}http{{ end }}
+{{- end }}
+
+{{- define "raftkv.peerScheme" -}}
+{{ if eq (include "raftkv.peerTLS" .) "on" }}https{{ else }}http{{ end }}
 {{- end }}
 
 {{- define "raftkv.initialCluster" -}}
 {{- range $ordinal := until (int .Values.members) -}}
 {{- $pod := printf "%s-%d" (include "raftkv.name" $) $ordinal -}}
-{{ if $ordinal }},{{ end }}{{ $pod }}={{ include "raftkv.scheme" $.Values.tls.peer }}://{{ $pod }}.{{ include "raftkv.domain" $ }}:2380
+{{ if $ordinal }},{{ end }}{{ $pod }}={{ include "raftkv.peerScheme" $ }}://{{ $pod }}.{{ include "raftkv.domain" $ }}:2380
 {{- end -}}
 {{- end }}
 
-{{/* What the pods of the members and of the hook have in common. */}}
+{{/* What the pods of the members and of the Jobs have in common. */}}
 {{- define "raftkv.pod" -}}
 automountServiceAccountToken: false
 # A Service named raftkv or etcd would set variables that look like settings.
@@ -81,24 +85,24 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- if and (hasPrefix "file:" .Values.backup.url) (not .Values.backup.claimName) -}}
   {{- fail "backup.url is a directory, but backup.claimName is empty: name a ReadWriteMany claim for the archive" -}}
 {{- end -}}
-{{- if and (regexMatch "^(file:|/)" .Values.restore.from) (not .Values.backup.claimName) -}}
+{{- if and (regexMatch "^(file:|/backup/)" .Values.restore.from) (not .Values.backup.claimName) -}}
   {{- fail "restore.from is in /backup, but backup.claimName is empty: name the claim that holds the backup" -}}
+{{- end -}}
+{{- if and (hasPrefix "/" .Values.restore.from) (not .Values.restore.startRevision) -}}
+  {{- fail "restore.from is a file, which cannot tell which revisions clients have seen since: add --set restore.startRevision=$(date +%s)0000" -}}
+{{- end -}}
+{{- if and .Values.tls.peer.prepareOnly (not .Values.tls.peer.secretName) -}}
+  {{- fail "tls.peer.prepareOnly is true, but tls.peer.secretName is empty: name the Secret" -}}
 {{- end -}}
 {{- if and (eq .Values.compaction.mode "revision") (regexMatch "[hms]" (toString .Values.compaction.retention)) -}}
   {{- fail "compaction.retention is a duration, but compaction.mode is revision: give a number of revisions" -}}
 {{- end -}}
 {{- range .Values.extraArgs -}}
   {{- if hasPrefix "--force-new-cluster" . -}}
-    {{- fail "extraArgs has --force-new-cluster, which would split the members into separate clusters: restore a snapshot instead" -}}
+    {{- fail "extraArgs has --force-new-cluster, which would split the members into separate clusters: use restore.from instead" -}}
   {{- end -}}
-  {{- if regexMatch "^--(name|data-dir|auto-rejoin|initial-cluster.*|.*-urls|auto-compaction-.*)(=|$)" . -}}
+  {{- if regexMatch "^--(name|data-dir|auto-rejoin|wait-to-join|initial-cluster.*|.*-urls|auto-compaction-.*)(=|$)" . -}}
     {{- fail (printf "extraArgs has %s, but the chart sets this flag: remove it" .) -}}
   {{- end -}}
-{{- end -}}
-{{- /* The members keep the list of their first start. With other pods or URLs, they would lose their quorum. */ -}}
-{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftkv.name" .) -}}
-{{- $members := dig "metadata" "annotations" "raftkv/initial-cluster" "" $installed -}}
-{{- if and $members (ne $members (include "raftkv.initialCluster" .)) (not .Values.maintenance) -}}
-  {{- fail (printf "the members are %s: to change members, clusterDomain or the use of tls.peer, restore a snapshot with maintenance=true" $members) -}}
 {{- end -}}
 {{- end }}

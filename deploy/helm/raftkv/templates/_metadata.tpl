@@ -28,7 +28,7 @@ app.kubernetes.io/component: job
 {{- end -}}
 {{- range .Values.extraEnv -}}
   {{- if regexMatch "^(RAFTKV|ETCD)_FORCE_NEW_CLUSTER$" .name -}}
-    {{- fail (printf "extraEnv has %s, which would split the members into separate clusters: restore a snapshot instead" .name) -}}
+    {{- fail (printf "extraEnv has %s, which would split the members into separate clusters: use restore.from instead" .name) -}}
   {{- end -}}
   {{- if regexMatch "^(POD_NAME|(RAFTKV|ETCD)_(NAME|DATA_DIR|CONFIG_FILE|AUTO_REJOIN|INITIAL_CLUSTER.*|.*_URLS|AUTO_COMPACTION_.*))$" .name -}}
     {{- fail (printf "extraEnv has %s, which would conflict with the settings of the chart: remove it" .name) -}}

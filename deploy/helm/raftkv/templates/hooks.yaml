@@ -1,60 +1,64 @@
 {{- /*
-If all volumes are lost, only evidence outside them can show that the cluster is not new. Helm runs these hooks in order:
-the Job waits for a quorum, and then the ConfigMap records it. Like the volumes, the ConfigMap outlasts the release.
+Helm runs the hooks of an event by weight, and stops at the first failure. A rollback runs the hooks that were stored with
+its target revision, so those must hold whatever is installed by then. See docs/decisions/0040.
 */ -}}
 {{- $name := include "raftkv.name" . -}}
-{{- $tls := .Values.tls.client -}}
-{{- if not (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-founded" $name)) }}
-{{- /* In maintenance there is no quorum to wait for, and the data will come from a snapshot. */}}
-{{- if not .Values.maintenance }}
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: {{ $name }}-founding
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "raftkv.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: post-install,post-upgrade
-    helm.sh/hook-weight: "0"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  template:
-    metadata:
-      labels:
-        {{- include "raftkv.jobLabels" . | nindent 8 }}
-    spec:
-      restartPolicy: Never
-      {{- include "raftkv.pod" . | nindent 6 }}
-      containers:
-        - name: wait
-          {{- include "raftkv.container" . | nindent 10 }}
-          # A namespace with a ResourceQuota admits no pod without these.
-          resources:
-            requests: {cpu: 50m, memory: 128Mi}
-            limits: {cpu: 500m, memory: 256Mi}
-          command: [raftctl]
-          args:
-            - endpoint
-            - health
-            - --endpoints={{ include "raftkv.scheme" $tls }}://{{ $name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:2379
-            - --command-timeout=10m
-            {{- if $tls.secretName }}
-            - --cacert=/tls/client/ca.crt
-            {{- if $tls.requireCertificates }}
-            - --cert=/tls/client/tls.crt
-            - --key=/tls/client/tls.key
-            {{- end }}
-          volumeMounts:
-            - {name: client-tls, mountPath: /tls/client, readOnly: true}
-      volumes:
-        - name: client-tls
-          secret:
-            secretName: {{ quote $tls.secretName }}
-            defaultMode: 288
-      {{- end }}
+{{- $installed := include "raftkv.installed" . | fromYaml -}}
+{{- $old := $installed.record -}}
+{{- $new := include "raftkv.record" . | fromYaml -}}
+{{- $members := int .Values.members -}}
+{{- $running := and $installed.running (not .Values.maintenance) -}}
+{{- $reconcile := list "raftctl" "member" "reconcile" $new.initialCluster -}}
+{{- $jobs := list -}}
+
+{{- /* The new image must accept the new flags. */ -}}
+{{- if not .Values.maintenance -}}
+  {{- $command := concat (list "raftkv" "check") (include "raftkv.memberArgs" . | fromYamlArray) -}}
+  {{- $jobs = append $jobs (dict "name" "settings" "hook" (ternary "pre-rollback" "pre-upgrade,pre-rollback" (empty $old)) "weight" 0 "command" $command "member" true) -}}
+{{- end -}}
+
+{{- /* A rollback cannot use `lookup`, so a pod compares the layouts. */ -}}
+{{- $compare := `[ "$INSTALLED_LAYOUT" = "$0" ] || { echo "a rollback cannot go from [$INSTALLED_LAYOUT] to [$0]: use helm upgrade"; exit 1; }` -}}
+{{- $jobs = append $jobs (dict "name" "layout" "hook" "pre-rollback" "weight" 0 "command" (list "sh" "-c" $compare $new.layout)) -}}
+
+{{- /* A rollout begins with the highest ordinal, and does not look at the pods below the one that it stops. */ -}}
+{{- $health := list "raftctl" "check" "rollout" "--command-timeout=15s" -}}
+{{- range $ordinal := untilStep (int (sub $members 1)) -1 -1 -}}
+  {{- $health = append $health (printf "http://%s-%d.%s:2381" $name $ordinal (include "raftkv.domain" $)) -}}
+{{- end -}}
+{{- if and $running (not .Values.skipHealthCheck) -}}
+  {{- /* The pods after the first three may not be members yet. */ -}}
+  {{- $joining := ternary 0 (sub $members 3) (and $installed.joined (eq $old.members $new.members)) -}}
+  {{- $command := append $health (printf "--allow-unready=%d" $joining) -}}
+  {{- $jobs = append $jobs (dict "name" "health" "hook" "pre-upgrade" "weight" 1 "command" $command) -}}
+{{- end -}}
+{{- /*
+A rollback also repairs the pod at which an upgrade is stuck, so it watches for longer than minReadySeconds instead of
+requiring a finished rollout. One that restarts no pod must pass: Helm makes it automatically after a refused upgrade.
+*/ -}}
+{{- $ifRestarting := list "sh" "-c" `[ "$INSTALLED_POD_TEMPLATE" = "$0" ] || exec "$@"` (include "raftkv.podTemplateHash" .) -}}
+{{- $command := concat $ifRestarting $health (list (printf "--allow-unready=%d" (sub $members 2)) "--watch=20s") -}}
+{{- $jobs = append $jobs (dict "name" "health" "hook" "pre-rollback" "weight" 1 "command" $command) -}}
+
+{{- /* Members are removed before their pods stop. With other settings for client TLS, the Job could not connect yet. */ -}}
+{{- $removes := and $running (eq $old.clientTLS $new.clientTLS) (or (not .Values.skipHealthCheck) (lt $members (int $old.members))) -}}
+{{- $command := concat $reconcile (list "--remove-only" "--timeout=2m") -}}
+{{- $jobs = append $jobs (dict "name" "remove" "hook" (ternary "pre-upgrade,pre-rollback" "pre-rollback" $removes) "weight" 2 "command" $command) -}}
+
+{{- /* This waits for the first quorum. After a rollback, it stands in for a Job of members.yaml that has already run. */ -}}
+{{- if not .Values.maintenance -}}
+  {{- $events := ternary "post-rollback" "post-install,post-upgrade,post-rollback" $installed.founded -}}
+  {{- $jobs = append $jobs (dict "name" "wait" "hook" $events "weight" 0 "command" (append $reconcile "--timeout=10m")) -}}
+{{- end -}}
+
+{{- range $jobs }}
 ---
+{{ include "raftkv.job" (merge (dict "root" $ "name" (printf "%s-%s" $name .name)) .) }}
 {{- end }}
+
+{{- /* If all volumes are lost, only evidence outside them can show that the cluster is not new. It outlasts the release. */ -}}
+{{- if not $installed.founded }}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
