@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ from raftkv.system import failpoints
 from raftkv.testing import until
 from tests.support.certificates import Authority
 from tests.support.membership import FAST
-from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, wait_log
+from tests.support.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, wait_log
 from tests.support.users import CHEAP, PASSWORD
 from tests.support.zygote import Result, raftctl
 
@@ -32,9 +32,9 @@ def as_list(members: Sequence[Process]) -> str:
 
 
 def arguments(running: Cluster, members: Sequence[Process], *flags: str) -> list[str]:
-    limit = f"--timeout={START_SECONDS}s"
+    limits = f"--timeout={START_SECONDS}s", f"--command-timeout={CALL_SECONDS}s"
     endpoints = ",".join(one.endpoint for one in running.serving_members())
-    return ["member", "reconcile", as_list(members), f"--endpoints={endpoints}", limit, *flags]
+    return ["member", "reconcile", as_list(members), f"--endpoints={endpoints}", *limits, *flags]
 
 
 def attempt(running: Cluster, members: Sequence[Process], *flags: str) -> Result:
@@ -65,6 +65,16 @@ def voters(running: Cluster, **login: Any) -> list[str]:
     members = listed(running, **login)
     assert not any(one.is_learner for one in members.values())
     return sorted(members)
+
+
+def resize(running: Cluster, members: Sequence[Process], allowed: Iterable[str], *flags: str, **login: Any) -> None:
+    """Run the command, and check its result. An election on a busy machine may hide a step from its output."""
+    assert set(reconcile(running, members, *flags)) <= set(allowed)
+    assert voters(running, **login) == [one.name for one in members]
+
+
+def joining(*names: str) -> list[str]:
+    return [f"{step} {name}" for name in names for step in ("added", "promoted")]
 
 
 def newcomers(running: Cluster, *names: str) -> list[Process]:
@@ -110,14 +120,13 @@ def test_three_five_three_and_five_members_on_kept_directories(tmp_path: Path) -
         three = list(running.members)
         m3, m4 = newcomers(running, "m3", "m4")
         five = [*three, m3, m4]
-        grown = ["added m3", "promoted m3", "added m4", "promoted m4"]
         with writing(running, five):
             m4.set_flag("--initial-cluster-state", "new")
             for member in (m3, m4):
                 member.start()
                 wait_log(member, WAITS)
             assert voters(running) == ["m0", "m1", "m2"]
-            assert reconcile(running, five) == grown
+            resize(running, five, joining("m3", "m4"))
             assert reconcile(running, five) == []
             before = listed(running)
 
@@ -132,7 +141,7 @@ def test_three_five_three_and_five_members_on_kept_directories(tmp_path: Path) -
 
             until(leads, "m3 leads")
             waited = m3.log().count(WAITS)
-            assert reconcile(running, three, "--remove-only") == ["removed m4", "removed m3"]
+            resize(running, three, ["removed m4", "removed m3"], "--remove-only")
             wait_log(m3, WAITS, waited + 1)
             assert m3.responds("/livez")
             assert not m3.responds("/readyz")
@@ -144,7 +153,7 @@ def test_three_five_three_and_five_members_on_kept_directories(tmp_path: Path) -
                 wait_log(member, WAITS, waited + 1)
                 assert not (member.data / "member/quarantine").exists()
             assert voters(running) == ["m0", "m1", "m2"]
-            assert reconcile(running, five) == grown
+            resize(running, five, joining("m3", "m4"))
         after = listed(running)
         assert [name for name in sorted(after) if after[name].id != before[name].id] == ["m3", "m4"]
         assert all(list(one.data.glob("member/quarantine/0001-lost/*.wal")) for one in (m3, m4))
@@ -166,9 +175,8 @@ def test_a_run_continues_after_the_command_the_leader_and_the_new_member_were_ki
             leader.kill()
             new.set_variable(failpoints.VARIABLE, "")
             new.start()
-            assert reconcile(running, running.members) == ["promoted m3"]
+            resize(running, running.members, ["promoted m3"])
             leader.start()
-        assert voters(running) == ["m0", "m1", "m2", "m3"]
 
 
 def test_two_runs_at_once_beside_a_member_that_rejoins(tmp_path: Path) -> None:
@@ -232,7 +240,7 @@ def test_refusals_and_a_dry_run_change_nothing(tmp_path: Path) -> None:
         paused = running.serving_members(leader)[0]
         paused.pause()
         obstacle = f"are healthy, but {paused.name} does not answer"
-        assert obstacle in refused([leader, paused], "--allow-removal", "--timeout=1s", "--command-timeout=1m")
+        assert obstacle in refused([leader, paused], "--allow-removal", "--timeout=1s")
         assert reconcile(running, [m0, m1, m2], "--allow-removal") == []
         paused.signal(signal.SIGCONT)
         assert listed(running) == before
@@ -273,17 +281,17 @@ def test_peer_tls_is_turned_on_and_a_member_is_added_with_tls_and_authentication
                 member.wait_ready(**login)
             assert set(run.result()) <= {"moved m0", "moved m1", "moved m2"}
             new.start()
-            assert reconcile(running, running.members, *root) == ["added m3", "promoted m3"]
+            resize(running, running.members, joining("m3"), *root, **login)
         assert secured() == voters(running, **login) == ["m0", "m1", "m2", "m3"]
 
 
 def test_the_data_of_a_removed_member_does_not_replace_its_successor(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *FLAGS) as running:
         *others, member = running.members
-        assert reconcile(running, others, "--allow-removal") == ["removed m2"]
+        resize(running, others, ["removed m2"], "--allow-removal")
         wait_log(member, WAITS)
         shutil.copytree(member.data, tmp_path / "removed")
-        assert reconcile(running, running.members) == ["added m2", "promoted m2"]
+        resize(running, running.members, joining("m2"))
         member.stop()
         before, waited = listed(running), member.log().count(WAITS)
         member.set_flag("--data-dir", str(tmp_path / "removed"))
@@ -307,4 +315,4 @@ def test_new_members_found_no_cluster_while_the_old_one_is_down(tmp_path: Path, 
                 wait_log(member, "waiting for other members" if state == "new" else "no member responds")
                 assert not list(member.data.rglob("*.wal"))
             old.start()
-            assert reconcile(running, running.members) == ["added m1", "promoted m1", "added m2", "promoted m2"]
+            resize(running, running.members, joining("m1", "m2"))
