@@ -22,7 +22,7 @@ from tests.support.lost_cluster import archived, shorten_silences
 from tests.support.paths import ROOT
 
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-VARYING = re.compile(r"[\d.]+(?:[mµ]?s| kB)\b| +[0-9a-f]{12,16}\b|\d{10,}")
+VARYING = re.compile(r"[\d.]+(?:[mµ]?s| kB)\b| +\(?[0-9a-f]{12,16}\b|\d{10,}")
 """Durations, sizes, IDs and the revisions of a restore."""
 ENDED = "the command has ended"
 
