@@ -170,15 +170,19 @@ def grow_to_five(servers: Sequence[Server]) -> None:
     assert set(members(servers[4])) == {server.name for server in servers}
 
 
-def removed_members_stay_down(servers: Sequence[Server]) -> None:
+def a_member_that_was_removed_while_down_stays_down(servers: Sequence[Server]) -> None:
     """A unit that is going to be restarted would be `activating`."""
-    stopped, running, *kept = servers
+    stopped, *kept = servers
     raftctl = f"{RAFTCTL} --endpoints {kept[0].client_url}"
     stopped.shell("systemctl stop raftkv")
     kept[0].shell(f"{raftctl} member remove {members(kept[0])[stopped.name]}")
     assert stopped.machine.attempt("systemctl", "start", "raftkv").returncode != 0
     stopped.wait_for(ActiveState="failed", NRestarts="0", StatusText="removed from the cluster")
 
+
+def reconcile_removes_a_running_member(servers: Sequence[Server]) -> None:
+    running, *kept = servers
+    raftctl = f"{RAFTCTL} --endpoints {kept[0].client_url}"
     listed = ",".join(f"{server.name}={server.peer_url}" for server in kept)
     kept[0].shell(f"{raftctl} member reconcile --allow-removal {listed}")
     running.wait_for(ActiveState="inactive", Result="success", StatusText="removed from the cluster")
@@ -206,8 +210,10 @@ def test_a_cluster_under_systemd(tmp_path: Path) -> None:
                 (memory_max_is_noticed, three),
                 (one_machine_of_three_boots, three),
                 (grow_to_five, five),
-                (removed_members_stay_down, five),
+                (a_member_that_was_removed_while_down_stays_down, five),
+                (reconcile_removes_a_running_member, five[1:]),
             ):
                 step(servers)
-                print(f"{step.__name__}: {writer.check()}", flush=True)
+                report = writer.check()
+                print(f"{step.__name__}: {report}", *set(report.errors), sep="\n    ", flush=True)
     assert host_state() == before
