@@ -170,6 +170,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftkvQuotaNearlyReached", instance="b"}', value: 1}
 
+  - name: an index alerts near its limit, if it has one
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_index_bytes{job="raftkv", instance="a"}', values: 79x20}
+      - {series: 'raftkv_index_limit_bytes{job="raftkv", instance="a"}', values: 100x20}
+      - {series: 'raftkv_index_bytes{job="raftkv", instance="b"}', values: 81x20}
+      - {series: 'raftkv_index_limit_bytes{job="raftkv", instance="b"}', values: 100x20}
+      - {series: 'raftkv_index_bytes{job="raftkv", instance="c"}', values: 81x20}
+      - {series: 'raftkv_index_limit_bytes{job="raftkv", instance="c"}', values: 0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="RaftkvIndexNearlyFull", instance="b"}', value: 1}
+
   - name: a lack of room alerts if it lasts
     interval: 1m
     input_series:

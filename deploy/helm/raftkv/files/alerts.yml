@@ -95,6 +95,15 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
           runbook: docs/guides/runbook.md#quota-and-disk-space
 
+      - alert: RaftkvIndexNearlyFull
+        expr: |
+          raftkv_index_bytes{job=~".*raftkv.*"} / (raftkv_index_limit_bytes{job=~".*raftkv.*"} > 0) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The index of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory."
+          runbook: docs/guides/runbook.md#quota-and-disk-space
+
       - alert: RaftkvNoSpace
         expr: |
           max by (job, server_id) (
