@@ -88,10 +88,8 @@ class KeyReader:
             return Deferred(ready, partial(self._list, request, caller, requested))
         return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready)
 
-    def may_be_too_large(self, request: rpc_pb2.DeleteRangeRequest) -> bool:
-        """Return whether a deletion needs `check_deletion`."""
-        if not request.prev_kv or not request.range_end:
-            return False
+    def may_be_too_large(self) -> bool:
+        """Return whether the store is large enough for `check_deletion` to fail."""
         store = self._store
         return store.history.live_bytes + store.position * VERSION_BYTES > self._scheduler.max_response_bytes
 

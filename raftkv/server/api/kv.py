@@ -57,14 +57,23 @@ class KVService:
     def delete_range(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
         """Delete the keys in a range."""
         proposal = self._consensus.prepare("delete_range", request, context.caller)
-        validate.check_delete_range(proposal.request)
-        if self._reader.may_be_too_large(proposal.request):
-            return self._delete_if_it_fits(proposal, len(request), context)
+        wanted: rpc_pb2.DeleteRangeRequest = proposal.request
+        validate.check_delete_range(wanted)
+        if wanted.prev_kv and wanted.range_end and self._reader.may_be_too_large():
+            return self._submit_if_it_fits(proposal, len(request), 0, [wanted], context)
         return self._submit(proposal, len(request))
 
-    async def _delete_if_it_fits(self, proposal: Proposal, request_bytes: int, context: Context) -> list[bytes]:
-        await self._reader.check_deletion(proposal.request, context.caller)
-        return await self._submit(proposal, request_bytes)
+    async def _submit_if_it_fits(
+        self,
+        proposal: Proposal,
+        request_bytes: int,
+        cost_bytes: int,
+        deletions: list[rpc_pb2.DeleteRangeRequest],
+        context: Context,
+    ) -> list[bytes]:
+        for deletion in deletions:
+            await self._reader.check_deletion(deletion, context.caller)
+        return await self._submit(proposal, request_bytes, cost_bytes)
 
     def txn(self, request: bytes, context: Context) -> Awaitable[Response]:
         """Run a transaction. A read-only one does not go through the log."""
@@ -89,6 +98,8 @@ class KVService:
     ) -> Awaitable[Response]:
         if summary.read_only:
             return self._reader.read(proposal.request, context.caller, summary.serializable)
+        if summary.deletions and self._reader.may_be_too_large():
+            return self._submit_if_it_fits(proposal, request_bytes, summary.put_cost, summary.deletions, context)
         return self._submit(proposal, request_bytes, summary.put_cost)
 
     async def compact(self, request: bytes, context: Context) -> list[bytes]:

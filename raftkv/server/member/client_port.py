@@ -39,6 +39,7 @@ from raftkv.transport.grpc.app import is_grpc
 from raftkv.transport.grpc.responses import send_status
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
+from raftkv.transport.http.congestion import Congestion
 from raftkv.transport.http.limits import connections_allowed
 from raftkv.transport.peer import PeerTransport
 
@@ -77,6 +78,7 @@ class ClientPort:
         """
         self._config = config
         self._budget = memory_budget(config)
+        self._gauge = MemoryGauge(self._budget.ceiling_bytes)
         self._listeners = listeners
         self._scope = scope
         self._current = current
@@ -128,12 +130,14 @@ class ClientPort:
 
     def _new_load(self) -> ServerLoad:
         budget = self._budget
+        limited = budget.limit_bytes < UNLIMITED
         return ServerLoad(
             budget.inflight_bytes,
             self._config.max_connections or min(connections_allowed(), budget.connections),
             budget.streams,
             max_response_bytes=budget.response_bytes,
-            call_bytes=CALL_BYTES if budget.limit_bytes < UNLIMITED else 0,
+            call_bytes=CALL_BYTES if limited else 0,
+            congestion=Congestion((lambda: not self._gauge.fits(0)) if limited else None),
             paced_paths=frozenset({AUTHENTICATE}),
             urgent_paths=frozenset(URGENT),
         )
@@ -171,7 +175,7 @@ class ClientPort:
             flush_seconds: the durations of the store's flushes, for metrics.
         """
         config, current, checks, load = self._config, self._current, self._checks, self._new_load()
-        replica.api.scheduler.limit_memory(ReadMemory(load, MemoryGauge(self._budget.ceiling_bytes).fits))
+        replica.api.scheduler.limit_memory(ReadMemory(load, self._gauge.fits))
         methods = client_methods(
             config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
         )

@@ -93,7 +93,7 @@ def check_delete_range(request: rpc_pb2.DeleteRangeRequest) -> None:
 class TxnSummary:
     """Properties of a transaction, over all its branches, that `check_txn` collects."""
 
-    __slots__ = ("put_cost", "read_only", "serializable")
+    __slots__ = ("deletions", "put_cost", "read_only", "serializable")
 
     def __init__(self) -> None:
         self.put_cost = 0
@@ -101,6 +101,8 @@ class TxnSummary:
         self.read_only = True
         self.serializable = True
         """Whether all operations are serializable ranges."""
+        self.deletions: list[rpc_pb2.DeleteRangeRequest] = []
+        """The deletions of intervals that return their previous values, in all branches."""
 
 
 def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> Task[TxnSummary]:
@@ -225,6 +227,8 @@ def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int, summary: TxnSum
                 delete = op.request_delete_range
                 check_delete_range(delete)
                 writes.add_delete(delete.key, delete.range_end)
+                if delete.prev_kv and delete.range_end:
+                    summary.deletions.append(delete)
             elif kind == "request_txn":
                 then, otherwise = yield from _check_operations(op.request_txn, left, summary)
                 writes.add_txn(then, otherwise)

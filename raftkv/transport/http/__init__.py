@@ -10,6 +10,7 @@ In reading order:
     http2                     frame processing and flow control, shared by servers and clients
     connection, stream        the server side of an HTTP/2 connection, and one request on it
     limits, unread_responses  protection from clients that send too much or read too little
+    congestion                closes connections that read nothing, when memory is short
     pacer                     protection from thousands of clients that act at once
     drain, connection_drain   moving clients to other servers
     http1, websocket          the other two protocols

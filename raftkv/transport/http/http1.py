@@ -11,6 +11,7 @@ import h11
 import wsproto.utilities
 
 from raftkv.transport.http.asgi import BODY_COMPLETE, TRY_SEND, ASGIApp, Scope
+from raftkv.transport.http.congestion import Congestion
 from raftkv.transport.http.connection import STREAM_WINDOW_BYTES
 from raftkv.transport.http.limits import LingeringClose
 from raftkv.transport.http.requests import MAX_HEADER_BYTES, connection_scope, request_scope
@@ -40,6 +41,7 @@ class Http1(asyncio.Protocol):
         on_upgrade: Callable[[WebSocket], None],
         on_close: Callable[[Any], None],
         user: str = "",
+        congestion: Congestion | None = None,
     ) -> None:
         """Take over an accepted connection.
 
@@ -50,7 +52,9 @@ class Http1(asyncio.Protocol):
             on_close: called with this connection when it is closed or replaced, and with its WebSocket when that
                 closes.
             user: the name in the client's certificate.
+            congestion: records when the write buffer is full.
         """
+        self._congestion = congestion or Congestion()
         self._connection = connection_scope(transport, user)
         self._on_upgrade = on_upgrade
         self._loop = asyncio.get_running_loop()
@@ -98,6 +102,7 @@ class Http1(asyncio.Protocol):
         self._cancel()
 
     def pause_writing(self) -> None:
+        self._congestion.paused(self._transport)
         self._writable.clear()
 
     def resume_writing(self) -> None:
@@ -160,7 +165,7 @@ class Http1(asyncio.Protocol):
 
     def _upgrade(self, scope: Scope) -> None:
         try:
-            socket = WebSocket(self._app, self._transport, scope, self._on_close)
+            socket = WebSocket(self._app, self._transport, scope, self._on_close, self._congestion)
         except (wsproto.utilities.RemoteProtocolError, h11.LocalProtocolError) as error:
             raise h11.RemoteProtocolError(str(error)) from error
         except UnicodeError as error:

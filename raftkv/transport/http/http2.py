@@ -95,6 +95,8 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
 
     def pause_writing(self) -> None:
         self._writing_paused = True
+        if self._transport is not None:
+            self.load.congestion.paused(self._transport)
 
     def resume_writing(self) -> None:
         self._writing_paused = False

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from raftkv.protocol.shared import SharedBody
 from raftkv.system import resources, sockets
+from raftkv.transport.http.congestion import Congestion
 from raftkv.transport.http.pacer import Pacer
 
 UNLIMITED = 1 << 62
@@ -140,6 +141,7 @@ class ServerLoad:
     streams: int = 0
     refused_calls: int = 0
     refused_connections: int = 0
+    congestion: Congestion = field(default_factory=Congestion)
     scheduler: FairScheduler = field(default_factory=FairScheduler)
     connection_pacer: Pacer = field(default_factory=Pacer)
     """Paces accepts and TLS handshakes."""

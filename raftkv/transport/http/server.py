@@ -265,7 +265,7 @@ class HttpServer:
             )
         if PREFACE.startswith(data):
             return None
-        return Http1(self._app, transport, self.add, self.remove, user)
+        return Http1(self._app, transport, self.add, self.remove, user, self.load.congestion)
 
     def add(self, connection: ServerConnection) -> None:
         """Track and count a connection. Shut it down if the server is stopping."""

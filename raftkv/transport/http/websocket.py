@@ -10,6 +10,7 @@ from wsproto import ConnectionType, WSConnection, events
 from wsproto.utilities import RemoteProtocolError
 
 from raftkv.transport.http.asgi import ASGIApp, Scope
+from raftkv.transport.http.congestion import Congestion
 
 logger = logging.getLogger(__name__)
 
@@ -25,7 +26,12 @@ class WebSocket(asyncio.Protocol):
     """The server side of a WebSocket, which replaces an HTTP/1.1 connection."""
 
     def __init__(
-        self, app: ASGIApp, transport: asyncio.Transport, scope: Scope, on_close: Callable[["WebSocket"], None]
+        self,
+        app: ASGIApp,
+        transport: asyncio.Transport,
+        scope: Scope,
+        on_close: Callable[["WebSocket"], None],
+        congestion: Congestion,
     ) -> None:
         """Take over a connection after its upgrade request, and start the application.
 
@@ -34,7 +40,9 @@ class WebSocket(asyncio.Protocol):
             transport: the socket of the HTTP/1.1 connection.
             scope: the ASGI scope of the upgrade request.
             on_close: called after the connection is closed.
+            congestion: records when the write buffer is full.
         """
+        self._congestion = congestion
         self._on_close = on_close
         self._ws = WSConnection(ConnectionType.SERVER)
         self._ws.initiate_upgrade_connection(scope["headers"], scope["raw_path"])
@@ -69,6 +77,7 @@ class WebSocket(asyncio.Protocol):
         self._on_close(self)
 
     def pause_writing(self) -> None:
+        self._congestion.paused(self._transport)
         self._writable.clear()
         self._update_reading()
 

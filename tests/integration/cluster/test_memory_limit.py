@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import json
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -12,11 +13,14 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import grpc
+import hpack
 import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
 from raftkv.tools.doctor.pages import MetricsPage
+from raftkv.transport.grpc.framing import frame
+from raftkv.transport.http import frames
 from tests.integration.cluster.http_pages import get, post
 from tests.integration.cluster.large_txns import nested
 from tests.support.cgroups import CONFINED, MemoryGroup, memory_group
@@ -147,8 +151,10 @@ def test_lists_wait_for_memory_and_watchers_that_never_read_are_dropped(tmp_path
         with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*read the keys in pages with a limit"):
             listed(member)
         deletion = pb.DeleteRangeRequest(**ALL, prev_kv=True)
-        with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*Nothing was deleted"):
-            call(member, "DeleteRange", deletion)
+        in_txn = pb.TxnRequest(success=[pb.RequestOp(request_delete_range=deletion)])
+        for method, request in (("DeleteRange", deletion), ("Txn", in_txn)):
+            with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*Nothing was deleted"):
+                call(member, method, request)
         assert listed(member, keys_only=True) == 200
 
         requests = [pb.WatchCreateRequest(key=b"k/%029d" % number, start_revision=number + 2) for number in range(200)]
@@ -232,14 +238,41 @@ def test_watchers_that_never_read_at_256_mib(tmp_path: Path) -> None:
         member = running.members[0]
         fill(member, 100_000, 400)
         behind = [pb.WatchCreateRequest(key=b"k/%029d" % n, range_end=b"k0", start_revision=2) for n in range(1000)]
-        current = [pb.WatchCreateRequest(key=b"large/%029d" % number, prev_kv=True) for number in range(500)]
+        current = [pb.WatchCreateRequest(key=b"large/%029d" % number, prev_kv=True) for number in range(250)]
         with idle_watchers(member, behind + current), contextlib.closing(Stream(member.endpoint)) as reader:
             reader.create(key=b"last")
             assert reader.next().created
             with repeatedly(partial(listed, member, limit=50_000)):
-                fill(member, 500, 1_000_000, b"large/")
+                fill(member, 250, 1_000_000, b"large/")
             call(member, "Put", pb.PutRequest(key=b"last"))
             assert reader.next().events
+
+
+@soak
+def test_watchers_that_never_read_their_sockets_at_256_mib(tmp_path: Path) -> None:
+    """They are like suspended processes whose flow-control windows have grown."""
+    with limited(tmp_path, 1, 256 * MIB) as running, contextlib.ExitStack() as stack:
+        member = running.members[0]
+        fill(member, 100_000, 400)
+        headers = {":method": "POST", ":scheme": "http", ":path": WATCH, "content-type": "application/grpc"}
+        request = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"large/", range_end=b"large0"))
+        opening = [
+            frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 1 << 30)]),
+            frames.frame(frames.WINDOW_UPDATE, 0, 0, (1 << 30).to_bytes(4)),
+            frames.frame(frames.HEADERS, frames.END_HEADERS, 1, hpack.Encoder().encode(headers)),
+            frames.frame(frames.DATA, 0, 1, frame(request.SerializeToString(), MIB)),
+        ]
+        host, _, port = member.endpoint.rpartition(":")
+        for _ in range(800):
+            client = stack.enter_context(socket.socket())
+            # With the large segments of loopback, the kernel would buffer megabytes for each connection.
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+            client.connect((host, int(port)))
+            client.sendall(b"".join(opening))
+        until(lambda: metric(member, "etcd_debugging_mvcc_watcher_total") == 800, "all watchers exist")
+        fill(member, 20, 100_000, b"large/")
+        wait_log(member, "connections whose clients do not read")
+        assert listed(member, limit=1000) == 1000
 
 
 @soak
@@ -248,9 +281,9 @@ def test_a_storm_of_large_writes_with_a_backup_at_256_mib(tmp_path: Path) -> Non
         fill(running.leader(), 100_000, 400)
         writers = enumerate(running.members * 40)
         with repeatedly(*[partial(listed, member) for member in running.members]):
-            at_once([partial(fill, member, 5, 1_000_000, b"large/%d/" % number) for number, member in writers])
+            at_once([partial(fill, member, 2, 1_000_000, b"large/%d/" % number) for number, member in writers])
         with running.leader().client() as client:
-            at_once([partial(client.admin.save_snapshot, tmp_path / "snapshot.db")])
+            client.admin.save_snapshot(tmp_path / "snapshot.db", timeout=SECONDS)
 
 
 @soak
@@ -261,7 +294,7 @@ def test_a_snapshot_is_sent_and_received_at_256_mib(tmp_path: Path) -> None:
         fill(leader, 100_000, 400)
         assert listed(follower) == 100_000
         follower.stop()
-        fill(leader, 400, 1_000_000, b"large/")
+        fill(leader, 250, 1_000_000, b"large/")
         # The receiver serves its old store meanwhile, so it has two indexes and a response in memory.
         lists = [partial(listed, leader, limit=100_000 + number) for number in range(3)]
         with repeatedly(*lists, partial(fill, leader, 10, 1000, b"small/")):

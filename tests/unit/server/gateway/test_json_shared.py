@@ -8,7 +8,7 @@ import pytest
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.server.gateway import Gateway, json_shared
-from raftkv.server.gateway.json_messages import transcode
+from raftkv.server.gateway.json_messages import encode, transcode
 from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.http import ServerLoad
 
@@ -55,3 +55,33 @@ def test_a_shared_body_is_converted_once(keys: int, monkeypatch: pytest.MonkeyPa
     asyncio.run(scenario())
     assert converted.count(encoded) == (1 if keys else 0)
     assert not load.bytes
+
+
+@pytest.mark.parametrize("shared", [True, False])
+def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_flight(shared: bool) -> None:
+    kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(10_000)) for number in range(300)]
+    encoded = rpc_pb2.RangeResponse(kvs=kvs, count=len(kvs)).SerializeToString()
+    chunks = [encoded[at : at + 77_777] for at in range(0, len(encoded), 77_777)]
+    load, events = ServerLoad(8 << 20), list[Any]()
+
+    async def handler(request: bytes, context: Context) -> SharedMessage | list[bytes]:
+        return SharedMessage(head(1), SharedBody(chunks)) if shared else [head(1), *chunks]
+
+    async def receive() -> dict[str, Any]:
+        return {"type": "http.request", "body": b"{}"}
+
+    async def send(event: Any) -> None:
+        assert load.bytes > len(encoded)
+        events.append(event)
+
+    async def scenario() -> None:
+        app = App({"/etcdserverpb.KV/Range": Method.unary(handler)}, load=load)
+        scope = {"type": "http", "method": "POST", "path": "/v3/kv/range", "headers": []}
+        await Gateway(app, max_receive_bytes=1000, load=load)(scope, receive, send)
+
+    asyncio.run(scenario())
+    assert b"content-length" not in dict(events[0]["headers"])
+    assert b"".join(event["body"] for event in events[1:]) == encode(
+        rpc_pb2.RangeResponse.FromString(head(1) + encoded)
+    )
+    assert (events[-1]["more_body"], load.bytes) == (False, 0)
