@@ -276,6 +276,9 @@ class _Responses:
         elif self._shared is not None:
             with self._holding(self._shared.body):
                 await self._respond_shared(self._shared)
+        elif sum(map(len, self._chunks)) < _LARGE_BYTES:
+            body = transcode(self._route.response, b"".join(self._chunks)[PREFIX_BYTES:])
+            await self._respond(len(body), [body])
         else:
             await self._respond_unshared(Rope(self._chunks)[PREFIX_BYTES:])
 

@@ -92,7 +92,8 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
             sign = -1 if descending else 1
             kept = ranking.add(list(zip(values, itertools.count(sign * before, sign), numbers, strict=False)))
             value_bytes = kept * sum(map(len, values)) // max(1, len(values)) if field == "value" else 0
-            yield from allocate(view, kept * _RANKED_BYTES + value_bytes)
+            if marker := allocate(view, kept * _RANKED_BYTES + value_bytes):
+                yield marker
             kept += value_bytes // BYTES_PER_UNIT
         else:
             selected.extend(numbers)

@@ -35,12 +35,13 @@ def collect(view: ReadView, cost: int) -> Task[None]:
             yield LARGE
 
 
-def allocate(view: ReadView, size: int) -> Task[None]:
-    """Reserve the memory that a request is about to use, unless it is little."""
+def allocate(view: ReadView, size: int) -> int:
+    """Count memory that a request is about to use. Return the marker to yield first, or 0 while it needs little."""
     view.unreserved += size
-    if view.unreserved > UNRESERVED_BYTES:
-        size, view.unreserved = view.unreserved, 0
-        yield reserve(size)
+    if view.unreserved <= UNRESERVED_BYTES:
+        return 0
+    size, view.unreserved = view.unreserved, 0
+    return reserve(size)
 
 
 def append_versions(
@@ -65,7 +66,8 @@ def append_versions(
             size += view.history.key_bytes(numbers[start : start + BATCH_ITEMS])
             if start:
                 yield BATCH_ITEMS // 2
-        yield from allocate(view, size + (KEY_ONLY_BYTES + VERSION_BYTES) * len(numbers))
+        if marker := allocate(view, size + (KEY_ONLY_BYTES + VERSION_BYTES) * len(numbers)):
+            yield marker
         for start in range(0, len(numbers), BATCH_ITEMS):
             keys = [without_value(view.history, number) for number in numbers[start : start + BATCH_ITEMS]]
             response.add(keys)
@@ -83,7 +85,8 @@ def append_versions(
             "read the keys in pages, with a limit",
         )
     yield from collect(view, size // BYTES_PER_UNIT)
-    yield from allocate(view, size + VERSION_BYTES * len(numbers))
+    if marker := allocate(view, size + VERSION_BYTES * len(numbers)):
+        yield marker
     done = 0
     while done < len(numbers):
         some = yield from view.history.read_some(numbers, done)
