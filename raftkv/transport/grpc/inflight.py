@@ -16,6 +16,8 @@ from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES
 BODY_SECONDS = 60.0
 """Maximum time from the first to the last byte of a message."""
 MAX_DISCARDED_BYTES = 1 << 20
+LARGE_REQUEST_BYTES = 256 << 10
+"""Size above which a request is refused while memory is short. It counts once, but is copied several times."""
 
 T = TypeVar("T")
 
@@ -31,12 +33,13 @@ class ByteReservation:
         """Change the reservation to `size` bytes; 0 releases it.
 
         Raises:
-            Overloaded: the limit is exceeded.
+            Overloaded: the limit is exceeded, or the request becomes large while memory is short.
         """
         more = size - self.bytes
         self.bytes = size
         self._load.bytes += more
-        if more > 0 and self._load.bytes > self._load.max_bytes and self._load.bytes > size:
+        exceeded = more > 0 and self._load.bytes > self._load.max_bytes and self._load.bytes > size
+        if exceeded or (size - more <= LARGE_REQUEST_BYTES < size and self._load.congestion.memory_is_short()):
             self._load.refused_calls += 1
             raise inflight_bytes_exceeded()
 

@@ -3,6 +3,11 @@
 import asyncio
 from typing import Any
 
+import pytest
+
+from raftkv.protocol.overload import Overloaded
+from raftkv.transport.grpc.inflight import LARGE_REQUEST_BYTES, ByteReservation
+from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.congestion import MIN_CONNECTIONS, Congestion
 from tests.support.replica.alone import in_virtual_time
 
@@ -39,3 +44,11 @@ async def test_the_connections_that_have_waited_longest_are_closed() -> None:
     for _ in range(20):
         closed = await closed_after(transports[0])
     assert closed == list(range(2, 10))
+
+
+def test_only_large_requests_are_refused_while_memory_is_short() -> None:
+    ByteReservation(ServerLoad(congestion=Congestion(lambda: False))).resize(2 * LARGE_REQUEST_BYTES)
+    reservation = ByteReservation(ServerLoad(congestion=Congestion(lambda: True)))
+    reservation.resize(LARGE_REQUEST_BYTES)
+    with pytest.raises(Overloaded):
+        reservation.resize(LARGE_REQUEST_BYTES + 1)
