@@ -62,7 +62,7 @@ class HealthChecks:
     async def health(self, excluded_alarms: Collection[str], *, serializable: bool) -> str:
         """Run the checks of /health, in etcd's order. Return why the member is unhealthy, or an empty string."""
         reason = await self._health(excluded_alarms, serializable=serializable)
-        # Probes with other parameters may pass meanwhile.
+        # Keep one reason per kind of probe, or a lenient probe that passes would erase that of a strict one.
         probe = "health", f"{serializable} {bool(excluded_alarms)}"
         if reason and reason not in self._reasons.values():
             logger.warning("this member is unhealthy: %s", reason)

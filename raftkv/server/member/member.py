@@ -158,7 +158,8 @@ class MemberServer:
         self._listeners = {"client": clients, "peer": peers}
         audit = self._open_audit_log()
         client_port = ClientPort(config, clients, scope, current, repairs, backup, audit=audit, clock=self._clock)
-        routes = Routes(own_claims(config.initial_advertise_peer_urls, config.listen_peer_urls))
+        claimed_urls = config.initial_advertise_peer_urls if config.peer_address_claims else ()
+        routes = Routes(own_claims(claimed_urls, config.listen_peer_urls))
         self._exit.push_async_callback(routes.close)
         self._exit.push_async_callback(scope.end)
         self._exit.push_async_callback(client_port.stop_refusing)

@@ -61,7 +61,7 @@ def make_tokens(config: Config) -> SimpleTokens | JwtTokens:
 
 
 class _ClaimsPort:
-    """The peer port, which notes the addresses that callers claim, whatever it serves."""
+    """A peer port that passes the claims of all callers to `Routes`."""
 
     def __init__(self, port: Listening, routes: Routes) -> None:
         self._port = port
@@ -118,7 +118,7 @@ class SystemHost:
         self.segment_bytes = SEGMENT_BYTES
         self.batch_keys = BATCH_ITEMS
         self.version = __version__
-        self.peer_port: Listening = _ClaimsPort(peer_port, routes)
+        self.peer_port: Listening = _ClaimsPort(peer_port, routes) if config.peer_address_claims else peer_port
 
     async def blocking(self, work: Callable[[], T]) -> T:
         worker = WorkerThread("open")

@@ -1,8 +1,8 @@
 """Claims: a member tells the others which address its host name has now (docs/decisions/0041).
 
-A pod that is replaced keeps its name and gets a new address, but DNS caches give the old one for a while. The pod
-knows better, because the kubelet writes its name and address to its `/etc/hosts`. A copy of the data directory on
-another machine finds no such line, and claims nothing. `raftkv.transport.peer.routes` decides whether a claim is used.
+A replaced pod keeps its name and gets a new address, but DNS caches give the old one for a while. The pod reads the new
+one from its `/etc/hosts`, which the kubelet writes. A clone of a virtual machine may have such a line too, so claims
+need --peer-address-claims. `raftkv.transport.peer.routes` decides whether a claim is used.
 """
 
 import contextlib
@@ -19,11 +19,12 @@ HOSTS_FILE = Path("/etc/hosts")
 CLAIM_SECONDS = 120.0
 """Lifetime of a claim, from the start of its member. It covers several layers of DNS caches of 30 s each."""
 
+_MAX_HOST_LENGTH = 254
 _WILDCARDS = frozenset({"", "0.0.0.0", "::"})
 
 
 class Claim(NamedTuple):
-    """The statement that the member with the peer URL `host:port` listens at an IP address."""
+    """A statement that the member with the peer URL `host:port` listens at an IP address."""
 
     host: str
     port: int
@@ -56,7 +57,7 @@ def decode(value: bytes) -> list[Claim]:
     for item in value.split(b","):
         with contextlib.suppress(ValueError):
             host, port, address, started = item.decode("ascii").split(" ")
-            if 0 < int(port) < 1 << 16 and len(started) <= 16 and "%" not in address:
+            if len(host) <= _MAX_HOST_LENGTH and 0 < int(port) < 1 << 16 and len(started) <= 16 and "%" not in address:
                 claims.append(Claim(host, int(port), str(ip_address(address)), int(started)))
     return claims
 
@@ -64,8 +65,8 @@ def decode(value: bytes) -> list[Claim]:
 def own_claims(advertised_urls: Sequence[str], listen_urls: Sequence[str]) -> list[Claim]:
     """Return a claim for each advertised name that `HOSTS_FILE` gives to an address at which this member listens.
 
-    The system's resolver is not asked: some of its modules map the machine's host name to its own addresses, so the
-    clone of a virtual machine would claim the name of the original.
+    The name must match in full: without its search domain, `etcd-0.etcd` could be a pod in any namespace. The system's
+    resolver is not asked, because some of its modules map the machine's host name to its own addresses.
     """
     try:
         text = HOSTS_FILE.read_text(encoding="ascii", errors="replace")
@@ -77,9 +78,7 @@ def own_claims(advertised_urls: Sequence[str], listen_urls: Sequence[str]) -> li
     for url in map(urlsplit, advertised_urls):
         host, port = url.hostname or "", url.port or 0
         bound = {listen.hostname or "" for listen in map(urlsplit, listen_urls) if listen.port == port}
-        # A URL may leave out the search domain, as in `etcd-0.etcd`.
-        prefix = host.rstrip(".") + "."
-        listed = (address for address, *names in lines if any(f"{name}.".startswith(prefix) for name in names))
+        listed = (address for address, *names in lines if host.removesuffix(".") in names)
         if address := next((address for address in listed if _listens_at(address, bound)), None):
             claims.append(Claim(host, port, address, started))
     return claims

@@ -2,7 +2,7 @@
 
 A claim (`raftkv.transport.peer.claims`) only bridges the time for which DNS is out of date (docs/decisions/0041). It is
 used while nothing accepts connections at the other known addresses of the name. Once something does, that claim is
-refused for good. The kernel also accepts connections for a process that is paused.
+refused for good. A paused member keeps its address too, because its kernel accepts connections.
 
 Members pass claims on, because two members that were both replaced cannot call each other.
 """
@@ -28,6 +28,7 @@ HEAD_START_SECONDS = 0.2
 RECHECK_SECONDS = 1.0
 """Interval at which the name is looked up and its other addresses are tried again, until the claim expires."""
 MAX_CLAIMS = 256
+"""Number of stored claims at which those for hosts that this member has never called are dropped."""
 
 _HEADER = claims.HEADER.encode()
 
@@ -48,7 +49,7 @@ class Connection(Protocol):
 
 @dataclass
 class _Link:
-    """Where a connection leads."""
+    """The destination of a connection."""
 
     target: Target
     address: str
@@ -244,7 +245,7 @@ def _accepted(probes: dict[str, socket.socket]) -> str | None:
 class NotingClaims:
     """An ASGI application that passes the claims of every request to `Routes`, and the request to another application.
 
-    The caller need not be admitted: a member that has lost its data has no ID, and must be reached to get one.
+    Only TLS restricts the callers: a member that has lost its data has no IDs, and must be reached to get them.
     """
 
     def __init__(self, app: ASGIApp, routes: Routes) -> None:

@@ -71,7 +71,7 @@ COMMIT_DELAY_SECONDS = 0.002
 FORWARDING_SECONDS = 1.0
 """Time after a forwarded write during which the follower is assumed to have clients that wait for commits."""
 ACCEPTED_SECONDS = 1.0
-"""Time after which a stream that follows a refused one is logged as connected. A peer only responds to refuse."""
+"""Time without a refusal after which a retried stream is logged as connected. Peers do not confirm a stream."""
 
 _BULK = (AppendEntries, Propose)
 
@@ -364,7 +364,7 @@ class _Stream:
         """Set when the peer opens its own stream."""
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
         self._turned_away = False
-        """Whether the peer has accepted the last connection, but refused the stream."""
+        """Whether the peer accepted the last connection but refused the stream."""
         self.forwarded_at = self._committed_at = -math.inf
         """Times of the last write that the peer forwarded, and of the last silent append (monotonic, seconds)."""
         self._in_series = False

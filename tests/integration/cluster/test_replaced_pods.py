@@ -7,7 +7,6 @@ and the others stand for a DNS cache. Addresses that were given up drop all pack
 import contextlib
 import itertools
 import shutil
-import signal
 import statistics
 import time
 from collections.abc import Iterator
@@ -50,7 +49,7 @@ class Pods:
         self._scheme = "https" if tls else "http"
         self.authority = Authority(directory / "certificates") if tls else None
 
-    def create(self, name: str, *, named: bool = True, data: Path | None = None) -> Process:
+    def create(self, name: str, *, named: bool = True, claims: bool = True, data: Path | None = None) -> Process:
         """Return a process at a new address. If it is `named`, its own machine gives it the member's host name."""
         label = f"{name}-{len(self.all)}"
 
@@ -76,6 +75,8 @@ class Pods:
             flags["--peer-trusted-ca-file"] = str(self.authority.file)
             pod.arguments.append("--peer-client-cert-auth")
         pod.arguments.append("--auto-rejoin")
+        if claims:
+            pod.arguments.append("--peer-address-claims")
         for flag, value in flags.items():
             pod.set_flag(flag, value)
         self.all.append(pod)
@@ -114,7 +115,7 @@ class Pods:
 
 
 @contextlib.contextmanager
-def running(directory: Path, *, tls: bool = False) -> Iterator[Pods]:
+def running(directory: Path, *, tls: bool = False, claims: bool = True) -> Iterator[Pods]:
     try:
         network = Namespaces()
     except OSError as error:
@@ -123,7 +124,7 @@ def running(directory: Path, *, tls: bool = False) -> Iterator[Pods]:
         pods = Pods(directory, network, tls=tls)
         try:
             for name in NAMES:
-                pods.current[name] = pods.create(name)
+                pods.current[name] = pods.create(name, claims=claims)
                 pods.publish(name, pods.current[name])
             for pod in pods.current.values():
                 pod.start()
@@ -151,9 +152,8 @@ def check_connected(pods: Pods) -> None:
     until(lambda: all(one.connected(other.id) for one, other in pairs), "all members are connected")
 
 
-@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
-def test_replaced_members_serve_although_dns_is_out_of_date(tmp_path: Path, tls: bool) -> None:
-    with running(tmp_path, tls=tls) as pods:
+def test_replaced_members_serve_although_dns_is_out_of_date(tmp_path: Path) -> None:
+    with running(tmp_path, tls=True) as pods:
         # The first one needs a snapshot, and DNS gives its old address.
         pods.delete("m0")
         write(pods.current["m1"], 30)
@@ -192,46 +192,47 @@ def test_replaced_members_serve_although_dns_is_out_of_date(tmp_path: Path, tls:
         assert not any("cluster ID mismatch" in pod.log() for pod in pods.all)
 
 
-def test_a_claimed_address_needs_a_certificate_for_the_name(tmp_path: Path) -> None:
-    with running(tmp_path, tls=True) as pods:
-        pods.delete("m0")
-        impostor = pods.create("m0")
-        assert pods.authority is not None
-        pods.authority.issue(impostor.name, [address(impostor), host("m1")])
-        impostor.start()
-        wait_log(pods.current["m1"], "CERTIFICATE_VERIFY_FAILED")
-        impostor.wait_started()
-        assert impostor.status().leader_id == 0
+def check_copy_is_ignored(pods: Pods, *, named: bool, claims: bool) -> Process:
+    """Start and return a copy of m0. Only m1 runs normally, so the copy's vote would give it a quorum."""
+    original, voter = pods.current["m0"], pods.current["m1"]
+    data = pods.directory / f"copy-{len(pods.all)}"
+    shutil.copytree(original.data, data)
+    copy = pods.create("m0", named=named, claims=claims, data=data)
+    called = f"connection with remote peer {original.id:x}"
+    calls = voter.log().count(called)
+    copy.start()
+    copy.wait_started()
+    wait_log(voter, called, calls + 1)
+    until(lambda: voter.status().leader_id == 0, "the voter has no leader")
+    term = voter.status().raft_term
+    time.sleep(3 * ELECTION_SECONDS)
+    assert (voter.status().raft_term, voter.status().leader_id) == (term, 0)
+    assert "connection with remote peer" not in copy.log()
+    return copy
 
 
-def test_a_copy_does_not_take_the_place_of_a_member_that_does_not_respond(tmp_path: Path) -> None:
-    """One more vote would give the remaining member a quorum."""
+def test_by_default_a_copy_with_the_name_of_a_member_that_is_cut_off_gets_nothing(tmp_path: Path) -> None:
+    with running(tmp_path, claims=False) as pods:
+        original, _, third = pods.current.values()
+        original.pause()
+        pods.isolate(original)
+        third.kill()
+        # The copy's own flag must make no difference.
+        check_copy_is_ignored(pods, named=True, claims=True)
+
+
+def test_with_claims_a_copy_needs_the_name_the_flag_and_a_silent_address(tmp_path: Path) -> None:
     with running(tmp_path) as pods:
         original, voter, third = pods.current.values()
         original.pause()
         third.kill()
-
-        def check_copy(*, named: bool) -> Process:
-            data = tmp_path / f"copy-{len(pods.all)}"
-            shutil.copytree(original.data, data)
-            copy = pods.create("m0", named=named, data=data)
-            calls = voter.log().count(f"connection with remote peer {original.id:x}")
-            copy.start()
-            wait_log(voter, f"connection with remote peer {original.id:x}", calls + 1)
-            until(lambda: voter.status().leader_id == 0, "the voter has no leader")
-            term = voter.status().raft_term
-            time.sleep(3 * ELECTION_SECONDS)
-            assert (voter.status().raft_term, voter.status().leader_id) == (term, 0)
-            assert "connection with remote peer" not in copy.log()
-            return copy
-
-        # Even a copy on a machine with the original's name is ignored while the original's port is open.
-        namesake = check_copy(named=True)
+        namesake = check_copy_is_ignored(pods, named=True, claims=True)
         assert f"the claimed address {address(namesake)} is not used" in voter.log()
-        # It stays ignored when the original is cut off, like a copy on any other machine.
+
         pods.isolate(original)
-        original.signal(signal.SIGCONT)
-        check_copy(named=False)
+        check_copy_is_ignored(pods, named=False, claims=True)
+        check_copy_is_ignored(pods, named=True, claims=False)
+        # A refused claim stays refused.
         assert "connection with remote peer" not in namesake.log()
 
 

@@ -11,10 +11,12 @@ import pytest
 
 from raftkv.transport.grpc import App
 from raftkv.transport.http import HttpServer, listen
+from raftkv.transport.http.tls import DialTls, Tls
 from raftkv.transport.peer import claims, resolver, routes
 from raftkv.transport.peer.claims import Claim, own_claims
 from raftkv.transport.peer.connection import Dialer, UnaryConnection
 from raftkv.transport.peer.routes import Routes
+from tests.support.certificates import Authority
 from tests.unit.transport.peer.hosts import run
 
 OLD, NEW, OTHER = "127.0.0.2", "127.0.0.3", "127.0.0.4"
@@ -26,8 +28,9 @@ POD = f"{NEW} m-0.peers.prod.svc.cluster.local m-0"
     [
         (POD, "m-0.peers.prod.svc.cluster.local", f"{NEW}:2380", True),
         (POD, "m-0.peers.prod.svc.cluster.local.", f"{NEW}:2380", True),
-        (POD, "M-0.peers", f"{NEW}:2380", True),
-        (POD, "m-0.peers.staging", f"{NEW}:2380", False),
+        (POD, "M-0", f"{NEW}:2380", True),
+        (POD, "m-0.peers", f"{NEW}:2380", False),
+        (POD, "m-0.peers.staging.svc.cluster.local", f"{NEW}:2380", False),
         (POD, "m", f"{NEW}:2380", False),
         (POD, "m-0", f"{NEW}:2381", False),
         (POD, "m-0", f"{OTHER}:2380", False),
@@ -51,7 +54,8 @@ def test_a_member_claims_only_a_name_that_its_machine_gives_it(
 def test_malformed_claims_are_skipped() -> None:
     good = Claim("a", 1, "fd00::1", 5)
     bad = b"a 0 ::1 5,a 70000 ::1 5,a 1 name 5,a 1 fe80::1%x 5,\xff 1 ::1 5,a 1 ::1,,a 1 ::1 " + b"9" * 400
-    assert claims.decode(bad + b"," + claims.encode([good]).encode()) == [good]
+    long = good._replace(host="a" * 300)
+    assert claims.decode(bad + b"," + claims.encode([long, good]).encode()) == [good]
 
 
 class World:
@@ -80,8 +84,8 @@ class World:
         self.routes.note(claim)
         return claim
 
-    async def serve(self, address: str) -> None:
-        server = HttpServer(App({}), listen(address, self.port), grace_seconds=1.0)
+    async def serve(self, address: str, tls: Tls | None = None) -> None:
+        server = HttpServer(App({}), listen(address, self.port), tls=tls, grace_seconds=1.0)
         self.stack.push_async_callback(server.stop)
         await server.start()
 
@@ -93,9 +97,9 @@ class World:
     async def addresses(self, host: str = "peer") -> list[str]:
         return list(await self.routes.addresses(host, self.port))
 
-    async def connect(self) -> UnaryConnection:
+    async def connect(self, tls: DialTls | None = None) -> UnaryConnection:
         connection = self.stack.enter_context(contextlib.closing(UnaryConnection("peer")))
-        await Dialer(routes=self.routes).connect(f"http://peer:{self.port}", connection)
+        await Dialer(tls, self.routes).connect(f"{'https' if tls else 'http'}://peer:{self.port}", connection)
         return connection
 
     async def rechecked(self) -> None:
@@ -132,6 +136,21 @@ def test_a_claim_interrupts_the_attempt_to_reach_the_old_address() -> None:
             assert await w.addresses() == [NEW]
             assert not connection.closed
             assert w.routes.metadata() == ((claims.HEADER, claims.encode([claim])),)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("certified", ["peer", NEW])
+def test_a_claimed_address_needs_a_certificate_for_the_name(tmp_path: Path, certified: str) -> None:
+    async def scenario() -> None:
+        async with world() as w:
+            authority = Authority(tmp_path)
+            certificate, key = authority.issue("server", [certified])
+            await w.serve(NEW, Tls(certificate=certificate, key=key))
+            w.claim(NEW)
+            refusal = pytest.raises(ConnectionError, match="CERTIFICATE_VERIFY_FAILED")
+            with contextlib.nullcontext() if certified == "peer" else refusal:
+                await w.connect(DialTls(ca=authority.file))
 
     run(scenario())
 
