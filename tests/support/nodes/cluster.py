@@ -103,6 +103,16 @@ class Namespace(_Shell):
         """Return the directory that holds the files of a bound claim."""
         return self.network.storage / str(self.get("pvc", claim)["spec"]["volumeName"])
 
+    def process(self, pod: str) -> Path:
+        """Return the /proc directory of a pod's first container. Its name is the process ID on the bridge."""
+        container = self.get("pod", pod)["status"]["containerStatuses"][0]["containerID"].rpartition("/")[2]
+        processes = sorted(Path(f"/proc/{self.network.pid}/root/proc").glob("[0-9]*"), key=lambda each: int(each.name))
+        for process in processes:
+            with contextlib.suppress(OSError):
+                if container in (process / "cgroup").read_text():
+                    return process
+        raise LookupError(f"{pod} has no process")
+
     def describe(self) -> str:
         """Return the pods, the latest events and the ends of the logs."""
         script = """

@@ -3,9 +3,12 @@
 import json
 import sys
 from pathlib import Path
+from typing import Any
 
+from raftkv.testing import until
 from tests.support.machines import Network
 from tests.support.paths import PYTHONPATH
+from tests.support.processes import START_SECONDS
 
 _HOSTS = {f"store-{number}": f"127.0.0.{number}" for number in (1, 2, 3)}
 ENDPOINTS = ",".join(f"{host}:2379" for host in _HOSTS.values())
@@ -36,16 +39,27 @@ class Store:
             for name, host in _HOSTS.items()
         }
 
-    def raftctl(self, *arguments: str) -> str:
-        """Run raftctl on all members, and return its output. It waits for members that are starting."""
-        timeouts = "--dial-timeout=2m", "--command-timeout=2m"
-        return self._network.run(*PYTHON, "-m", "raftctl", f"--endpoints={ENDPOINTS}", *timeouts, *arguments)
+    def raftctl(self, *arguments: str) -> Any:
+        """Repeat a command of raftctl on all members until it succeeds, and return its output as JSON."""
+        command = (*PYTHON, "-m", "raftctl", f"--endpoints={ENDPOINTS}", "--write-out=json", *arguments)
 
-    def kill_leader(self) -> int:
-        """Wait until all members are healthy, and kill the leader with SIGKILL. Return its term."""
+        def output() -> str | None:
+            done = self._network.attempt(*command)
+            return done.stdout if done.returncode == 0 else None
+
+        return json.loads(until(output, f"raftctl {' '.join(arguments)} succeeds", START_SECONDS, pause=1))
+
+    def leader(self) -> tuple[str, int]:
+        """Wait until all members are healthy. Return the name of the leader, and its term."""
         self.raftctl("endpoint", "health")
-        statuses = [each["Status"] for each in json.loads(self.raftctl("endpoint", "status", "--write-out=json"))]
-        newest = max(statuses, key=lambda status: (status["raftTerm"], status.get("leader", 0)))
-        name = list(_HOSTS)[[status["header"]["member_id"] for status in statuses].index(newest["leader"])]
+        statuses = [each["Status"] for each in self.raftctl("endpoint", "status")]
+        leading = (
+            (name, status["raftTerm"])
+            for name, status in zip(_HOSTS, statuses, strict=True)
+            if status.get("leader") == status["header"]["member_id"]
+        )
+        return max(leading, key=lambda pair: pair[1], default=None) or self.leader()
+
+    def kill(self, name: str) -> None:
+        """Kill a member with SIGKILL."""
         self._network.run("sh", "-c", 'kill -KILL "$(cat "$0")"', f"{self._path(name)}.pid")
-        return int(newest["raftTerm"])
