@@ -104,7 +104,7 @@ class Namespace(_Shell):
         return self.network.storage / str(self.get("pvc", claim)["spec"]["volumeName"])
 
     def process(self, pod: str) -> Path:
-        """Return the /proc directory of a pod's first container. Its name is the process ID on the bridge."""
+        """Return the /proc directory of a pod's first container."""
         container = self.get("pod", pod)["status"]["containerStatuses"][0]["containerID"].rpartition("/")[2]
         processes = sorted(Path(f"/proc/{self.network.pid}/root/proc").glob("[0-9]*"), key=lambda each: int(each.name))
         for process in processes:

@@ -29,6 +29,19 @@ def test_the_defaults_run_under_the_restricted_standard(release: Namespace) -> N
     assert "violates PodSecurity" in release.attempt("run", "root", f"--image={release.image}").stderr
 
 
+def test_helm_test_fails_while_a_member_is_down(release: Namespace) -> None:
+    assert release.run("helm", "test", "raftkv", "--logs").count(" is healthy") == 4
+    data = release.volume("data-raftkv-2") / "raftkv"
+    data.chmod(0)
+    release.kubectl("delete", "pod", "raftkv-2")
+    done = release.execute("helm", "test", "raftkv", "--logs")
+    data.chmod(0o700)
+    release.kubectl("delete", "pod", "raftkv-2")
+    release.wait_ready("raftkv-2")
+    assert done.returncode == 1
+    assert f"{release.host('raftkv-2.raftkv-peers')}:2379 is unhealthy" in done.stdout
+
+
 def test_a_member_whose_claim_is_lost_rejoins(release: Namespace) -> None:
     old = release.volume("data-raftkv-1")
     with release.writer("raftkv") as writer:
