@@ -76,6 +76,11 @@ class Release:
         found: list[Any] = json.loads(self.raftctl("member", "list", "--write-out=json"))["members"]
         return found
 
+    def id_of(self, ordinal: int) -> str:
+        """Return the hexadecimal ID of a pod's member."""
+        (found,) = (one["ID"] for one in self.members() if one.get("name") == f"raftkv-{ordinal}")
+        return f"{found:x}"
+
     def check_voters(self, count: int) -> None:
         """Assert that the members are the first pods, and that all of them vote."""
         found = sorted((one.get("name", ""), one.get("isLearner", False)) for one in self.members())
@@ -127,10 +132,10 @@ def test_resizing(new_release: contextlib.AbstractContextManager[Release]) -> No
         with space.writer("raftkv") as writer:
             release.note("installed")
 
-            # The last pod gets no volume, so the resize stops halfway. Then its Job is lost.
+            # One of the new pods gets no volume, so the resize stops halfway. Then its Job is lost.
             release.values["members"] = 5
             release.run("kubectl create quota claims --hard=persistentvolumeclaims=4", UPGRADE)
-            until(lambda: len(release.members()) == 5, "raftkv-4 is a learner", SECONDS, pause=2)
+            until(lambda: len(release.members()) > 3, "a learner is added", SECONDS, pause=2)
             release.wait_for_budget(0)
             release.run("kubectl delete jobs --all --cascade=foreground", UPGRADE)
             # Any change ends the controller's backoff.
@@ -141,9 +146,8 @@ def test_resizing(new_release: contextlib.AbstractContextManager[Release]) -> No
 
             # Only a hook that runs before the pods stop may remove members.
             release.values["members"] = 3
-            release.raftctl(
-                "move-leader", *(f"{one['ID']:x}" for one in release.members() if one["name"] == "raftkv-4")
-            )
+            endpoints = ",".join(one["clientURLs"][0] for one in release.members())
+            space.run("raftctl", f"--endpoints={endpoints}", "--command-timeout=120s", "move-leader", release.id_of(4))
             release.run(upgrade)
             release.check_voters(3)
             release.run("kubectl wait --for=delete pod/raftkv-3 pod/raftkv-4 --timeout=100s")
@@ -165,9 +169,7 @@ def test_resizing(new_release: contextlib.AbstractContextManager[Release]) -> No
             assert release.processes() == processes
 
             release.values["members"] = 3
-            release.raftctl(
-                "member", "remove", *(f"{one['ID']:x}" for one in release.members() if one["name"] == "raftkv-1")
-            )
+            release.raftctl("member", "remove", release.id_of(1))
             release.run("kubectl wait --for=condition=Ready=false pod/raftkv-1 --timeout=100s")
             release.run(f"{UPGRADE} --set skipHealthCheck=true", ROLLOUT)
             release.check_voters(3)
