@@ -6,9 +6,9 @@ These are pure functions of what the leader has observed. The steps come in this
 2. Update the peer URLs of listed members, each once it answers at its new ones.
 3. Add the missing members as learners, and promote each once it is healthy.
 4. Remove unlisted voters, once nothing else is left and all listed members are healthy. Unhealthy ones go first, and
-   the leader last.
+   a healthy leader last.
 
-So the healthy voters never lose a majority that they have, whatever lists take turns.
+No step leaves the healthy voters without a majority, even if callers with different lists alternate.
 """
 
 from collections import Counter
@@ -76,7 +76,7 @@ def needed_steps(members: Sequence[Member], wanted: Sequence[Member], *, allow_r
     kept = [found.ID for _, found in pairs if found is not None]
     unlisted = sorted((one for one in members if one.ID not in kept), key=_name)
     if len(kept) != len({*kept}):
-        raise Refusal("the list gives the peer URLs of one member to two: correct it")
+        raise Refusal("two entries of the list match the same member: correct their names or peer URLs")
     if all(found is None or found.isLearner for _, found in pairs):
         raise Refusal(
             f"the list has none of the voters ({_names(one for one in members if not one.isLearner)}): check that "
@@ -132,9 +132,9 @@ def _find(members: Sequence[Member], wanted: Member) -> Member | None:
 
 
 def check_not_opposed(steps: Iterable[ReconcileStep], expected: Sequence[ReconcileStep]) -> None:
-    """Raise Refusal if a step is needed that was not when the caller got `expected`, unless that is empty.
+    """Raise Refusal if one of the `steps` is not among the `expected` ones. A first call expects none, and passes.
 
-    Otherwise two callers with different lists would undo each other's steps for ever. A promotion does not count,
+    Otherwise two callers with different lists would undo each other's steps forever. A promotion does not count,
     because a rejoin makes one necessary.
     """
     known = [(step.action, step.member.peerURLs) for step in expected]
@@ -160,19 +160,21 @@ def decide(steps: Sequence[ReconcileStep], seen: Observation) -> Decision:
     staying = [voter for voter in voters if all(voter != step.member.ID for step in leaving)]
     obstacles = []
     for step in steps:
-        if step not in leaving and seen.leader != step.member.ID and (step.member.ID or step.action == ADD):
+        # A sole voter has no successor. Its move cannot wait for one, because new members must reach it to catch up.
+        needs_successor = seen.leader == step.member.ID and len(voters) > 1
+        if step not in leaving and not needs_successor and (step.member.ID or step.action == ADD):
             if not (obstacle := _obstacle(step, seen, voters)):
                 return Decision(step)
             obstacles.append(obstacle)
     if obstacles:
         return Decision(obstacle=obstacles[0])
-    if moves_leader := [step for step in steps if step.action == UPDATE]:
+    if any(step.action == UPDATE for step in steps):
         # The leader cannot call itself at its new URLs, so a successor makes this change.
-        return Decision(moves_leader[0]) if len(voters) == 1 else _hand_over(voters, seen)
+        return _hand_over(voters, seen)
     if unhealthy := [one for one in seen.members if one.ID in staying and one.ID in seen.problems]:
         problem = f"{_name(unhealthy[0])} {seen.problems[unhealthy[0].ID]}"
         return Decision(obstacle=f"no voter is removed until all listed members are healthy, but {problem}")
-    step = min(leaving, key=lambda step: (seen.leader == step.member.ID, step.member.ID not in seen.problems))
+    step = min(leaving, key=lambda step: (step.member.ID not in seen.problems, seen.leader == step.member.ID))
     if seen.leader == step.member.ID:
         return _hand_over(staying, seen)
     return Decision(step)

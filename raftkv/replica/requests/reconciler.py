@@ -169,15 +169,19 @@ class Reconciler:
         """Return why Raft could not rely on a member; empty if it could."""
         node = self._node
         if member == node.id:
-            return "has a stalled disk" if node.disk.stalled else "has a damaged store" if node.disk.damaged else ""
+            return _disk_problem(full=node.disk.full, stalled=node.disk.stalled, damaged=node.disk.damaged)
         progress = node.followers().get(member)
         if progress is None or progress.silent_ticks >= node.config.election_ticks:
             return "does not respond to heartbeats"
-        if progress.disk_full or progress.disk_ticks >= node.config.election_ticks:
-            return "has a full disk" if progress.disk_full else "has a stalled disk"
-        if progress.damaged:
-            return "has a damaged store"
-        return "has not caught up yet" if progress.match < commit else ""
+        stalled = progress.disk_ticks >= node.config.election_ticks
+        problem = _disk_problem(full=progress.disk_full, stalled=stalled, damaged=progress.damaged)
+        return problem or ("has not caught up yet" if progress.match < commit else "")
+
+
+def _disk_problem(*, full: bool, stalled: bool, damaged: bool) -> str:
+    if full or stalled:
+        return "has a full disk" if full else "has a stalled disk"
+    return "has a damaged store" if damaged else ""
 
 
 def _change(step: ReconcileStep) -> peer_pb2.MemberChange:

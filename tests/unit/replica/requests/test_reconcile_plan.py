@@ -34,6 +34,7 @@ class Model:
             one.ID = next(self._ids)
         self.leader = min(names)
         self.down: set[str] = set()
+        """The unhealthy members. The leader is one of them if its disk is full, stalled or damaged."""
         self.log: list[str] = []
 
     @property
@@ -107,10 +108,10 @@ def test_any_lists_failures_and_rejoins_keep_the_quorum_and_the_last_list_is_rea
 ) -> None:
     model = Model(first)
     for wanted, down, calls, rejoins in runs:
-        model.down = down - {model.leader}
+        model.down = down
         if not model.has_quorum():
             model.down = set()
-        if rejoins and (lost := sorted(model.down & model.voters)):
+        if rejoins and (lost := sorted(model.down & model.voters - {model.leader})):
             model.rejoin(lost[0])
         for _ in range(calls * any(one.name in model.voters for one in wanted)):
             model.step(wanted)
@@ -125,6 +126,16 @@ def test_new_members_come_first_then_the_unhealthy_leave_and_the_leader_last() -
     model = Model("abcde")
     model.down = {"c"}
     assert model.run(entries("def")) == ["add f", "promote f", "remove c", "remove b", "lead f", "remove a"]
+
+
+def test_an_unhealthy_leader_leaves_before_the_healthy_voters() -> None:
+    model = Model("abc")
+    model.down = {"a"}
+    assert model.run(entries("c")) == ["lead c", "remove a", "remove b"]
+
+
+def test_a_sole_voter_moves_before_new_members_must_reach_it() -> None:
+    assert Model("a").run(entries("ab", "https")) == ["update a", "add b", "promote b"]
 
 
 def test_a_listed_member_that_is_down_holds_up_removals_but_not_additions() -> None:

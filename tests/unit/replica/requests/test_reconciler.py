@@ -1,0 +1,50 @@
+"""What the leader counts as healthy before it removes a voter."""
+
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from raftkv.pb.members_pb2 import ReconcileRequest
+from raftkv.pb.rpc_pb2 import Member
+from raftkv.raft import Role
+from raftkv.raft.config import DiskStatus
+from raftkv.replica.requests.reconciler import Reconciler
+from tests.support.replica.alone import in_virtual_time
+
+HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": False, "match": 7}
+
+
+@pytest.mark.parametrize(
+    ("disk", "follower", "problem"),
+    [
+        (DiskStatus(full=True), {}, "a has a full disk"),
+        (DiskStatus(stalled=True), {}, "a has a stalled disk"),
+        (DiskStatus(damaged=True), {}, "a has a damaged store"),
+        (DiskStatus(), {"disk_full": True}, "b has a full disk"),
+        (DiskStatus(), {"disk_ticks": 10}, "b has a stalled disk"),
+        (DiskStatus(), {"damaged": True}, "b has a damaged store"),
+        (DiskStatus(), {"silent_ticks": 10}, "b does not respond to heartbeats"),
+        (DiskStatus(), {"match": 6}, "b has not caught up yet"),
+    ],
+)
+@in_virtual_time
+async def test_no_voter_is_removed_while_a_listed_one_is_unhealthy(
+    disk: DiskStatus, follower: dict[str, Any], problem: str
+) -> None:
+    members = [Member(ID=id_, name=name, peerURLs=[f"http://{name}:2380"]) for id_, name in enumerate("abc", 1)]
+    node = Mock(id=1, leader=1, role=Role.LEADER, disk=disk, log=Mock(commit=7), config=Mock(election_ticks=10))
+    node.followers.return_value = {2: Mock(**HEALTHY | follower), 3: Mock(**HEALTHY)}
+    reconciler = Reconciler(
+        node,
+        Mock(members=members),
+        Mock(change_here=lambda *_, **__: pytest.fail("a voter is removed")),
+        linearizable=AsyncMock(),
+        transfer_leadership=pytest.fail,
+        call_peer=pytest.fail,
+        probe_peer=AsyncMock(return_value=""),
+        timeout_seconds=5.0,
+        max_learners=1,
+    )
+    response = await reconciler.step(ReconcileRequest(members=members[:2], allow_removal=True))
+    assert response.obstacle.endswith(problem)
