@@ -10,7 +10,6 @@ With --wait-to-join, a member that the cluster does not list uses `Rejoiner.wait
 """
 
 import asyncio
-import contextlib
 import dataclasses
 import logging
 import os
@@ -54,6 +53,8 @@ CALLERS_SECONDS = 2.0
 ADDED_POLL_SECONDS = 0.5
 """Interval at which a waiting member checks whether it has been added."""
 _CALL_ERRORS = (StatusError, OSError, DecodeError)
+_ADD = "Add one with `raftctl member reconcile`, or stop this process"
+_TAKEN = "Stop this process if that member runs elsewhere. If its data is lost, remove it, and add it again"
 _NO_MAJORITY = (
     "Nothing has been deleted. Start the other members. If this member's data was only moved or not mounted, stop the "
     "member, put the data back in place of its --data-dir (never an older copy), and start it again. If a majority is "
@@ -175,7 +176,7 @@ class Rejoiner:
         it never takes the place of one that has started, which may run elsewhere.
 
         Raises:
-            TookPart: the member at these URLs has started before, so the caller may be that one without its data.
+            TookPart: the member at these URLs has started before, and the caller has no data, so it may be that one.
             StartError: this member is too old for the cluster.
         """
         config = dataclasses.replace(self._config, initial_cluster_state="existing")
@@ -187,22 +188,30 @@ class Rejoiner:
             for known in [known for known in answers.values() if known.leading] or answers.values():
                 members, urls = all_members(known), await self._own_urls(known)
                 own = listed_at(members, urls)
-                if own is not None and own.name == config.name and known.leading and not has_data:
+                cluster = f"cluster {known.cluster_id:x}"
+                if own is None:
+                    reason = f"{cluster} has no member at {','.join(urls)}. {_ADD}"
+                    continue
+                if own.name == config.name and known.leading and not has_data:
                     check_never_started(config, own)
-                if own is None or own.name:
-                    reason = (
-                        f"cluster {known.cluster_id:x} has no new member at {','.join(urls)}: add it with `raftctl "
-                        "member reconcile`, or stop this process"
-                    )
+                taken = f"{cluster} has member {own.ID:x} at {','.join(urls)}, which has started before. {_TAKEN}"
+                if own.name:
+                    reason = taken
                     continue
                 check_cluster_version(known)
                 identity = Identity(cluster_id=known.cluster_id, member_id=own.ID, cluster_token=known.cluster_token)
-                reason = "too few voters confirm that this is a first start"
                 # Look at the list again after a while, because the voters that do not answer may have been removed.
-                with contextlib.suppress(TimeoutError):
+                try:
                     async with asyncio.timeout(2 * timeout):
                         await check_rejoin(config, identity, [one for one in members if not one.isLearner], self._call)
                         return identity, known
+                except TimeoutError:
+                    reason = "too few voters confirm that this is a first start"
+                except TookPart:
+                    # A member that has started has no name until it has caught up, or in the list of one that has not.
+                    if not has_data:
+                        raise
+                    reason = taken
             if self._log.allows(reason):
                 logger.warning("waiting to be added: %s", reason)
             await asyncio.sleep(ADDED_POLL_SECONDS)
