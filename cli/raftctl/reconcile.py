@@ -1,4 +1,4 @@
-"""member reconcile: asks the leader for one step after the other, until the members are those of a list."""
+"""member reconcile: asks the leader for one step at a time, until the members match a list."""
 
 import math
 import sys
@@ -33,7 +33,7 @@ _WORDS = {
 
 @click.command("reconcile", cls=Command, arguments="NAME=PEER_URL,…")
 @switch("--allow-removal", help="Remove the members that are not listed.")
-@switch("--remove-only", help="Remove them, but add and move no member.")
+@switch("--remove-only", help="Like --allow-removal, but do not add or move members.")
 @switch("--dry-run", help="Print the steps, and change nothing.")
 @click.option(
     "--timeout", type=DURATION, default="10m", show_default=True, metavar="DURATION", help="Time limit; 0: none."

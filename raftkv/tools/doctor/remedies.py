@@ -58,7 +58,7 @@ class Remedy(Enum):
     MOVE_QUARANTINED_STORE = (
         "That store may have had the better data. Inspect it on the member's machine, then move it away."
     )
-    DELETE_QUARANTINED_FILES = "Check the health of its disk. The quarantined files may be deleted."
+    DELETE_QUARANTINED_FILES = "After damage, check the health of its disk. The quarantined files may be deleted."
 
     # Data that differs
     RESTART_TO_REPAIR = "Restart it, so that it compares its state and is repaired."

@@ -25,6 +25,8 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
             code, summary = "repairing", f"{name} is replacing its store with that of another member."
         elif seen.after.total("raftkv_member_state", state="restoring"):
             summary = f"{name} has no data, and is restoring a backup or waiting for the others to do so."
+        elif seen.after.total("raftkv_member_state", state="waiting"):
+            summary = f"{name} is waiting to be added to the cluster. Its log says why."
         advice = advise(Remedy.WAIT_FOR_START if code == "starting" else Remedy.WAIT_FOR_RETURN)
         evidence = [f"/readyz: {reason.rpartition('raftkv: ')[2].rstrip('.')}." for reason in seen.unready]
         check = f"raftctl endpoint health --endpoints {seen.endpoint}"
@@ -85,7 +87,7 @@ def damaged_stores(facts: Facts) -> Iterator[Finding]:
         if count := metrics.total("raftkv_quarantined_directories", kind="damaged") + metrics.total(
             "raftkv_quarantined_directories", kind="lost"
         ):
-            summary = f"{name} has found its data damaged before."
+            summary = f"{name} has set old data aside, after damage or after its removal."
             evidence = [f"It keeps the files of {plural(count, 'incident')} in member/quarantine."]
             advice = advise(Remedy.DELETE_QUARANTINED_FILES)
             yield Finding("note", "quarantined-files", [name], summary, evidence, advice, show)

@@ -125,8 +125,12 @@ def test_three_five_three_and_five_members_on_kept_directories(tmp_path: Path) -
             for member in (m3, m4):
                 member.start()
                 wait_log(member, WAITS)
+            for member in three:
+                wait_log(member, "compacted the log")
             assert voters(running) == ["m0", "m1", "m2"]
             resize(running, five, joining("m3", "m4"))
+            for member in (m3, m4):
+                wait_log(member, "continues from a snapshot")
             assert reconcile(running, five) == []
             before = listed(running)
 
