@@ -49,8 +49,8 @@ class Pods:
         self._scheme = "https" if tls else "http"
         self.authority = Authority(directory / "certificates") if tls else None
 
-    def create(self, name: str, *, named: bool = True, claims: bool = True, data: Path | None = None) -> Process:
-        """Return a process at a new address. If it is `named`, its own machine gives it the member's host name."""
+    def create(self, name: str, *, claims: bool = True, data: Path | None = None) -> Process:
+        """Return a process at a new address, whose own machine gives it the member's host name."""
         label = f"{name}-{len(self.all)}"
 
         def create(where: Address) -> Process:
@@ -80,7 +80,7 @@ class Pods:
         for flag, value in flags.items():
             pod.set_flag(flag, value)
         self.all.append(pod)
-        self._own_lines[pod] = {name: address(pod)} if named else {}
+        self._own_lines[pod] = {name: address(pod)}
         self._write_hosts(pod)
         return pod
 
@@ -192,12 +192,12 @@ def test_replaced_members_serve_although_dns_is_out_of_date(tmp_path: Path) -> N
         assert not any("cluster ID mismatch" in pod.log() for pod in pods.all)
 
 
-def check_copy_is_ignored(pods: Pods, *, named: bool, claims: bool) -> Process:
+def check_copy_is_ignored(pods: Pods, *, claims: bool) -> Process:
     """Start and return a copy of m0. Only m1 runs normally, so the copy's vote would give it a quorum."""
     original, voter = pods.current["m0"], pods.current["m1"]
     data = pods.directory / f"copy-{len(pods.all)}"
     shutil.copytree(original.data, data)
-    copy = pods.create("m0", named=named, claims=claims, data=data)
+    copy = pods.create("m0", claims=claims, data=data)
     called = f"connection with remote peer {original.id:x}"
     calls = voter.log().count(called)
     copy.start()
@@ -218,20 +218,19 @@ def test_by_default_a_copy_with_the_name_of_a_member_that_is_cut_off_gets_nothin
         pods.isolate(original)
         third.kill()
         # The copy's own flag must make no difference.
-        check_copy_is_ignored(pods, named=True, claims=True)
+        check_copy_is_ignored(pods, claims=True)
 
 
-def test_with_claims_a_copy_needs_the_name_the_flag_and_a_silent_address(tmp_path: Path) -> None:
+def test_with_claims_a_copy_needs_the_flag_and_a_silent_address(tmp_path: Path) -> None:
     with running(tmp_path) as pods:
         original, voter, third = pods.current.values()
         original.pause()
         third.kill()
-        namesake = check_copy_is_ignored(pods, named=True, claims=True)
+        namesake = check_copy_is_ignored(pods, claims=True)
         assert f"the claimed address {address(namesake)} is not used" in voter.log()
 
         pods.isolate(original)
-        check_copy_is_ignored(pods, named=False, claims=True)
-        check_copy_is_ignored(pods, named=True, claims=False)
+        check_copy_is_ignored(pods, claims=False)
         # A refused claim stays refused.
         assert "connection with remote peer" not in namesake.log()
 
