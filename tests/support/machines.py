@@ -6,6 +6,7 @@ Invariants:
     2. Every process is in a cgroup below that of the network. A keeper in a session of its own removes these cgroups
        and the machines' disks afterwards.
     3. A machine can write only to its disk, the network's storage, its cgroup and the sysctls of its network namespace.
+       This prevents accidents, not attacks: its root user could mount more. The kernel may also load modules for it.
 """
 
 import contextlib
@@ -116,6 +117,13 @@ def _read_pid(process: subprocess.Popen[bytes], log: Path) -> int:
     return int(line)
 
 
+def _kill(pid: int, ancestor: subprocess.Popen[bytes]) -> None:
+    """Kill a process, unless the ancestor that waits for it has exited. Its ID may have been reused then."""
+    if pid and ancestor.poll() is None:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
 class Namespaces:
     """Runs programs in the namespaces and cgroups of the process `pid`, with its view of the files."""
 
@@ -125,7 +133,10 @@ class Namespaces:
     def command(self, *arguments: str | Path) -> list[str]:
         """Return a command line that runs a program here. The program is killed when that command ends."""
         assert self.pid, "the machine is not running"
-        join = "".join(f"echo 0 >{shlex.quote(str(path))}/cgroup.procs; " for path in cgroups_of(self.pid).values())
+        cgroups = cgroups_of(self.pid).values()
+        # Otherwise the program would run as root in the namespaces of an unrelated process.
+        assert any(_PREFIX in str(path) for path in cgroups), f"process {self.pid} no longer belongs to a network"
+        join = "".join(f"echo 0 >{shlex.quote(str(path))}/cgroup.procs; " for path in cgroups)
         enter = f'exec nsenter --target {self.pid} --all setpriv --pdeathsig KILL "$@"'
         return ["sh", "-ec", join + enter, "sh", *map(str, arguments)]
 
@@ -184,7 +195,11 @@ class Machine(Namespaces):
 
     def write(self, path: str, text: str, mode: int = 0o644) -> None:
         """Write a file of the machine, and create its directory if necessary."""
-        file = (Path(f"/proc/{self.pid}/root") if self.pid else self.disk) / path.lstrip("/")
+        file = Path(f"/proc/{self.pid}/root") if self.pid else self.disk
+        for part in Path(path.lstrip("/")).parts:
+            file /= part
+            # An absolute target would be a file of the host.
+            assert not file.is_symlink(), f"{file} is a symbolic link"
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(text)
         file.chmod(mode)
@@ -217,9 +232,7 @@ class Machine(Namespaces):
     def power_off(self) -> None:
         """Kill all processes of the machine, unless it is off. Writes that were not synced survive."""
         if self._process is not None:
-            if self.pid and self._process.poll() is None:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(self.pid, signal.SIGKILL)
+            _kill(self.pid, self._process)
             self._process.wait(_SECONDS)
         self._process, self.pid = None, 0
 
@@ -269,7 +282,10 @@ class Network(Namespaces):
 def private_network(directory: Path) -> Iterator[Network]:
     """Provide a network until the block ends. Only logs remain in `directory`. Skip the test if the host forbids it."""
     _skip_unless_permitted()
-    (directory / "disks/storage").mkdir(parents=True)
+    directory = directory.resolve()
+    # The keeper deletes this directory, so it must not exist yet.
+    (directory / "disks").mkdir(parents=True)
+    (directory / "disks/storage").mkdir()
     parents, name = cgroups_of(), f"{_PREFIX}{os.getpid()}-{uuid.uuid4().hex[:8]}"
     cgroups = shlex.join(str(parent / name) for parent in parents.values())
     keeper = f"""
@@ -296,7 +312,7 @@ def private_network(directory: Path) -> Iterator[Network]:
             yield network
         finally:
             # A forked child of this process may hold the pipe too.
-            os.kill(network.pid, signal.SIGKILL)
+            _kill(network.pid, process)
             for machine in network.machines:
                 machine.power_off()
 
@@ -309,16 +325,18 @@ def _skip_unless_permitted() -> None:
     done = subprocess.run(["unshare", "--net", "--mount", "true"], capture_output=True, text=True, check=False)
     if done.returncode != 0:
         pytest.skip(f"namespaces are not permitted here: {done.stderr.strip()}")
-    if not all(os.access(path, os.W_OK) for path in cgroups_of().values()):
-        pytest.skip(f"new cgroups are not permitted here: {_CGROUPS} is read-only")
+    cgroups = cgroups_of().values()
+    if not cgroups or not all(os.access(path, os.W_OK) for path in cgroups):
+        pytest.skip(f"new cgroups are not permitted here: {_CGROUPS} is missing or read-only")
 
 
 def host_state(owner: int | None = None) -> dict[str, object]:
     """Return what machines could change on the host: its sysctls, mounts, cgroups, network and processes.
 
     Other tests may run meanwhile, so this omits processes and cgroups that belong to neither the host's top level nor
-    the networks of the process `owner`, by default this one.
+    the networks of the process `owner`, by default this one. Skip the test if the host forbids machines.
     """
+    _skip_unless_permitted()
     own = f"{_PREFIX}{owner or os.getpid()}-"
     state: dict[str, object] = {"host name": os.uname().nodename}
     for file in (*Path("/proc/sys").rglob("*"), *Path("/sys/module").glob("*/parameters/*")):

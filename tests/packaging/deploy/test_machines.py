@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.testing import until
-from tests.support.machines import host_state, private_network
+from tests.support.machines import Namespaces, host_state, private_network
 from tests.support.paths import ROOT
 
 # Other tests mount file systems and add interfaces, so the host's state can be compared only while none of them runs.
@@ -43,6 +43,10 @@ def test_machines_reach_each_other_but_not_the_host(tmp_path: Path) -> None:
         one.run("sh", "-c", "echo 77 >/proc/sys/net/ipv4/ip_default_ttl; touch /usr/kept; mount -t tmpfs tmpfs /opt")
         assert not Path("/usr/kept").exists()
 
+        (one.disk / "link").symlink_to(tmp_path)
+        with pytest.raises(AssertionError, match="symbolic link"):
+            one.write("/link/file", "")
+
         one.power_off()
         one.boot()
         one.run("test", "-e", "/usr/kept")
@@ -53,9 +57,16 @@ def test_machines_reach_each_other_but_not_the_host(tmp_path: Path) -> None:
     assert not one.disk.exists()
 
 
+def test_existing_disks_and_unrelated_processes_are_refused(tmp_path: Path) -> None:
+    (tmp_path / "disks").mkdir()
+    with pytest.raises(FileExistsError), private_network(tmp_path):
+        pass
+    with pytest.raises(AssertionError, match="no longer belongs"):
+        Namespaces(os.getpid()).command("true")
+
+
 def test_nothing_remains_after_the_test_process_is_killed(tmp_path: Path) -> None:
-    with private_network(tmp_path):
-        before = host_state(owner=1)
+    before = host_state()
     command = [sys.executable, "-c", _OWNER, str(tmp_path)]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, start_new_session=True) as owner:
         try:

@@ -12,6 +12,7 @@ from tests.support.nodes.writer import writing
 
 pytestmark = [
     pytest.mark.soak,
+    pytest.mark.timeout(1800),
     pytest.mark.skipif(not (SYSTEMD.exists() and PYTHON.exists()), reason="systemd or its python3 is not installed"),
 ]
 RAFTCTL = "/opt/raftkv/bin/raftctl --command-timeout=1m --dial-timeout=1m"
@@ -191,8 +192,8 @@ def reconcile_removes_a_running_member(servers: Sequence[Server]) -> None:
 
 
 def test_a_cluster_under_systemd(tmp_path: Path) -> None:
-    wheels = download_wheels(tmp_path / "wheels")
     before = host_state()
+    wheels = download_wheels(tmp_path / "wheels")
     with private_network(tmp_path / "network") as network:
         # On a host with cgroup v1, only that hierarchy has the memory controller.
         five = [Server(network, f"n{number}", wheels, unified=number != 3) for number in range(1, 6)]

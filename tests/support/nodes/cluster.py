@@ -127,6 +127,7 @@ class Cluster(_Shell):
     """The running cluster whose files are in `directory`. Another process may have started it."""
 
     def __init__(self, directory: Path) -> None:
+        assert (directory / "disks").exists(), f"no cluster runs in {directory}: see `python -m tests.support.nodes -h`"
         super().__init__(directory / "control/kubeconfig", Network(int((directory / "pid").read_text()), directory))
         self.store = Store(self.network)
         self.registry = self.network.storage / "registry"

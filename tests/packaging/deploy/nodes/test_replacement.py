@@ -14,7 +14,7 @@ from tests.packaging.deploy.chart import CHART, the
 from tests.support.nodes.cluster import SECONDS, Cluster, Namespace
 from tests.support.nodes.images import push_etcd
 
-pytestmark = [pytest.mark.soak, pytest.mark.etcd]
+pytestmark = [pytest.mark.soak, pytest.mark.etcd, pytest.mark.timeout(1800)]
 
 REPLACEMENTS = 9
 VALUES: dict[str, Any] = {"resources": {"requests": {"cpu": "100m"}}}
