@@ -12,7 +12,8 @@ class WaitingReason(logging.Handler):
     """Remembers why a member without a replica waits.
 
     Each loop that waits for other members logs its reason in a message that begins with "waiting". The logger is shared
-    by the whole process, so only the `raftkv` command, which runs a single member, installs this handler.
+    by the whole process, so only the `raftkv` command, which runs a single member, installs this handler. With
+    --log-level=error, these messages are not logged, and the status only names the state.
     """
 
     def __init__(self, current: CurrentState) -> None:
