@@ -42,7 +42,7 @@ tls:
   peer:
     # Members always require certificates from each other.
     secretName: ""
-    # Give the members the certificates, but keep http. A running cluster turns peer TLS on or off by way of this.
+    # Give the members the certificates, but keep http. This is the first step in turning peer TLS on or off later.
     prepareOnly: false
 
 # Continuous backup.
@@ -86,7 +86,7 @@ resources:
 # Further flags of raftkv, each as --NAME=VALUE.
 extraArgs: []
 
-# Upgrade although a member is not ready, or a rollout is unfinished. This can take the quorum: set it only with --set.
+# Upgrade although a member is not ready, or a rollout is unfinished. This can take the quorum: use it for one upgrade only.
 skipHealthCheck: false
 
 # Replace raftkv with an idle process in every pod, to work on the volumes. The cluster is down meanwhile.

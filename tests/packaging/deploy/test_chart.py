@@ -112,6 +112,13 @@ def test_unsafe_values_are_rejected(values: dict[str, Any], reason: str) -> None
     assert re.search(reason, done.stderr), done.stderr
 
 
+def test_the_notes_warn_while_the_health_check_is_off() -> None:
+    for skip in (False, True):
+        done = helm("install", "raftkv", "--dry-run=client", values={"skipHealthCheck": skip})
+        assert done.returncode == 0, done.stderr
+        assert ("Warning: skipHealthCheck" in done.stdout) == skip
+
+
 def test_the_chart_passes_lint_with_the_values_of_the_guide() -> None:
     blocks = re.findall(r"^```yaml\n(.*?)^```$", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
     values = yaml.safe_load("".join(blocks))
@@ -275,6 +282,9 @@ def test_helm_records_the_cluster_after_the_job_and_keeps_the_record(plane: Cont
 
     Kept(plane, "hooked").uninstall()
     assert exists(record)
+    again = helm("install", "hooked", "--dry-run=server", values={}, variables=plane.variables)
+    assert "continues an earlier cluster" in again.stdout
+    assert "continues an earlier cluster" not in installing.result().stdout
 
 
 @pytest.mark.soak

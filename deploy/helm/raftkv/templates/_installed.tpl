@@ -58,7 +58,7 @@ joined: {{ gt (dig "status" "succeeded" 0 $job) 0 }}
 {{- with $old := $installed.record -}}
   {{- $resizes := ne $old.members $new.members -}}
   {{- $movesPeers := ne $old.peerTLS $new.peerTLS -}}
-  {{- $anew := printf "To start with empty volumes instead, uninstall, and delete the claims and the ConfigMap %s-members" (include "raftkv.name" $) -}}
+  {{- $anew := "To discard the data instead, follow \"Uninstall and install again\" or \"Restore\" in docs/guides/kubernetes-deployment.md" -}}
   {{- if ne $old.clusterDomain $new.clusterDomain -}}
     {{- fail (printf "the members have clusterDomain=%s, which cannot change: keep it. %s" $old.clusterDomain $anew) -}}
   {{- end -}}
