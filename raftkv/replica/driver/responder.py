@@ -75,7 +75,7 @@ class Responder(ResultListener):
         if isinstance(body, bytes):
             self._proposals.resolve(proposal_id, [header, body])
         elif (future := self._proposals.take_applied(proposal_id)) is not None:
-            self._scheduler.start(partial(self._read_response, header, body), future)
+            self._scheduler.start(partial(self._read_response, header, body), future, required=True)
 
     def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Task[None]]) -> Task[list[bytes]]:
         """Return the chunks of the response to a write that has been applied."""

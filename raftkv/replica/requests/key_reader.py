@@ -10,7 +10,7 @@ from functools import partial
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.shared import SharedMessage
-from raftkv.protocol.status import Code, StatusError
+from raftkv.protocol.status import StatusError
 from raftkv.replica.driver.consensus import Consensus
 from raftkv.replica.requests.shared_ranges import RangeCall, SharedRanges
 from raftkv.replica.requests.status import MemberStatus
@@ -19,10 +19,9 @@ from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.auth.permissions import NOBODY
-from raftkv.store.cooperative import Task
-from raftkv.store.mvcc import TxnExecutor
-from raftkv.store.mvcc.interval import interval
-from raftkv.store.mvcc.responses import VERSION_BYTES
+from raftkv.store.cooperative import Task, reserve
+from raftkv.store.mvcc import TxnExecutor, estimate
+from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, UNRESERVED_BYTES, VERSION_BYTES
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.transport.grpc import Deferred, Response
 
@@ -88,26 +87,29 @@ class KeyReader:
             return Deferred(ready, partial(self._list, request, caller, requested))
         return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready)
 
-    def may_be_too_large(self) -> bool:
-        """Return whether the store is large enough for `check_deletion` to fail."""
-        store = self._store
-        return store.history.live_bytes + store.position * VERSION_BYTES > self._scheduler.max_response_bytes
+    def may_be_too_large(self, bounded_bytes: int, intervals: int) -> bool:
+        """Return whether a write needs `check_response`, without looking at any key.
 
-    async def check_deletion(self, request: rpc_pb2.DeleteRangeRequest, caller: Caller | None) -> None:
-        """Refuse a deletion whose previous values this member could not return, before they are lost.
-
-        Raises:
-            StatusError: RESOURCE_EXHAUSTED if they are too large now, or an error of `Authorizer`.
+        Args:
+            bounded_bytes: an upper bound on its response, without the stored versions of the intervals.
+            intervals: the number of operations that could each return the whole store.
         """
-        span = interval(request.key, request.range_end)
-        size = await self._scheduler.run(partial(self._store.response_bytes, span))
-        if size > self._scheduler.max_response_bytes:
-            self._authorize(rpc_pb2.RangeRequest(key=request.key, range_end=request.range_end), caller)
-            raise StatusError(
-                Code.RESOURCE_EXHAUSTED,
-                f"raftkv: the previous values need {size} bytes of memory, but this member allows "
-                f"{self._scheduler.max_response_bytes}: delete smaller ranges, or omit prev_kv. Nothing was deleted",
-            )
+        store = self._store
+        whole = store.history.live_bytes + store.position * (KEY_ONLY_BYTES + VERSION_BYTES)
+        return bounded_bytes + intervals * whole > self._scheduler.max_response_bytes
+
+    def check_response(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> asyncio.Future[None]:
+        """Wait until this member has the memory for the response to a write, before the write is proposed.
+
+        The future raises RESOURCE_EXHAUSTED if the response is too large, `Overloaded` if the wait is too long, and the
+        errors of a linearizable `read`.
+        """
+        return self._scheduler.run(partial(self._check_task, request, caller), after=self._consensus.linearizable())
+
+    def _check_task(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> Task[None]:
+        size = yield from estimate.response_bytes(self._store, request, partial(self._authorize, caller=caller))
+        if size > UNRESERVED_BYTES:
+            yield reserve(size)
 
     def _list(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> asyncio.Future[Response]:
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()

@@ -6,11 +6,12 @@ The index has the size of every value, so a read reserves its memory before it r
 import asyncio
 from collections.abc import Callable
 
-from raftkv.transport.grpc.inflight import has_room, no_room, response_too_large
+from raftkv.transport.grpc.inflight import has_room, inflight_bytes_exceeded, response_too_large
 from raftkv.transport.http import ServerLoad
 
 WAIT_SECONDS = 10.0
-"""Longest wait for memory. The call then fails with UNAVAILABLE, so that its client can try another member."""
+"""Longest wait for memory. A read then fails with UNAVAILABLE, so that its client can try another member. A required
+reservation then exceeds the limits."""
 POLL_SECONDS = 0.005
 """Interval at which waiting reads look for memory. Polling keeps the code that sends responses free of callbacks."""
 MEASURED_BYTES = 1 << 20
@@ -20,11 +21,17 @@ MEASURED_BYTES = 1 << 20
 class Reservation:
     """The memory of one read."""
 
-    __slots__ = ("bytes", "deadline", "then", "wanted")
+    __slots__ = ("bytes", "deadline", "required", "then", "wanted")
 
-    def __init__(self, then: Callable[[Exception | None], None]) -> None:
-        """`then` is called at the end of each wait, with the error if the memory was refused."""
+    def __init__(self, then: Callable[[Exception | None], None], *, required: bool = False) -> None:
+        """Create an empty reservation.
+
+        Args:
+            then: called at the end of each wait, with the error if the memory was refused.
+            required: whether it must not be refused, because its call has already changed data.
+        """
         self.then = then
+        self.required = required
         self.bytes = 0
         self.wanted = 0
         self.deadline = 0.0
@@ -35,7 +42,8 @@ class ReadMemory:
 
     Invariants:
     1. `_reserved` is the size of all reservations, and is part of the bytes in flight.
-    2. At most one waiting reservation holds memory. Two could wait for each other.
+    2. Two waiting reservations that hold memory could wait for each other. So the second is refused, or is overdue
+       at once if it is required.
     3. The timer runs while a reservation waits, or `_finished` is not zero.
     """
 
@@ -49,6 +57,8 @@ class ReadMemory:
         """Size of the reads that ended after the last poll, and before it. The transport counts a response only one
         or two event loop iterations later, and no other read may take its memory meanwhile."""
         self._waiting: dict[Reservation, None] = {}
+        self._exempt: Reservation | None = None
+        """The one required reservation that may exceed the limits, from when it is overdue until it is released."""
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -60,16 +70,18 @@ class ReadMemory:
         """Add `size` bytes to a reservation. Return False if it waits; `Reservation.then` is then called later.
 
         Raises:
-            StatusError: RESOURCE_EXHAUSTED if the response can never fit, or UNAVAILABLE if it cannot wait.
+            StatusError: RESOURCE_EXHAUSTED if the response can never fit, or `Overloaded` if it cannot wait. Neither
+                applies to a required reservation.
         """
-        if reservation.bytes + size > self._load.max_response_bytes:
+        if reservation.bytes + size > self._load.max_response_bytes and not reservation.required:
             raise response_too_large(self._load, reservation.bytes + size)
         reservation.wanted = size
         if self._try_grant(reservation):
             return True
-        if reservation.bytes and any(other.bytes for other in self._waiting):
-            raise no_room(self._load)
-        reservation.deadline = self._loop.time() + WAIT_SECONDS
+        may_deadlock = reservation.bytes > 0 and any(other.bytes for other in self._waiting)
+        if may_deadlock and not reservation.required:
+            raise self._refusal()
+        reservation.deadline = self._loop.time() + (0 if may_deadlock else WAIT_SECONDS)
         self._waiting[reservation] = None
         self._schedule()
         return False
@@ -77,6 +89,8 @@ class ReadMemory:
     def release(self, reservation: Reservation) -> None:
         """End a reservation and its wait. Safe to call twice."""
         self._waiting.pop(reservation, None)
+        if reservation is self._exempt:
+            self._exempt = None
         size, reservation.bytes = reservation.bytes, 0
         if size:
             self._reserved -= size
@@ -84,17 +98,34 @@ class ReadMemory:
             self._finished[0] += size
             self._schedule()
 
+    def _refusal(self) -> Exception:
+        self._load.refused_calls += 1
+        return inflight_bytes_exceeded()
+
     def _try_grant(self, reservation: Reservation) -> bool:
-        load, size, own = self._load, reservation.wanted, reservation.bytes
-        if not has_room(load, own + size, load.bytes + sum(self._finished) - own):
+        if reservation is not self._exempt and not self._has_room(reservation):
+            return False
+        reservation.bytes += reservation.wanted
+        self._reserved += reservation.wanted
+        self._load.bytes += reservation.wanted
+        return True
+
+    def _has_room(self, reservation: Reservation) -> bool:
+        size, own = reservation.wanted, reservation.bytes
+        if not has_room(self._load, own + size, self._others(reservation)):
             return False
         # The other reservations may not be allocated yet.
-        if own + size >= MEASURED_BYTES and not self._fits(size + self._reserved - own):
-            return False
-        reservation.bytes += size
-        self._reserved += size
-        load.bytes += size
-        return True
+        return own + size < MEASURED_BYTES or self._fits(size + self._reserved - own)
+
+    def _others(self, reservation: Reservation) -> int:
+        """Return the bytes in flight besides those of a reservation."""
+        return self._load.bytes + sum(self._finished) - reservation.bytes
+
+    def _try_exempt(self, reservation: Reservation) -> bool:
+        """Grant an overdue reservation, unless the response of an earlier one still exceeds the limit."""
+        if self._exempt is None and self._others(reservation) <= self._load.max_bytes:
+            self._exempt = reservation
+        return reservation is self._exempt and self._try_grant(reservation)
 
     def _schedule(self) -> None:
         if self._timer is None:
@@ -105,12 +136,14 @@ class ReadMemory:
         now, refused = self._loop.time(), 1 << 62
         for reservation in list(self._waiting):
             # After one refusal, skip the larger ones: thousands may wait, and `_fits` is a system call.
-            if (reservation.bytes or reservation.wanted < refused) and self._try_grant(reservation):
+            granted = (reservation.bytes > 0 or reservation.wanted < refused) and self._try_grant(reservation)
+            overdue = now >= reservation.deadline
+            if granted or (overdue and reservation.required and self._try_exempt(reservation)):
                 del self._waiting[reservation]
                 reservation.then(None)
-            elif now >= reservation.deadline:
+            elif overdue and not reservation.required:
                 del self._waiting[reservation]
-                reservation.then(no_room(self._load))
+                reservation.then(self._refusal())
             else:
                 refused = min(refused, reservation.wanted)
         if self._waiting or any(self._finished):

@@ -37,10 +37,11 @@ def _at_once(job: Job, then: Callable[[], None]) -> None:
 
 
 class _Read:
-    __slots__ = ("begin", "future", "reservation", "task")
+    __slots__ = ("begin", "future", "required", "reservation", "task")
 
-    def __init__(self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]") -> None:
+    def __init__(self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]", required: bool = False) -> None:
         self.begin = begin
+        self.required = required
         self.future = future
         self.task = begin()
         self.reservation: Reservation | None = None
@@ -117,9 +118,12 @@ class ReadScheduler:
         else:
             future.set_exception(error)
 
-    def start(self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]") -> None:
-        """Like `run`, for an existing future. The first step always runs now, so it should be a cheap one."""
-        self._left_for_new = self._advance(_Read(begin, future), self._left_for_new)
+    def start(self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]", *, required: bool = False) -> None:
+        """Like `run`, for an existing future. The first step always runs now, so it should be a cheap one.
+
+        A `required` read belongs to a write that has taken effect. It may wait for memory, but is never refused.
+        """
+        self._left_for_new = self._advance(_Read(begin, future, required), self._left_for_new)
         self._schedule()
 
     def run_check(self, begin: Callable[[], Task[T]]) -> "asyncio.Future[T]":
@@ -208,7 +212,7 @@ class ReadScheduler:
         if self._memory is None:
             return True
         if read.reservation is None:
-            read.reservation = Reservation(partial(self._wait_ended, read))
+            read.reservation = Reservation(partial(self._wait_ended, read), required=read.required)
         if self._memory.reserve(read.reservation, size):
             return True
         self._starved[read] = None

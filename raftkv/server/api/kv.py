@@ -52,6 +52,7 @@ class KVService:
         """Write a key."""
         proposal = self._consensus.prepare("put", request, context.caller)
         validate.check_put(proposal.request)
+        context.writes = True
         return self._submit(proposal, len(request), validate.PUT_OVERHEAD_BYTES + len(request))
 
     def delete_range(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
@@ -59,26 +60,17 @@ class KVService:
         proposal = self._consensus.prepare("delete_range", request, context.caller)
         wanted: rpc_pb2.DeleteRangeRequest = proposal.request
         validate.check_delete_range(wanted)
-        if wanted.prev_kv and wanted.range_end and self._reader.may_be_too_large():
-            return self._submit_if_it_fits(proposal, len(request), 0, [wanted], context)
+        context.writes = True
+        if wanted.prev_kv and wanted.range_end and self._reader.may_be_too_large(0, 1):
+            as_txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_delete_range=wanted)])
+            return self._submit_after(self._reader.check_response(as_txn, context.caller), proposal, len(request), 0)
         return self._submit(proposal, len(request))
-
-    async def _submit_if_it_fits(
-        self,
-        proposal: Proposal,
-        request_bytes: int,
-        cost_bytes: int,
-        deletions: list[rpc_pb2.DeleteRangeRequest],
-        context: Context,
-    ) -> list[bytes]:
-        for deletion in deletions:
-            await self._reader.check_deletion(deletion, context.caller)
-        return await self._submit(proposal, request_bytes, cost_bytes)
 
     def txn(self, request: bytes, context: Context) -> Awaitable[Response]:
         """Run a transaction. A read-only one does not go through the log."""
         proposal = self._consensus.prepare("txn", request, context.caller)
         if proposal.compare_and_put is not None:
+            context.writes = True
             return self._submit(proposal, len(request), proposal.compare_and_put.check(self._max_txn_ops))
         wanted: rpc_pb2.TxnRequest = proposal.request
         if len(request) <= SMALL_TXN_BYTES:
@@ -98,9 +90,19 @@ class KVService:
     ) -> Awaitable[Response]:
         if summary.read_only:
             return self._reader.read(proposal.request, context.caller, summary.serializable)
-        if summary.deletions and self._reader.may_be_too_large():
-            return self._submit_if_it_fits(proposal, request_bytes, summary.put_cost, summary.deletions, context)
+        context.writes = True
+        intervals = summary.returned_intervals
+        bounded_bytes = summary.returned_keys * self._max_request_bytes + intervals * request_bytes
+        if bounded_bytes and self._reader.may_be_too_large(bounded_bytes, intervals):
+            checked = self._reader.check_response(proposal.request, context.caller)
+            return self._submit_after(checked, proposal, request_bytes, summary.put_cost)
         return self._submit(proposal, request_bytes, summary.put_cost)
+
+    async def _submit_after(
+        self, checked: asyncio.Future[None], proposal: Proposal, request_bytes: int, cost_bytes: int
+    ) -> list[bytes]:
+        await checked
+        return await self._submit(proposal, request_bytes, cost_bytes)
 
     async def compact(self, request: bytes, context: Context) -> list[bytes]:
         """Compact the history. With `physical`, respond after this member has removed the old versions."""

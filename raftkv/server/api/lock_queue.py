@@ -290,7 +290,10 @@ async def _first_key(
     the prefix of a million other keys.
     """
     request.MergeFrom(rpc_pb2.RangeRequest(key=prefix, range_end=prefix_end(prefix), sort_target="CREATE", limit=1))
-    return await replica.scheduler.run(partial(_read_first, replica.state.store, request))
+    found: asyncio.Future[tuple[kv_pb2.KeyValue | None, int]] = asyncio.get_running_loop().create_future()
+    # The caller may already have put its own key.
+    replica.scheduler.start(partial(_read_first, replica.state.store, request), found, required=True)
+    return await found
 
 
 def _read_first(store: Store, request: rpc_pb2.RangeRequest) -> Task[tuple[kv_pb2.KeyValue | None, int]]:

@@ -7,7 +7,7 @@ Modules, in reading order:
 - `keyspace`, `index`: revisions, compaction, and the lookup of a key's versions.
 - `view`, `ranges`, `responses`: consistent reads and their responses.
 - `writer`, `txn`, `attachments`: writes, transactions, and the keys of each lease.
-- `validate`, `duplicates`: checks of requests before they are proposed.
+- `validate`, `duplicates`, `estimate`: checks of requests before they are proposed.
 - `events`, `hashing`: the history as watch events, and its hashes.
 - `loading`, `importer`: building the index at startup, and importing another store's history.
 - `interval`, `encoding`, `records`: key intervals, encoded KeyValues, and the revisions in the metadata.

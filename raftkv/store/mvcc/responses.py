@@ -66,7 +66,11 @@ def append_versions(
             size += view.history.key_bytes(numbers[start : start + BATCH_ITEMS])
             if start:
                 yield BATCH_ITEMS // 2
-        if marker := allocate(view, size + (KEY_ONLY_BYTES + VERSION_BYTES) * len(numbers)):
+        size += (KEY_ONLY_BYTES + VERSION_BYTES) * len(numbers)
+        if view.dry_run:
+            view.response_bytes += size
+            return
+        if marker := allocate(view, size):
             yield marker
         for start in range(0, len(numbers), BATCH_ITEMS):
             keys = [without_value(view.history, number) for number in numbers[start : start + BATCH_ITEMS]]
@@ -78,6 +82,9 @@ def append_versions(
         size += sum(sizes)
         yield len(sizes)
     view.response_bytes += size
+    if view.dry_run:
+        view.response_bytes += VERSION_BYTES * len(numbers)
+        return
     if view.response_bytes > MAX_RESPONSE_BYTES:
         raise StatusError(
             Code.RESOURCE_EXHAUSTED,

@@ -15,7 +15,6 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.store.cooperative import Task, finish, in_order
 from raftkv.store.mvcc import responses
-from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.keyspace import Keyspace
 from raftkv.store.mvcc.ranges import COUNT_OF_ONE, read_range
 from raftkv.store.mvcc.txn import PUT, RANGE, SUCCEEDED, TxnExecutor, op_head
@@ -50,19 +49,6 @@ class Store(Keyspace):
             yield from read_range(view, request, view.now, response)
         finally:
             view.close()
-
-    def response_bytes(self, span: Interval) -> Task[int]:
-        """Return the memory that a response with the current versions of an interval needs. No value is read."""
-        view, size = ReadView(self), 0
-        try:
-            rest: Interval | None = span
-            while rest is not None:
-                numbers, rest, cost = view.keyspace.batch_at(rest, view.now, self.batch_keys, False)
-                size += sum(view.history.column("size", numbers)) + responses.VERSION_BYTES * len(numbers)
-                yield cost + len(numbers)
-        finally:
-            view.close()
-        return size
 
     def cached_get(self, key: bytes) -> list[bytes] | None:
         """Return the body of the RangeResponse for the current version of a key; None if that needs the disk."""

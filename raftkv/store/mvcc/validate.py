@@ -93,7 +93,7 @@ def check_delete_range(request: rpc_pb2.DeleteRangeRequest) -> None:
 class TxnSummary:
     """Properties of a transaction, over all its branches, that `check_txn` collects."""
 
-    __slots__ = ("deletions", "put_cost", "read_only", "serializable")
+    __slots__ = ("put_cost", "read_only", "returned_intervals", "returned_keys", "serializable")
 
     def __init__(self) -> None:
         self.put_cost = 0
@@ -101,8 +101,19 @@ class TxnSummary:
         self.read_only = True
         self.serializable = True
         """Whether all operations are serializable ranges."""
-        self.deletions: list[rpc_pb2.DeleteRangeRequest] = []
-        """The deletions of intervals that return their previous values, in all branches."""
+        self.returned_keys = 0
+        """Maximum number of versions in the response, without those of `returned_intervals`."""
+        self.returned_intervals = 0
+        """Number of operations that return any number of versions."""
+
+    def count_returned(self, range_end: bytes, limit: int) -> None:
+        """Count an operation that returns stored versions. `limit` is their maximum number; 0: there is none."""
+        if not range_end:
+            self.returned_keys += 1
+        elif limit > 0:
+            self.returned_keys += min(limit, 1 << 32)
+        else:
+            self.returned_intervals += 1
 
 
 def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> Task[TxnSummary]:
@@ -166,12 +177,12 @@ class CompareAndPut:
         self.put = put
 
     def is_plain(self) -> bool:
-        """Return whether the failure branch is empty, or a single range that needs no checks."""
+        """Return whether the failure branch is empty, or a range of one key that needs no checks."""
         failure = self.txn.failure
         if not failure:
             return True
         get = failure[0].request_range
-        return len(failure) == 1 and bool(get.key) and not get.sort_order and not get.sort_target
+        return len(failure) == 1 and bool(get.key) and not (get.range_end or get.sort_order or get.sort_target)
 
     def check(self, max_ops: int) -> int:
         """Check a transaction that `is_plain`, as `check_txn` would, and return its `put_cost`.
@@ -218,17 +229,21 @@ def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int, summary: TxnSum
                 get = op.request_range
                 check_range(get)
                 serializable = get.serializable
+                if not get.count_only:
+                    summary.count_returned(get.range_end, get.limit)
             elif kind == "request_put":
                 put = op.request_put
                 check_put(put)
                 key = put.key
                 writes.add_put(key, PUT_OVERHEAD_BYTES + len(key) + len(put.value))
+                if put.prev_kv:
+                    summary.returned_keys += 1
             elif kind == "request_delete_range":
                 delete = op.request_delete_range
                 check_delete_range(delete)
                 writes.add_delete(delete.key, delete.range_end)
-                if delete.prev_kv and delete.range_end:
-                    summary.deletions.append(delete)
+                if delete.prev_kv:
+                    summary.count_returned(delete.range_end, 0)
             elif kind == "request_txn":
                 then, otherwise = yield from _check_operations(op.request_txn, left, summary)
                 writes.add_txn(then, otherwise)

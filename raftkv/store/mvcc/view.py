@@ -30,6 +30,7 @@ class ReadView:
         "_keyspace",
         "_oldest",
         "collected",
+        "dry_run",
         "now",
         "response_bytes",
         "revision",
@@ -51,6 +52,8 @@ class ReadView:
         """Bytes of the stored versions in the request's response so far."""
         self.unreserved = 0
         """Memory that the request needs for its response, and has not reserved yet."""
+        self.dry_run = False
+        """Whether versions only add their memory to `response_bytes`, instead of being read into the response."""
         self._generation = keyspace.generation
         self._compacted = keyspace.compacted_revision
         self._oldest = keyspace.retain(since or self.now)

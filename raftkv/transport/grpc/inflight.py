@@ -66,8 +66,8 @@ def response_too_large(load: ServerLoad, size: int) -> StatusError:
     return StatusError(
         Code.RESOURCE_EXHAUSTED,
         f"raftkv: the response needs at least {size} bytes of memory, but this member allows "
-        f"{load.max_response_bytes}: read the keys in pages with a limit, or raise the member's memory limit. Any "
-        "writes of this request have taken effect",
+        f"{load.max_response_bytes}: read the keys in pages with a limit, delete smaller ranges with prev_kv, or "
+        "raise the member's memory limit. The request has had no effect",
     )
 
 
@@ -81,7 +81,7 @@ def check_response_may_wait(load: ServerLoad, size: int, stream: Stream) -> None
 
 
 def no_room(load: ServerLoad) -> StatusError:
-    """Count a refused response, and return its status. It is not `Overloaded`: a write has taken effect by now."""
+    """Count a refused response, and return its status. It is not `Overloaded`, because the handler has run."""
     load.refused_calls += 1
     return StatusError(Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
 

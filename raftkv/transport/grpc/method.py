@@ -69,6 +69,8 @@ class Context:
         """User named by the client's certificate, or an empty string."""
         self.caller: Any = None
         """The authenticated caller; set by an interceptor."""
+        self.writes = False
+        """Whether the call changes data; set by its handler. No limit on bytes in flight refuses its response."""
         self._on_request: Callable[[Any, Code], None] | None = None
         self.push = push
         """Sends responses of a streaming call immediately, if the server supports it."""
@@ -145,21 +147,21 @@ class Method:
             raise RuntimeError(f"no interceptor for {name}, a {self.kind.value} method")
         return Method(self.kind, interceptor, self.calls, self.max_receive_bytes, self.limited)
 
-    def encode_response(self, response: Response, max_bytes: int, load: ServerLoad) -> FramedResponse:
+    def encode_response(self, response: Response, max_bytes: int, load: ServerLoad | None) -> FramedResponse:
         """Frame the response of a unary call, and count it in the metrics.
 
         Raises:
             StatusError: RESOURCE_EXHAUSTED if the response exceeds `max_bytes`, or UNAVAILABLE if it exceeds the limit
-                on bytes in flight.
+                of `load` on bytes in flight.
         """
         body: FramedResponse
         if isinstance(response, SharedMessage) and response.body.bytes > COPIED_BYTES:
             body = frame_shared(response, max_bytes)
-            if not load.holds(response.body):
+            if load is not None and not load.holds(response.body):
                 check_response_fits(load, len(body))
         else:
             body = frame_response(response, max_bytes)
-            if isinstance(body, ChunkedMessage):
+            if load is not None and isinstance(body, ChunkedMessage):
                 check_response_fits(load, len(body))
         size = len(body)
         calls = self.calls

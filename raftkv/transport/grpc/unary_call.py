@@ -59,6 +59,7 @@ class UnaryCall(CancelScope):
     """Runs the handler, enforces the deadline, counts the call and responds."""
 
     __slots__ = (
+        "_context",
         "_create",
         "_deadline",
         "_deadlines",
@@ -82,6 +83,7 @@ class UnaryCall(CancelScope):
         """
         super().__init__()
         self._load = load
+        self._context: Context | None = None
         self._request_bytes = 0
         self._deadline: float | None = None
         self._deadlines: Deadlines | None = None
@@ -100,6 +102,7 @@ class UnaryCall(CancelScope):
         calls.received += 1
         calls.received_bytes += size
         self._request_bytes, self._deadline, self._deadlines = size, context.deadline, deadlines
+        self._context = context
         try:
             result = self._method.handler(message, context)
             if type(result) is Deferred:
@@ -161,9 +164,11 @@ class UnaryCall(CancelScope):
                         self._wait(result)
                         return
                     result = result.result()
-            response = self._method.encode_response(result, self._max_send_bytes, self._load)
-            if self._load.bytes >= self._load.max_bytes and self._stream is not None:
-                check_response_may_wait(self._load, len(response), self._stream)
+            # A write has taken effect by now, so its response is sent even above the limit.
+            load = None if self._context is not None and self._context.writes else self._load
+            response = self._method.encode_response(result, self._max_send_bytes, load)
+            if load is not None and load.bytes >= load.max_bytes and self._stream is not None:
+                check_response_may_wait(load, len(response), self._stream)
         except Exception as error:
             self._fail(error)
             return

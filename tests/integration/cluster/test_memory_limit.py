@@ -152,8 +152,10 @@ def test_lists_wait_for_memory_and_watchers_that_never_read_are_dropped(tmp_path
             listed(member)
         deletion = pb.DeleteRangeRequest(**ALL, prev_kv=True)
         in_txn = pb.TxnRequest(success=[pb.RequestOp(request_delete_range=deletion)])
-        for method, request in (("DeleteRange", deletion), ("Txn", in_txn)):
-            with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*Nothing was deleted"):
+        put = pb.RequestOp(request_put=pb.PutRequest(key=b"k/new"))
+        with_list = pb.TxnRequest(success=[put, pb.RequestOp(request_range=pb.RangeRequest(**ALL))])
+        for method, request in (("DeleteRange", deletion), ("Txn", in_txn), ("Txn", with_list)):
+            with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*has had no effect"):
                 call(member, method, request)
         assert listed(member, keys_only=True) == 200
 

@@ -35,6 +35,11 @@ class World:
     def read(self, *units: int) -> asyncio.Future[None]:
         return self.scheduler.run(partial(self._task, units))
 
+    def respond_to_write(self, *units: int) -> asyncio.Future[None]:
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.scheduler.start(partial(self._task, units), future, required=True)
+        return future
+
     def _task(self, units: tuple[int, ...]) -> Task[None]:
         for some in units:
             yield reserve(some * UNIT)
@@ -64,11 +69,9 @@ async def test_a_small_read_passes_one_that_waits_until_it_is_refused() -> None:
     world.load.bytes, started = 4 * UNIT, clock()
     large = world.read(6)
     await world.read(1)
-    with pytest.raises(StatusError) as caught:
+    with pytest.raises(Overloaded):
         await large
     assert clock() - started == pytest.approx(WAIT_SECONDS, abs=0.1)
-    # `Overloaded` would claim that a write whose response this is has had no effect.
-    assert (caught.value.code, isinstance(caught.value, Overloaded)) == (Code.UNAVAILABLE, False)
     assert world.load.bytes == 4 * UNIT
 
 
@@ -85,6 +88,30 @@ async def test_two_reads_do_not_wait_for_each_other() -> None:
     world = World()
     outcomes = await asyncio.wait_for(asyncio.gather(world.read(3, 3), world.read(3, 3), return_exceptions=True), 1)
     assert [outcome and outcome.code for outcome in outcomes] == [None, Code.UNAVAILABLE]
+
+
+@in_virtual_time
+async def test_responses_to_writes_neither_fail_nor_wait_for_each_other() -> None:
+    world = World()
+    await asyncio.wait_for(asyncio.gather(*[world.respond_to_write(3, 3) for _ in range(2)]), 1)
+    await world.respond_to_write(4, 3)
+    assert (world.load.bytes, world.load.refused_calls) == (0, 0)
+
+
+@in_virtual_time
+async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> None:
+    world = World(lambda size: False)
+    world.load.bytes = 4 * UNIT
+    responses = asyncio.gather(*[world.respond_to_write(6) for _ in range(5)])
+    await asyncio.sleep(WAIT_SECONDS - 1)
+    assert world.most == 0
+    # Like an earlier response that its client does not read.
+    world.load.bytes += 6 * UNIT
+    await asyncio.sleep(2 * WAIT_SECONDS)
+    assert world.most == 0
+    world.load.bytes -= 6 * UNIT
+    await responses
+    assert (world.most, world.load.bytes) == (10, 4 * UNIT)
 
 
 @in_virtual_time

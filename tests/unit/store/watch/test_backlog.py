@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc import responses
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch.hub import BACKLOG_BYTES, SMALL_GROUP, WRITE_COST
@@ -153,6 +154,27 @@ def test_the_backlog_precedes_an_error(world: World, monkeypatch: pytest.MonkeyP
     world.settle()
     assert flat(first) == [2]
     assert first.watchers[0].canceled
+
+
+@pytest.mark.parametrize("from_history", [False, True])
+def test_a_revision_above_the_memory_limit_cancels_only_its_watchers(tmp_path: Path, from_history: bool) -> None:
+    world = World(tmp_path, max_event_bytes=5000)
+    client = Client(world)
+    world.clients.append(client)
+
+    def write() -> None:
+        for key, size in ((b"a", 1), (b"a", 5000), (b"b", 4000)):
+            world.put(key, bytes(size))
+            world.settle()
+
+    if from_history:
+        write()
+    large, small = [client.create(pb.WatchCreateRequest(key=key, start_revision=2)) for key in (b"a", b"b")]
+    if not from_history:
+        write()
+    world.settle()
+    assert [(len(one.received), one.canceled) for one in (large, small)] == [(1, True), (1, False)]
+    assert any("memory limit" in response.cancel_reason for response in client.responses)
 
 
 def test_a_canceled_watcher_and_its_successor_receive_nothing_of_the_backlog(world: World) -> None:

@@ -189,7 +189,13 @@ class World:
     """A store, its hub, and clients."""
 
     def __init__(
-        self, path: Path, *, disk: Disk | None = None, fragment_bytes: int = 2 << 20, max_bytes: int = 1 << 62
+        self,
+        path: Path,
+        *,
+        disk: Disk | None = None,
+        fragment_bytes: int = 2 << 20,
+        max_bytes: int = 1 << 62,
+        max_event_bytes: int = 1 << 62,
     ) -> None:
         self.path = str(path)
         self.history = History()
@@ -207,6 +213,7 @@ class World:
             rng=random.Random(7),
             fragment_bytes=fragment_bytes,
             max_bytes=max_bytes,
+            max_event_bytes=max_event_bytes,
             on_unsynced=self._unsynced,
             clock=self._clock,
         )

@@ -74,6 +74,7 @@ class World:
 
     def later(self, request: bytes, context: Context) -> Deferred:
         self.running += 1
+        context.writes = "writes" in context.metadata
 
         def make() -> bytes:
             self.most = max(self.most, self.load.bytes)
@@ -111,6 +112,22 @@ async def at_once(wire: Wire, path: str, body: bytes, *extra: tuple[str, str]) -
 
 def run(scenario: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(asyncio.wait_for(scenario(), 60))
+
+
+@pytest.mark.parametrize("size", [50_000, 500_000])
+def test_the_response_to_a_write_is_sent_above_the_limit(size: int) -> None:
+    async def scenario() -> None:
+        async with serving(100_000, INITIAL_WINDOW_SIZE=20_000) as (world, wire):
+            body = message(b"%d" % size)
+            read, write = [await wire.open(LATER, extra, body=body, end=True) for extra in ([], [("writes", "1")])]
+            await until(lambda: world.running == 2)
+            world.load.bytes += 100_000
+            world.all.set_result(None)
+            assert (await wire.end_of(read)).status == NO_ROOM
+            assert (await wire.end_of(write)).messages == [b"x" * size]
+            world.load.bytes -= 100_000
+
+    run(scenario)
 
 
 def test_responses_that_cannot_wait_at_the_limit_end_with_a_status_instead_of_a_reset() -> None:

@@ -1,0 +1,140 @@
+"""With a memory limit, a write is refused before it is proposed or not at all."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.overload import Overloaded
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.read_memory import ReadMemory
+from raftkv.server.api.kv import KVService
+from raftkv.server.api.maintenance import MaintenanceService
+from raftkv.server.api.messages import RequestLimits
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.transport.grpc import Context
+from raftkv.transport.grpc.responses import close_stream
+from raftkv.transport.http import ServerLoad
+from tests.support import virtual
+from tests.support.replica.idle import idle_replica, leading_replica
+from tests.support.store_steps import apply_put
+
+VALUE = bytes(20_000)
+ALL: dict[str, Any] = {"key": b"k", "range_end": b"l"}
+
+
+def get(**fields: Any) -> pb.RequestOp:
+    return pb.RequestOp(request_range=pb.RangeRequest(**fields))
+
+
+def put(key: bytes = b"new", **fields: Any) -> pb.RequestOp:
+    return pb.RequestOp(request_put=pb.PutRequest(key=key, **fields))
+
+
+class World:
+    """A cluster of one with ten values, of which four fit into a response."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.store = replica.state.store
+        self.load = ServerLoad(130_000, max_response_bytes=100_000)
+        replica.api.scheduler.limit_memory(ReadMemory(self.load))
+        self._service = KVService(replica.api, RequestLimits())
+
+    async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
+        context = Context([], None, None)
+        chunks: Any = await self._service.txn(request.SerializeToString(), context)
+        assert context.writes
+        return pb.TxnResponse.FromString(b"".join(chunks))
+
+
+def run(directory: Path, scenario: Callable[[World], Awaitable[None]]) -> None:
+    async def main() -> None:
+        store = Store(Backend())
+        for number in range(10):
+            apply_put(store, pb.PutRequest(key=b"k%d" % number, value=VALUE))
+        world = World(await leading_replica(directory, store))
+        await scenario(world)
+        assert world.load.bytes == 0
+
+    virtual.run(main())
+
+
+TOO_LARGE = {
+    "a list": pb.TxnRequest(success=[put(), get(**ALL)]),
+    "pages": pb.TxnRequest(success=[put(), *[get(**ALL, limit=3)] * 2]),
+    "gets": pb.TxnRequest(success=[put(), *[get(key=b"k0")] * 5]),
+    "its own put": pb.TxnRequest(success=[put(value=VALUE), *[get(key=b"new")] * 5]),
+    "previous values": pb.TxnRequest(success=[put(b"k%d" % number, prev_kv=True) for number in range(5)]),
+    "a deletion": pb.TxnRequest(
+        success=[pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(**ALL, prev_kv=True))]
+    ),
+    "nested": pb.TxnRequest(success=[put(), pb.RequestOp(request_txn=pb.TxnRequest(success=[get(**ALL)]))]),
+    "a conflict": pb.TxnRequest(compare=[pb.Compare(key=b"k0", target="MOD")], success=[put()], failure=[get(**ALL)]),
+}
+FITTING = {
+    "a page": pb.TxnRequest(success=[put(), get(**ALL, limit=4, sort_target="MOD", sort_order="DESCEND")]),
+    "keys": pb.TxnRequest(success=[put(), get(**ALL, keys_only=True), get(**ALL, count_only=True)]),
+    "a filter": pb.TxnRequest(success=[put(), get(**ALL, max_mod_revision=3)]),
+    "the past": pb.TxnRequest(success=[put(), get(**ALL, revision=3)], failure=[get(**ALL, revision=99)]),
+    "either branch": pb.TxnRequest(success=[put(), get(**ALL, limit=4)], failure=[get(**ALL, limit=4)]),
+}
+
+
+@pytest.mark.parametrize("name", TOO_LARGE)
+def test_a_write_with_too_large_a_response_has_no_effect(tmp_path: Path, name: str) -> None:
+    async def scenario(world: World) -> None:
+        with pytest.raises(StatusError, match="has had no effect") as caught:
+            await world.txn(TOO_LARGE[name])
+        assert (caught.value.code, world.store.revision) == (Code.RESOURCE_EXHAUSTED, 11)
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("name", FITTING)
+def test_a_write_that_returns_a_part_of_a_large_range_succeeds(tmp_path: Path, name: str) -> None:
+    async def scenario(world: World) -> None:
+        assert (await world.txn(FITTING[name])).header.revision == 12
+
+    run(tmp_path, scenario)
+
+
+def test_a_write_waits_for_memory_before_it_is_proposed(tmp_path: Path) -> None:
+    async def scenario(world: World) -> None:
+        world.load.bytes += 100_000
+        with pytest.raises(Overloaded):
+            await world.txn(FITTING["a page"])
+        assert world.store.revision == 11
+        world.load.bytes -= 100_000
+
+    run(tmp_path, scenario)
+
+
+def test_a_response_that_has_grown_since_its_check_is_sent(tmp_path: Path) -> None:
+    async def scenario(world: World) -> None:
+        earlier = pb.TxnRequest(success=[put(b"m%d" % number, value=VALUE) for number in range(10)])
+        later = pb.TxnRequest(success=[put(), get(key=b"m", range_end=b"n")])
+        _, response = await asyncio.gather(world.txn(earlier), world.txn(later))
+        assert len(response.responses[1].response_range.kvs) == 10
+
+    run(tmp_path, scenario)
+
+
+def test_a_cancelled_snapshot_makes_room_for_another() -> None:
+    async def scenario() -> None:
+        service = MaintenanceService((await idle_replica()).api, 1)
+        for _ in range(2):
+            first, second = [service.snapshot(b"", Context([], None, None)) for _ in range(2)]
+            waiting = asyncio.ensure_future(anext(first))
+            await asyncio.sleep(0)
+            with pytest.raises(Overloaded, match="too many snapshots"):
+                await anext(second)
+            assert waiting.cancel()
+            await asyncio.wait([waiting])
+            await close_stream(first)
+
+    virtual.run(scenario())
