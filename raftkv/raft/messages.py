@@ -172,6 +172,7 @@ class HeartbeatResponse:
     losses: int = 0
     disk_full: bool = False
     damaged: bool = False
+    index_full: bool = False
 
 
 @dataclass(slots=True)

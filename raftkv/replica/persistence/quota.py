@@ -94,7 +94,8 @@ class Quota:
         self.max_index_bytes = max_index_bytes
         self.index_bytes = 0
         """Estimated memory of the keys, versions and leases at the last tick."""
-        self._index_full = False
+        self.index_full = False
+        """Whether `index_bytes` has reached `max_index_bytes`."""
         self._measure_index()
 
     def tick(self) -> None:
@@ -115,12 +116,14 @@ class Quota:
 
     def _measure_index(self) -> None:
         self.index_bytes = self._store.history.index_bytes() + LEASE_BYTES * len(self._store.leases)
-        was_full, self._index_full = self._index_full, self.index_bytes >= self.max_index_bytes
-        if self._index_full and not was_full:
+        was_full, self.index_full = self.index_full, self.index_bytes >= self.max_index_bytes
+        if self.index_full and not was_full:
+            is_learner = self._node.id in self._node.conf_state.learners
             logger.warning(
-                "the index has reached its limit of %d MiB of memory, so puts are refused: delete keys, compact the "
+                "the index has reached its limit of %d MiB of memory, so %s: delete keys, compact the "
                 "history and defragment, or raise the memory limit or --max-index-bytes",
                 self.max_index_bytes >> 20,
+                "this learner is not promoted" if is_learner else "puts are refused",
             )
 
     def _measured(self) -> None:
@@ -141,13 +144,13 @@ class Quota:
     @property
     def used_up(self) -> bool:
         """Whether the store or its index has reached its maximum size."""
-        return self._index_full or 0 <= self.bytes <= self._store.backend.size_in_use_bytes
+        return self.index_full or 0 <= self.bytes <= self._store.backend.size_in_use_bytes
 
     def admits(self, cost_bytes: int) -> bool:
         """Whether a request of this cost fits. A cost of 0 always fits."""
         if not cost_bytes:
             return True
-        if self._index_full or not (self.bytes < 0 or self._store.backend.size_in_use_bytes + cost_bytes < self.bytes):
+        if self.index_full or not (self.bytes < 0 or self._store.backend.size_in_use_bytes + cost_bytes < self.bytes):
             return False
         # Fast clients can write more than the reserve between two measurements, so measure again if the admitted
         # requests may have filled the disk. Each counts twice: once for the log and once for the store.

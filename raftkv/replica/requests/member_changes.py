@@ -330,10 +330,10 @@ class MemberChanges:
             raise errors.MemberNotLearner
         if not found.name or self._matched(member) < READY_SHARE * self._node.log.last_index:
             raise errors.LearnerNotReady
-        # Refuse a learner that lacks disk space or a snapshot. It would not help a quorum, and as a voter with a full
-        # disk it could stop all puts with NOSPACE.
+        # Refuse a learner that lacks space or a snapshot. It would not help a quorum, and as a voter with a full disk
+        # or index it could stop all puts with NOSPACE.
         progress = self._node.followers()[member]
-        if progress.disk_full or progress.needs_snapshot(self._node.log.snapshot_index):
+        if progress.disk_full or progress.index_full or progress.needs_snapshot(self._node.log.snapshot_index):
             raise errors.LearnerNotReady
         if self._strict:
             # An unreachable learner would count towards the quorum from now on, however complete its log is.

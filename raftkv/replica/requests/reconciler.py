@@ -173,6 +173,8 @@ class Reconciler:
         progress = node.followers().get(member)
         if progress is None or progress.silent_ticks >= node.config.election_ticks:
             return "does not respond to heartbeats"
+        if progress.index_full and member in node.conf_state.learners:
+            return "has no memory for more keys"
         stalled = progress.disk_ticks >= node.config.election_ticks
         problem = _disk_problem(full=progress.disk_full, stalled=stalled, damaged=progress.damaged)
         return problem or ("has not caught up yet" if progress.match < commit else "")

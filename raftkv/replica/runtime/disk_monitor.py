@@ -70,13 +70,13 @@ class DiskMonitor:
         """Why the disk counts as stalled; empty if it does not."""
         self._remembered_ticks = 0
         """Ticks until the last stall is forgotten."""
-        self._full = self._damaged = False
+        self._full = self._damaged = self._index_full = False
         self.shortage = ""
         """Why the disk has no room to catch up with the leader; empty if it has."""
 
-    def report(self, *, full: bool, damaged: bool, shortage: str) -> None:
-        """Record the other problems of the disk: whether it is full, holds damaged files, or lacks room to catch up."""
-        self._full, self._damaged, self.shortage = full, damaged, shortage
+    def report(self, *, full: bool, damaged: bool, shortage: str, index_full: bool = False) -> None:
+        """Record the other problems of the storage, which `DiskStatus` and `shortage` describe."""
+        self._full, self._damaged, self.shortage, self._index_full = full, damaged, shortage, index_full
 
     def flush_began(self, size_bytes: int) -> None:
         """Record the start of a flush of the store."""
@@ -100,7 +100,7 @@ class DiskMonitor:
         memory = MEMORY_ELECTIONS * self._election_ticks
         self._remembered_ticks = memory if problem else max(0, self._remembered_ticks - 1)
         ticks = max(self.log.recent_ticks(memory), self.store.recent_ticks(memory))
-        return DiskStatus(ticks, bool(problem), self._remembered_ticks > 0, self._full, self._damaged)
+        return DiskStatus(ticks, bool(problem), self._remembered_ticks > 0, self._full, self._damaged, self._index_full)
 
     def _find_problem(self) -> str:
         limit = self._election_ticks

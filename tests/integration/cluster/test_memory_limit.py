@@ -192,6 +192,21 @@ def test_a_full_index_stops_puts_on_all_members_until_it_is_emptied(tmp_path: Pa
             fill(large, 10, 1)
 
 
+def test_a_learner_with_a_full_index_does_not_stop_puts(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, *STABLE_LEADER) as running:
+        running.start()
+        voter, small = running.members[0], running.new_member("small")
+        small.set_flag("--max-index-bytes", "100000")
+        with voter.client() as client:
+            client.admin.add_member([small.peer_url], learner=True)
+            small.start()
+            fill(voter, 2000, 1)
+            wait_log(small, "this learner is not promoted")
+            fill(voter, 3000, 1)
+            until(lambda: listed(small, keys_only=True, serializable=True) == 3000, "it has all keys")
+            assert not client.admin.alarms()
+
+
 @soak
 @pytest.mark.parametrize("equal", [True, False], ids=["equal", "distinct"])
 def test_eight_lists_of_100_mb_at_512_mib(tmp_path: Path, equal: bool) -> None:

@@ -5,8 +5,9 @@ import random
 import pytest
 
 from raftkv import errors
-from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
+from raftkv.raft import AppendEntriesResponse, HeartbeatResponse, RaftNode
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.state.membership import Membership
@@ -17,8 +18,11 @@ from raftkv.store.mvcc import Store
 from tests.support.replica.alone import in_virtual_time, new_node
 
 
-@in_virtual_time
-async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> None:
+def learner(url: str) -> peer_pb2.MemberChange:
+    return peer_pb2.MemberChange(add=rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True))
+
+
+def sole_leader() -> tuple[RaftNode, Membership, MemberChanges]:
     node, store = new_node(1), Store(Backend())
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
@@ -49,12 +53,14 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
         strict=True,
         max_learners=1,
     )
-
-    def learner(url: str) -> peer_pb2.MemberChange:
-        return peer_pb2.MemberChange(add=rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True))
-
     node.campaign()
     drive()
+    return node, membership, changes
+
+
+@in_virtual_time
+async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> None:
+    node, membership, changes = sole_leader()
     changed = await changes.change(learner("http://two:2380"))
     assert node.conf_state.learners == (changed.member.ID,)
     with pytest.raises(errors.TooManyLearners):
@@ -66,3 +72,19 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
     assert node.conf_state.learners
     await changes.change_here(removal, as_of=membership.changed_at)
     assert not node.conf_state.learners
+
+
+@in_virtual_time
+async def test_a_learner_with_a_full_index_is_not_promoted() -> None:
+    node, membership, changes = sole_leader()
+    member = (await changes.change(learner("http://two:2380"))).member.ID
+    for one in (1, member):
+        membership.publish(log_pb2.MemberAttributes(member_id=one, name=f"m{one}"))
+    node.step(AppendEntriesResponse(member, 1, node.term, False, node.log.last_index, 0, 0))
+    promotion = peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=member))
+    node.step(HeartbeatResponse(member, 1, node.term, b"", index_full=True))
+    with pytest.raises(errors.LearnerNotReady):
+        await changes.change(promotion)
+    node.step(HeartbeatResponse(member, 1, node.term, b""))
+    await changes.change(promotion)
+    assert member in node.conf_state.voters

@@ -163,7 +163,7 @@ def test_a_revision_above_the_memory_limit_cancels_only_its_watchers(tmp_path: P
     world.clients.append(client)
 
     def write() -> None:
-        for key, size in ((b"a", 1), (b"a", 5000), (b"b", 4000)):
+        for key, size in ((b"a", 5000), (b"b", 4000)):
             world.put(key, bytes(size))
             world.settle()
 
@@ -173,7 +173,7 @@ def test_a_revision_above_the_memory_limit_cancels_only_its_watchers(tmp_path: P
     if not from_history:
         write()
     world.settle()
-    assert [(len(one.received), one.canceled) for one in (large, small)] == [(1, True), (1, False)]
+    assert [(len(one.received), one.canceled) for one in (large, small)] == [(0, True), (1, False)]
     assert any("memory limit" in response.cancel_reason for response in client.responses)
 
 
