@@ -12,7 +12,7 @@ from raftkv.raft.config import DiskStatus
 from raftkv.replica.requests.reconciler import Reconciler
 from tests.support.replica.alone import in_virtual_time
 
-HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": False, "match": 7}
+HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": False, "index_full": False, "match": 7}
 
 
 @pytest.mark.parametrize(

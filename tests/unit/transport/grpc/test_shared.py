@@ -72,7 +72,7 @@ def test_slow_clients_hold_one_body(chunks: int) -> None:
         assert not load.refused_calls
         for client in clients:
             client.transport.abort()
-        await run_iterations()
+            await run_iterations()
         assert not load.bytes
 
     asyncio.run(scenario())
