@@ -12,6 +12,8 @@ from raftctl.session import session
 from raftkv.tools.doctor import pages
 
 POLL_SECONDS = 0.5
+PROBE_SECONDS = 5.0
+"""Time limit of one request. DNS may give an old address at which nothing answers, and the next request asks again."""
 
 
 def obstacles(reasons: Mapping[str, str], allowed: int) -> list[str]:
@@ -76,7 +78,7 @@ async def _probe_all(urls: Sequence[str]) -> dict[str, str]:
 
 async def _probe(url: str) -> str:
     """Return why a member is not ready, or an empty text."""
-    page = await pages.get(url, "/readyz", session().tls(), session()["command-timeout"])
+    page = await pages.get(url, "/readyz", session().tls(), min(PROBE_SECONDS, session()["command-timeout"]))
     if page == "ok\n":
         return ""
     if not page:

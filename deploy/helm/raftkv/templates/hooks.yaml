@@ -21,8 +21,9 @@ its target revision, so those must hold whatever is installed by then. See docs/
 {{- $compare := `[ "$INSTALLED_LAYOUT" = "$0" ] || { echo "a rollback cannot go from [$INSTALLED_LAYOUT] to [$0]: use helm upgrade"; exit 1; }` -}}
 {{- $jobs = append $jobs (dict "name" "layout" "hook" "pre-rollback" "weight" 0 "command" (list "sh" "-c" $compare $new.layout)) -}}
 
+{{- /* DNS may give an old address of a new pod, or none, for 30 s. */ -}}
+{{- $health := list "raftctl" "check" "rollout" "--command-timeout=40s" -}}
 {{- /* A rollout begins with the highest ordinal, and does not look at the pods below the one that it stops. */ -}}
-{{- $health := list "raftctl" "check" "rollout" "--command-timeout=15s" -}}
 {{- range $ordinal := untilStep (int (sub $members 1)) -1 -1 -}}
   {{- $health = append $health (printf "http://%s-%d.%s:2381" $name $ordinal (include "raftkv.domain" $)) -}}
 {{- end -}}

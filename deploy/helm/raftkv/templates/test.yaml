@@ -34,8 +34,9 @@ spec:
         - endpoint
         - health
         - --endpoints={{ range $index, $host := $hosts }}{{ if $index }},{{ end }}{{ include "raftkv.scheme" $tls }}://{{ $host }}:2379{{ end }}
-        - --dial-timeout=15s
-        - --command-timeout=15s
+        # DNS may give an old address of a new pod, or none, for 30 s.
+        - --dial-timeout=40s
+        - --command-timeout=40s
         {{- if $tls.secretName }}
         - --cacert=/tls/client/ca.crt
         {{- if $tls.requireCertificates }}
