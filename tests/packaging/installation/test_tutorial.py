@@ -75,9 +75,12 @@ class Shell:
             start_new_session=True,
         )
 
+    def with_free_ports(self, text: str) -> str:
+        return re.sub(r"\b237(?=\d\d\b)", self.port_prefix, text)
+
     def run(self, command: str) -> str:
         """Run a command, and return its output. It fails if its last part does."""
-        command = re.sub(r"\b237(?=\d\d\b)", self.port_prefix, command)
+        command = self.with_free_ports(command)
         print("$", command)
         self._process.stdin.write(f'{command}\necho "{ENDED} $?"\n')
         self._process.stdin.flush()
@@ -130,6 +133,6 @@ def test_the_newcomers_path(shell: Shell) -> None:
             command = prepared_restore(shell, command)
         output = shell.run(command)
         if printed is not None:
-            assert VARYING.sub("…", output) == VARYING.sub("…", printed), command
+            assert VARYING.sub("…", output) == VARYING.sub("…", shell.with_free_ports(printed)), command
     assert shell.run("jobs -r") == ""
     assert shell.run("! grep Traceback *.log") == ""
