@@ -294,7 +294,7 @@ CASES = [
     both("compact 99999"),
     Case("mem li"),
     wrong("m list"),
-    wrong("member re 1 2"),
+    wrong("member rem 1 2"),
     Case("compaction 4 -w json"),
     Case("compaction 5 -w fields --physical"),
     both("get a --rev 2"),

@@ -125,7 +125,7 @@ def test_a_command_can_be_abbreviated_if_it_is_unique() -> None:
     assert run("vers").stdout == run("version").stdout
     assert run("help", "compact").stdout == run("compaction", "--help").stdout
     assert run("help", "snap", "sav").stdout == run("snapshot", "save", "--help").stdout
-    assert run("member", "r").stderr.startswith("Error: missing argument MEMBER\nRun 'raftctl member remove --help'")
+    assert run("member", "rem").stderr.startswith("Error: missing argument MEMBER\nRun 'raftctl member remove ")
     assert run("snapshot", "s").status == run("e").status == 1
 
 
