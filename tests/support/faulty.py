@@ -127,8 +127,9 @@ class FaultyServer:
                 return answer(int(Code.UNIMPLEMENTED), "unknown service")(self, connection, stream)
             self.requests.append(headers)
             return self._fault(self, connection, stream)
-        except h2.exceptions.StreamClosedError:
-            # The client's deadline passed, and its cancellation arrived together with the request.
+        except (h2.exceptions.StreamClosedError, h2.exceptions.TooManyStreamsError):
+            # The client's deadline passed, and its cancellation arrived together with the request. If h2 has already
+            # forgotten that stream, it takes the response for an attempt to open a new one.
             return True
 
 
