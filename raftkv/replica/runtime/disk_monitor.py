@@ -75,7 +75,14 @@ class DiskMonitor:
         """Why the disk has no room to catch up with the leader; empty if it has."""
 
     def report(self, *, full: bool, damaged: bool, shortage: str, index_full: bool = False) -> None:
-        """Record the other problems of the storage, which `DiskStatus` and `shortage` describe."""
+        """Record the other problems of the storage.
+
+        Args:
+            full: whether the disk is full.
+            damaged: whether the store is damaged.
+            shortage: why the disk has no room to catch up with the leader; empty if it has.
+            index_full: whether the index has used up its share of the memory.
+        """
         self._full, self._damaged, self.shortage, self._index_full = full, damaged, shortage, index_full
 
     def flush_began(self, size_bytes: int) -> None:
