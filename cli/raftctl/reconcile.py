@@ -17,7 +17,7 @@ from raftkv.pb.members_pb2 import ReconcileRequest, ReconcileResponse, Reconcile
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.protocol.status import Code
 
-# Not `repeatable`, because the client would then take a step that needs some seconds for a frozen member.
+# Not `repeatable`: a step may need several seconds, and the client would then assume that the member is frozen.
 RECONCILE = Rpc("/raftkvpb.Members/Reconcile", ReconcileRequest, ReconcileResponse)
 PAUSE_SECONDS = 0.25
 """Pause after a call that has changed nothing."""

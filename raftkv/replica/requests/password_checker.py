@@ -7,8 +7,8 @@ Such a cache must not speed up guessing. If every login could consult it on arri
 guess that is not answered at once, and never pay for bcrypt. After a miss, the logins of that user therefore consult
 the cache only in their turn, where another miss starts bcrypt. This allows at most two guesses per bcrypt.
 
-A guess thus delays the logins that it cannot be told from. A login that carries a valid token of its user can be told
-from the guesses of strangers, so the two kinds have separate turns, and the misses of one do not affect the other.
+A guess thus delays every login that looks the same to the server. A login with a valid token of its user does not look
+like a stranger's guess, so the two kinds have separate turns, and the misses of one do not affect the other.
 """
 
 import asyncio
