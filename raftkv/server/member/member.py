@@ -196,6 +196,9 @@ class MemberServer:
             others_serve = replica.node.leader not in (0, replica.node.id)
             if others_serve and self.state is State.SERVING and not lifecycle.removed.is_set():
                 await self._listeners["client"].hand_over()
+                # That takes up to ten seconds, in which another stopping leader may have chosen this member.
+                if not replica.fail_stop.stopped:
+                    await replica.api.leadership.transfer_leadership()
             if not replica.fail_stop.stopped:
                 # Close before cancelling the lifecycle, which must still notice if the disk fails during the last
                 # flush.

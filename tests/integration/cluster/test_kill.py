@@ -1,9 +1,11 @@
 """No acknowledged write is lost when members are killed with SIGKILL."""
 
+import contextlib
 import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -14,7 +16,10 @@ import pytest
 from google.protobuf import json_format
 
 from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.system.resources import raise_file_limit
 from raftkv.testing import until
+from raftkv.transport.http import frames
+from raftkv.transport.http.server import HAND_OVER_PER_SECOND
 from tests.integration.cluster.agreement import assert_equal, check_agreement, check_writes
 from tests.support.objects import Writers
 from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster
@@ -109,6 +114,31 @@ def test_leadership_is_not_transferred_to_a_killed_member(tmp_path: Path) -> Non
         leader.stop()
         transfers = leader.log().split(TRANSFERRING)[1:]
         assert [words.split()[0] for words in transfers] == [f"{other.member_id:x}"]
+
+
+def test_a_member_that_becomes_the_leader_while_it_stops_transfers_leadership(tmp_path: Path) -> None:
+    raise_file_limit()
+    with cluster(tmp_path, 3, *STABLE_LEADER) as three, contextlib.ExitStack() as connections:
+        leader = three.leader()
+        stopping = three.serving_members(leader)[0]
+        stopping_id, (host, port) = stopping.member_id, stopping.direct_endpoint.rsplit(":", 1)
+        # It takes five seconds to hand over these clients.
+        for _ in range(5 * HAND_OVER_PER_SECOND):
+            last = connections.enter_context(socket.create_connection((host, int(port))))
+            last.sendall(frames.PREFACE + frames.settings([]))
+        assert last.recv(1)
+
+        def refuses() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex((host, int(port))) != 0
+
+        with leader.client() as client:
+            client.put("connected", "1")
+            stopping.signal(signal.SIGTERM)
+            until(refuses)
+            client.admin.move_leader(stopping_id)
+        assert stopping.wait() == 0, stopping.log()
+        assert TRANSFERRING in stopping.log()
 
 
 def test_a_killed_member_catches_up_after_a_restart(three: Cluster) -> None:
