@@ -16,6 +16,7 @@ from raftkv.replica.runtime.protocols import CallPeer, ProbePeer, Volume
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.store.auth.passwords import DEFAULT_COST
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.peer.addresses import AddressBook
 
 APPLY_BUDGET = 500
@@ -84,17 +85,17 @@ class ReplicaOptions:
     """Maximum bytes of proposals that wait to be committed."""
     watch_fragment_bytes: int = 2 << 20
     """Size above which a watch response is split, for clients that ask for it."""
-    max_watch_bytes: int = 1 << 62
+    max_watch_bytes: int = UNLIMITED
     """Maximum bytes buffered for all watchers together."""
-    max_event_bytes: int = 1 << 62
+    max_event_bytes: int = UNLIMITED
     """Maximum size of the events of one revision for one watcher."""
-    max_index_bytes: int = 1 << 62
+    max_index_bytes: int = UNLIMITED
     """Memory of the index at which the member raises NOSPACE."""
-    max_log_bytes: int = 1 << 62
+    max_log_bytes: int = UNLIMITED
     """Memory for applied entries, and separately for entries that are not applied yet."""
-    max_unflushed_bytes: int = 1 << 62
+    max_unflushed_bytes: int = UNLIMITED
     """Memory for records that wait for a flush."""
-    max_cached_bytes: int = 1 << 62
+    max_cached_bytes: int = UNLIMITED
     """Memory for shared ranges that no call waits for."""
     slow_request_seconds: float = 0.1
     """Requests that take longer are logged."""

@@ -3,10 +3,13 @@
 import contextlib
 import os
 import sys
+from typing import Final
 
 if sys.platform != "win32":
     import resource
 
+UNLIMITED: Final = (1 << 62) - 1
+"""A limit on bytes or a count that is never reached. Compiled code would keep a larger number on the heap."""
 _OPEN_MAX = 10_240
 """A limit on open files that every version of macOS grants (setrlimit(2))."""
 

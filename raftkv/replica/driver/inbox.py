@@ -11,6 +11,7 @@ from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.system.resources import UNLIMITED
 
 
 class Inbox:
@@ -23,7 +24,7 @@ class Inbox:
         fail_stop: FailStop,
         wakeup: Wakeup,
         *,
-        max_unapplied_bytes: int = 1 << 62,
+        max_unapplied_bytes: int = UNLIMITED,
     ) -> None:
         """Create the inbox of a node.
 

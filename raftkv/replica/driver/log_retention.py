@@ -1,6 +1,7 @@
 """The policy for compacting the log."""
 
 from raftkv.raft import RaftNode, SnapshotMetadata
+from raftkv.system.resources import UNLIMITED
 
 LOG_BYTES = 16 << 20
 """Growth of the log after which it is compacted, however few entries it holds. Raft keeps the entries in memory."""
@@ -20,7 +21,9 @@ class LogRetention:
     store.
     """
 
-    def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, max_bytes: int = 1 << 62) -> None:
+    def __init__(
+        self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, max_bytes: int = UNLIMITED
+    ) -> None:
         """Create the policy for one log.
 
         Args:

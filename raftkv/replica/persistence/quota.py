@@ -15,6 +15,7 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import Proposer, RaftView, Volume
 from raftkv.replica.state.alarms import NOSPACE, Alarms, clear_alarm, raise_alarm
 from raftkv.store.mvcc import Store
+from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
@@ -53,7 +54,7 @@ class Quota:
         jobs: BackgroundJobs,
         thread: Blocking,
         fail_stop: FailStop,
-        max_index_bytes: int = 1 << 62,
+        max_index_bytes: int = UNLIMITED,
     ) -> None:
         """Create a quota. The first tick measures the disk.
 

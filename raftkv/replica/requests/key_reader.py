@@ -23,6 +23,7 @@ from raftkv.store.cooperative import Task, reserve
 from raftkv.store.mvcc import TxnExecutor, estimate
 from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, UNRESERVED_BYTES, VERSION_BYTES
 from raftkv.store.mvcc.validate import is_plain_get
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Deferred, Response
 
 Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
@@ -43,7 +44,7 @@ class KeyReader:
         timings: Timings,
         slow_requests: SlowRequestLog,
         clock: Callable[[], float],
-        max_cached_bytes: int = 1 << 62,
+        max_cached_bytes: int = UNLIMITED,
     ) -> None:
         """Create the reader of one replica.
 

@@ -22,6 +22,7 @@ from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.cooperative import BYTES_PER_UNIT, Task
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import interval
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Response
 
 MAX_RANGES = 256
@@ -112,7 +113,7 @@ class SharedRanges:
         scheduler: ReadScheduler,
         header: Callable[[], bytes],
         clock: Callable[[], float],
-        max_bytes: int = 1 << 62,
+        max_bytes: int = UNLIMITED,
     ) -> None:
         """Start without any shared range.
 

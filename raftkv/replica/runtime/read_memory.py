@@ -6,6 +6,7 @@ The index has the size of every value, so a read reserves its memory before it r
 import asyncio
 from collections.abc import Callable
 
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc.inflight import has_room, inflight_bytes_exceeded, response_too_large
 from raftkv.transport.http import ServerLoad
 
@@ -133,7 +134,7 @@ class ReadMemory:
 
     def _poll(self) -> None:
         self._timer, self._finished = None, [0, self._finished[0]]
-        now, refused = self._loop.time(), 1 << 62
+        now, refused = self._loop.time(), UNLIMITED
         for reservation in list(self._waiting):
             # After one refusal, skip the larger ones: thousands may wait, and `_fits` is a system call.
             granted = (reservation.bytes > 0 or reservation.wanted < refused) and self._try_grant(reservation)

@@ -14,6 +14,7 @@ from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.read_memory import ReadMemory, Reservation
 from raftkv.store.cooperative import LARGE, Job, Task, reserved_bytes
 from raftkv.store.mvcc import StoreReplacedError
+from raftkv.system.resources import UNLIMITED
 
 T = TypeVar("T")
 
@@ -85,7 +86,7 @@ class ReadScheduler:
     @property
     def max_response_bytes(self) -> int:
         """Memory above which a response is refused."""
-        return 1 << 62 if self._memory is None else self._memory.max_response_bytes
+        return UNLIMITED if self._memory is None else self._memory.max_response_bytes
 
     @property
     def waiting_for_memory(self) -> int:

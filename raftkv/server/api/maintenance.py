@@ -16,6 +16,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.messages import decode, encode
 from raftkv.store.engine.segment_file import in_chunks
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Context
 
 logger = logging.getLogger(__name__)
@@ -39,7 +40,7 @@ def _snapshot_response(remaining_bytes: int, blob: bytes) -> bytes:
 class MaintenanceService:
     """Alarm, Status, Defragment, Hash, HashKV, Snapshot, MoveLeader and Downgrade."""
 
-    def __init__(self, replica: ReplicaApi, max_snapshots: int = 1 << 62) -> None:
+    def __init__(self, replica: ReplicaApi, max_snapshots: int = UNLIMITED) -> None:
         """`max_snapshots` limits the concurrent calls of Snapshot, each of which buffers several `READ_BYTES`."""
         self._replica = replica
         self._snapshots_left = max_snapshots

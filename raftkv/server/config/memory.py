@@ -6,8 +6,8 @@ Without a limit, each part has the bound that its own module documents. A limit 
 from dataclasses import dataclass
 
 from raftkv.server.config.settings import Config
+from raftkv.system.resources import UNLIMITED
 
-UNLIMITED = 1 << 62
 BASE_BYTES = 64 << 20
 """Memory of an idle member, which is not divided."""
 MIN_LIMIT_BYTES = 192 << 20
@@ -16,8 +16,6 @@ CONNECTION_BYTES = 70 << 10
 """Memory of a TLS connection with a watch and a lease (docs/guides/sizing.md)."""
 STREAM_BYTES = 32 << 10
 """Upper bound of the bytes in flight of a watch stream whose client does not read."""
-CALL_BYTES = 4 << 10
-"""Estimated memory of a unary call that waits, without its messages."""
 SNAPSHOT_CALL_BYTES = 16 << 20
 """Memory of one call of Maintenance.Snapshot."""
 

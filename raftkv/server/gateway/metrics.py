@@ -26,11 +26,11 @@ from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.replica.wiring import Components
 from raftkv.server.config import Config
 from raftkv.server.config.etcd_flags import ENABLED_GATES, FEATURE_GATES
-from raftkv.server.config.memory import UNLIMITED
 from raftkv.server.gateway.health import HealthChecks
 from raftkv.system import resources
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import ClientVersionCounter, Method
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.http import ServerLoad

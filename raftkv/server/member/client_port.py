@@ -14,7 +14,7 @@ from raftkv.server.api.rate_limits import URGENT
 from raftkv.server.api.services import client_methods
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
-from raftkv.server.config.memory import CALL_BYTES, UNLIMITED, memory_budget
+from raftkv.server.config.memory import memory_budget
 from raftkv.server.gateway import (
     Gateway,
     HealthChecks,
@@ -34,8 +34,10 @@ from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import App, ClientVersionCounter, Multiplexer
 from raftkv.transport.grpc.app import is_grpc
+from raftkv.transport.grpc.inflight import CALL_BYTES
 from raftkv.transport.grpc.responses import send_status
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send

@@ -8,6 +8,7 @@ from raftkv.store.cooperative import BATCH_ITEMS, SORT_COST, Task
 from raftkv.store.mvcc import Events, Store
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.watch.event import EventBatch, next_batch
+from raftkv.system.resources import UNLIMITED
 
 BATCH_BYTES = 32 << 10
 BATCH_REVISIONS = 1000
@@ -61,7 +62,7 @@ class HistoryBatch:
         header: Callable[[int], bytes],
         fragment_bytes: int,
         clock: Callable[[], float],
-        max_event_bytes: int = 1 << 62,
+        max_event_bytes: int = UNLIMITED,
     ) -> None:
         """Open the history at a revision. `load` then decides where the batch ends.
 

@@ -39,6 +39,7 @@ from raftkv.store.watch.history import BATCH_SECONDS, CatchUpShare, HistoryBatch
 from raftkv.store.watch.index import WatcherGroup, WatcherIndex
 from raftkv.store.watch.queue import WatchMemory
 from raftkv.store.watch.stream import StreamHub, Watcher, WatchStream, cancel_reason
+from raftkv.system.resources import UNLIMITED
 
 BATCH_WATCHERS = 500
 """Maximum number of watchers per batch of history."""
@@ -81,8 +82,8 @@ class WatchHub(StreamHub):
         *,
         rng: random.Random,
         fragment_bytes: int = 2 << 20,
-        max_bytes: int = 1 << 62,
-        max_event_bytes: int = 1 << 62,
+        max_bytes: int = UNLIMITED,
+        max_event_bytes: int = UNLIMITED,
         on_unsynced: Callable[[], None] = lambda: None,
         clock: Callable[[], float] = lambda: 0.0,
     ) -> None:

@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+from raftkv.system.resources import UNLIMITED
+
 QUEUE_BYTES = 256 << 10
 """Size at which a queue is full. One response can exceed it, because a response cannot be split."""
 RESUME_BYTES = QUEUE_BYTES // 2
@@ -15,7 +17,7 @@ SHARED_BYTES = 1 << 10
 class WatchMemory:
     """Bytes held by all watchers and by all queues of one member. `max_bytes` limits each of the two."""
 
-    def __init__(self, max_bytes: int, max_event_bytes: int = 1 << 62) -> None:
+    def __init__(self, max_bytes: int, max_event_bytes: int = UNLIMITED) -> None:
         """`max_event_bytes` is the size of the largest response."""
         self._max_bytes = max_bytes
         self._max_event_bytes = max_event_bytes

@@ -15,6 +15,8 @@ from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES
 
 BODY_SECONDS = 60.0
 """Maximum time from the first to the last byte of a message."""
+CALL_BYTES = 4 << 10
+"""Estimated memory of a unary call that waits, without its messages."""
 MAX_DISCARDED_BYTES = 1 << 20
 LARGE_REQUEST_BYTES = 256 << 10
 """Size above which a request is refused while memory is short. It counts once, but is copied several times."""

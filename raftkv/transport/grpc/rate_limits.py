@@ -4,14 +4,14 @@ import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from raftkv.transport.grpc.inflight import CALL_BYTES
+
 EVERY = "*"
 MAX_BUCKETS = 10_000
 """Maximum number of buckets. Above it, full buckets are removed first, because a missing bucket counts as full. Then
 the oldest are removed."""
 MAX_WAITING_BYTES = 64 << 20
 """Memory of all calls that wait for their tokens, above which no further one may wait."""
-CALL_BYTES = 4 << 10
-"""Estimated memory of a waiting call, in addition to its request."""
 
 
 @dataclass(frozen=True, slots=True)

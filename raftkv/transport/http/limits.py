@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from raftkv.protocol.shared import SharedBody
 from raftkv.system import resources, sockets
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.http.congestion import Congestion
 from raftkv.transport.http.pacer import Pacer
 
-UNLIMITED = 1 << 62
 RESERVED_FILES = 128
 STORE_FILES = 2048
 """Lower and upper bound of the file descriptors that are reserved for the log, the store and connections between

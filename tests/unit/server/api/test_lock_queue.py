@@ -31,6 +31,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub, WatchStream
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Context
 from tests.support.store_steps import apply_put
 
@@ -42,7 +43,7 @@ A, B = 0xA, 0xB
 class Member:
     """The components of a replica that the services use. `commit` applies all proposals in one batch."""
 
-    def __init__(self, max_watch_bytes: int = 1 << 62) -> None:
+    def __init__(self, max_watch_bytes: int = UNLIMITED) -> None:
         self.headers = HeaderEncoder(1, 1)
         self.rng = random.Random(1)
         loop = asyncio.get_running_loop()

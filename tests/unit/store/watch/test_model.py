@@ -19,6 +19,7 @@ from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
 from raftkv.store.watch.stream import WATCHER_BYTES, WatchStream
+from raftkv.system.resources import UNLIMITED
 from tests.unit.store.watch.world import World
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"b\xff", b"c/x", b"c/y", b"\xff\xff"]
@@ -40,7 +41,7 @@ def held(stream: WatchStream) -> list[bytes]:
 class Watching(RuleBasedStateMachine):
     """Writes, compactions and flushes; clients that create and cancel watchers, pause and disconnect."""
 
-    @initialize(max_bytes=st.sampled_from([1 << 62, 4 * WATCHER_BYTES, 1]))
+    @initialize(max_bytes=st.sampled_from([UNLIMITED, 4 * WATCHER_BYTES, 1]))
     def begin(self, max_bytes: int) -> None:
         self.directory = tempfile.mkdtemp()
         self.world = World(Path(self.directory), fragment_bytes=160, max_bytes=max_bytes)

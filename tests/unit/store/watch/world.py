@@ -17,6 +17,7 @@ from raftkv.store.mvcc.interval import contains, interval
 from raftkv.store.watch import WatchHub
 from raftkv.store.watch.hub import WRITE_COST
 from raftkv.system.disk import Disk
+from raftkv.system.resources import UNLIMITED
 from tests.support.store_steps import apply_delete, apply_put, open_backend
 
 TERM = 7
@@ -194,8 +195,8 @@ class World:
         *,
         disk: Disk | None = None,
         fragment_bytes: int = 2 << 20,
-        max_bytes: int = 1 << 62,
-        max_event_bytes: int = 1 << 62,
+        max_bytes: int = UNLIMITED,
+        max_event_bytes: int = UNLIMITED,
     ) -> None:
         self.path = str(path)
         self.history = History()
