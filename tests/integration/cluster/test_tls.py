@@ -17,6 +17,7 @@ import pytest
 from raftkv.client import Client, ClientError
 from raftkv.client._core.tls import ClientTls
 from raftkv.replica.requests.leases import PEER_RENEW
+from raftkv.supervision.program import RAFTKV, Program
 from tests.support import secrets, zygote
 from tests.support.certificates import Authority, trusting
 from tests.support.processes import START_SECONDS, Cluster, Process, free_ports
@@ -407,3 +408,21 @@ def test_a_running_cluster_can_switch_to_another_certificate_authority(tmp_path:
         assert [one and one.value for one in found] == [b"1", b"2", b"3"]
     finally:
         made.cluster.close()
+
+
+def test_a_key_that_was_unreadable_at_first_is_loaded_after_chmod(tmp_path: Path) -> None:
+    """chmod changes neither the size nor the modification time of the file."""
+    old, new = Authority(tmp_path / "old", "old"), Authority(tmp_path / "new", "new")
+    certificate, key = old.issue("server")
+    # Root reads any file unless it gives up these capabilities.
+    ordinary = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
+    flags = ("--cert-file", str(certificate), "--key-file", str(key))
+    with Cluster(tmp_path, 1, *flags, tls=ClientTls(ca=old.file), program=Program([*ordinary, *RAFTKV.command])) as one:
+        one.start()
+        port = int(one.members[0].endpoint.rpartition(":")[2])
+        for file, renewed in zip((certificate, key), new.issue("server"), strict=True):
+            file.write_bytes(renewed.read_bytes())
+        key.chmod(0)
+        assert accepts_http(port, None, old.file)
+        key.chmod(0o600)
+        assert accepts_http(port, None, new.file)
