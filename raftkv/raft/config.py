@@ -55,5 +55,5 @@ class DiskStatus:
     """Whether the disk is nearly full. A learner then gets no entries."""
     damaged: bool = False
     """Whether a file of the state machine is known to be damaged."""
-    index_full: bool = False
-    """Whether the state machine has no memory for more data. Raft only passes this on to the leader."""
+    max_index_bytes: int = 0
+    """The state machine's limit on the memory of its index; 0: none. Raft only passes this on to the leader."""

@@ -172,7 +172,7 @@ class HeartbeatResponse:
     losses: int = 0
     disk_full: bool = False
     damaged: bool = False
-    index_full: bool = False
+    max_index_bytes: int = 0
 
 
 @dataclass(slots=True)

@@ -824,7 +824,7 @@ class RaftNode:
             self.losses,
             disk.full,
             disk.damaged,
-            disk.index_full,
+            disk.max_index_bytes,
         )
         # Only a durable term may be revealed. If it is durable, the response need not wait for entries that are being
         # written.

@@ -53,8 +53,8 @@ class Progress:
         """Whether the follower has responded recently."""
         self.silent_ticks = NEVER
         """Ticks since the follower last responded to a heartbeat."""
-        self.disk_ticks = 0
-        self.stalled_recently = self.disk_full = self.damaged = self.index_full = False
+        self.disk_ticks = self.max_index_bytes = 0
+        self.stalled_recently = self.disk_full = self.damaged = False
         """The follower's `DiskStatus` according to its last heartbeat response."""
         self.probe_sent = False
         """In PROBE: whether an append is in flight."""

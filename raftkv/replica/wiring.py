@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from raftkv.raft import InstallSnapshot, NodeId, RaftNode
+from raftkv.raft import DiskStatus, InstallSnapshot, NodeId, RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.driver.applier import Applier
@@ -45,7 +45,7 @@ from raftkv.replica.persistence.compaction import CompactionTask
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.persistence.low_space import LowSpaceHandler
 from raftkv.replica.persistence.maintenance import Maintenance
-from raftkv.replica.persistence.quota import Quota
+from raftkv.replica.persistence.quota import Quota, index_bytes
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.persistence.snapshot_files import SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots, receiver_beside
@@ -72,6 +72,7 @@ from raftkv.store.lease import Lessor
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Log
 from raftkv.store.watch import WatchHub
+from raftkv.system.resources import UNLIMITED
 
 TOKEN_TTL_SECONDS = 300.0
 
@@ -229,7 +230,12 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
     read_job = partial(jobs.run, environment.read_threads)
     timings = Timings()
     slow_requests = SlowRequestLog(environment.clock, options.slow_request_seconds)
-    disk = DiskMonitor(election_ticks=options.election_ticks, tick_seconds=options.tick_seconds)
+    index_limit = options.max_index_bytes if options.max_index_bytes < UNLIMITED else 0
+    disk = DiskMonitor(
+        election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
+    )
+    # A learner may catch up before its first tick, so even its first response must have the limit.
+    node.report_disk(DiskStatus(max_index_bytes=index_limit))
     scheduler = ReadScheduler(options.read_budget, read_job)
     return _Runtime(
         node, environment, options, fail_stop, wakeup, jobs, read_job, timings, slow_requests, disk, scheduler
@@ -364,6 +370,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         call_peer=environment.call_peer,
         is_connected=environment.is_connected,
         is_damaged=lambda: state.store.backend.damage is not None,
+        index_bytes=lambda: index_bytes(state.store),
         scrub=scrubber.scrub_now,
         rng=environment.rng,
         timeout_seconds=options.request_seconds,

@@ -90,9 +90,7 @@ class LowSpaceHandler:
             self._full_bytes = quota.missing_bytes(int(HEADROOM * self._reserve_bytes))
         if not was_full and self.missing_bytes()["entries"]:
             logger.error("%s. Until then, this learner receives no data, and is not promoted", self.problem)
-        self._disk.report(
-            full=self._full_bytes > 0, damaged=damaged, shortage=self.problem, index_full=quota.index_full
-        )
+        self._disk.report(full=self._full_bytes > 0, damaged=damaged, shortage=self.problem)
         self._relieve()
 
     def _relieve(self) -> None:

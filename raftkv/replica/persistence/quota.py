@@ -34,6 +34,11 @@ LEASE_BYTES = 600
 """Memory of a lease with one key, and of its timer on the leader."""
 
 
+def index_bytes(store: Store) -> int:
+    """Return the estimated memory of a store's keys, versions and leases."""
+    return store.history.index_bytes() + LEASE_BYTES * len(store.leases)
+
+
 class Quota:
     """The space quota of one member, with etcd's rules and costs.
 
@@ -116,7 +121,7 @@ class Quota:
             self._propose_once(lambda: clear_alarm(self._propose, self._node.id, "has space again"))
 
     def _measure_index(self) -> None:
-        self.index_bytes = self._store.history.index_bytes() + LEASE_BYTES * len(self._store.leases)
+        self.index_bytes = index_bytes(self._store)
         was_full, self.index_full = self.index_full, self.index_bytes >= self.max_index_bytes
         if self.index_full and not was_full:
             is_learner = self._node.id in self._node.conf_state.learners

@@ -67,6 +67,7 @@ class MemberChanges:
         call_peer: CallPeer,
         is_connected: Callable[[NodeId], bool],
         is_damaged: Callable[[], bool],
+        index_bytes: Callable[[], int],
         scrub: Callable[[float], Awaitable[bool]],
         rng: random.Random,
         timeout_seconds: float,
@@ -85,6 +86,7 @@ class MemberChanges:
             call_peer: calls a unary method of another member.
             is_connected: returns whether messages reach a member.
             is_damaged: returns whether this member's store has known damage.
+            index_bytes: returns the memory of this member's index.
             scrub: verifies the store, and returns whether that has ended within the given seconds.
             rng: chooses the IDs of members and of changes.
             timeout_seconds: the timeout of a request.
@@ -100,6 +102,7 @@ class MemberChanges:
         self._call_peer = call_peer
         self._is_connected = is_connected
         self._is_damaged = is_damaged
+        self._index_bytes = index_bytes
         self._scrub = scrub
         self._rng = rng
         self._timeout_seconds = timeout_seconds
@@ -275,6 +278,13 @@ class MemberChanges:
 
     # Checks
 
+    def lacks_memory(self, follower: NodeId) -> bool:
+        """As the leader, return whether this member's index would fill that of a follower.
+
+        The follower's own index cannot tell, because it acknowledges entries before it has applied them.
+        """
+        return 0 < self._node.followers()[follower].max_index_bytes <= self._index_bytes()
+
     def _decide(self, wanted: peer_pb2.MemberChange) -> log_pb2.ConfChange:
         kind = wanted.WhichOneof("change")
         if kind == "add":
@@ -333,7 +343,7 @@ class MemberChanges:
         # Refuse a learner that lacks space or a snapshot. It would not help a quorum, and as a voter with a full disk
         # or index it could stop all puts with NOSPACE.
         progress = self._node.followers()[member]
-        if progress.disk_full or progress.index_full or progress.needs_snapshot(self._node.log.snapshot_index):
+        if progress.disk_full or self.lacks_memory(member) or progress.needs_snapshot(self._node.log.snapshot_index):
             raise errors.LearnerNotReady
         if self._strict:
             # An unreachable learner would count towards the quorum from now on, however complete its log is.

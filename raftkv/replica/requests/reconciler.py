@@ -173,8 +173,8 @@ class Reconciler:
         progress = node.followers().get(member)
         if progress is None or progress.silent_ticks >= node.config.election_ticks:
             return "does not respond to heartbeats"
-        if progress.index_full and member in node.conf_state.learners:
-            return "has no memory for more keys"
+        if self._changes.lacks_memory(member) and member in node.conf_state.learners:
+            return "has too little memory for the index"
         stalled = progress.disk_ticks >= node.config.election_ticks
         problem = _disk_problem(full=progress.disk_full, stalled=stalled, damaged=progress.damaged)
         return problem or ("has not caught up yet" if progress.match < commit else "")

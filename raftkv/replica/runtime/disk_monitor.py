@@ -61,7 +61,9 @@ class DiskMonitor:
     The disk is stalled when a write is late by an election timeout.
     """
 
-    def __init__(self, *, election_ticks: int, tick_seconds: float) -> None:
+    def __init__(self, *, election_ticks: int, tick_seconds: float, max_index_bytes: int = 0) -> None:
+        """`max_index_bytes` is only passed on to the leader; 0: no limit."""
+        self._max_index_bytes = max_index_bytes
         self._election_ticks = election_ticks
         self._tick_seconds = tick_seconds
         self.log = WriteTimer()
@@ -70,20 +72,19 @@ class DiskMonitor:
         """Why the disk counts as stalled; empty if it does not."""
         self._remembered_ticks = 0
         """Ticks until the last stall is forgotten."""
-        self._full = self._damaged = self._index_full = False
+        self._full = self._damaged = False
         self.shortage = ""
         """Why the disk has no room to catch up with the leader; empty if it has."""
 
-    def report(self, *, full: bool, damaged: bool, shortage: str, index_full: bool = False) -> None:
+    def report(self, *, full: bool, damaged: bool, shortage: str) -> None:
         """Record the other problems of the storage.
 
         Args:
             full: whether the disk is full.
             damaged: whether the store is damaged.
             shortage: why the disk has no room to catch up with the leader; empty if it has.
-            index_full: whether the index has used up its share of the memory.
         """
-        self._full, self._damaged, self.shortage, self._index_full = full, damaged, shortage, index_full
+        self._full, self._damaged, self.shortage = full, damaged, shortage
 
     def flush_began(self, size_bytes: int) -> None:
         """Record the start of a flush of the store."""
@@ -107,7 +108,8 @@ class DiskMonitor:
         memory = MEMORY_ELECTIONS * self._election_ticks
         self._remembered_ticks = memory if problem else max(0, self._remembered_ticks - 1)
         ticks = max(self.log.recent_ticks(memory), self.store.recent_ticks(memory))
-        return DiskStatus(ticks, bool(problem), self._remembered_ticks > 0, self._full, self._damaged, self._index_full)
+        stalled_recently = self._remembered_ticks > 0
+        return DiskStatus(ticks, bool(problem), stalled_recently, self._full, self._damaged, self._max_index_bytes)
 
     def _find_problem(self) -> str:
         limit = self._election_ticks

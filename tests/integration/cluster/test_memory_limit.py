@@ -16,6 +16,7 @@ import grpc
 import hpack
 import pytest
 
+from raftkv.client import ClientError
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
 from raftkv.tools.doctor.pages import MetricsPage
@@ -205,6 +206,29 @@ def test_a_learner_with_a_full_index_does_not_stop_puts(tmp_path: Path) -> None:
             fill(voter, 3000, 1)
             until(lambda: listed(small, keys_only=True, serializable=True) == 3000, "it has all keys")
             assert not client.admin.alarms()
+
+
+def test_a_learner_with_too_little_memory_is_not_promoted_before_its_index_fills(tmp_path: Path) -> None:
+    """It acknowledges entries before it applies them, so it looks caught up while its index is still empty."""
+    with Cluster(tmp_path, 1, *STABLE_LEADER) as running:
+        running.start()
+        voter, small = running.members[0], running.new_member("small")
+        small.set_flag("--max-index-bytes", "100000")
+        fill(voter, 5000, 1)
+        with voter.client() as client:
+            learner = client.admin.add_member([small.peer_url], learner=True).id
+            small.start()
+
+            def refused_while_it_fills() -> bool:
+                with pytest.raises(ClientError, match="in sync with leader"):
+                    client.admin.promote_member(learner)
+                return "the index has reached its limit" in small.log()
+
+            until(refused_while_it_fills, "the learner has applied the keys", pause=0.005)
+            small.stop()
+            small.set_flag("--max-index-bytes", "10000000")
+            small.start()
+            until(lambda: client.admin.promote_member(learner) or True, "it is promoted with a higher limit")
 
 
 @soak

@@ -47,6 +47,7 @@ def sole_leader() -> tuple[RaftNode, Membership, MemberChanges]:
         call_peer=pytest.fail,
         is_connected=lambda peer: True,
         is_damaged=lambda: False,
+        index_bytes=lambda: 1000,
         scrub=pytest.fail,
         rng=random.Random(1),
         timeout_seconds=5.0,
@@ -82,9 +83,9 @@ async def test_a_learner_with_a_full_index_is_not_promoted() -> None:
         membership.publish(log_pb2.MemberAttributes(member_id=one, name=f"m{one}"))
     node.step(AppendEntriesResponse(member, 1, node.term, False, node.log.last_index, 0, 0))
     promotion = peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=member))
-    node.step(HeartbeatResponse(member, 1, node.term, b"", index_full=True))
+    node.step(HeartbeatResponse(member, 1, node.term, b"", max_index_bytes=1000))
     with pytest.raises(errors.LearnerNotReady):
         await changes.change(promotion)
-    node.step(HeartbeatResponse(member, 1, node.term, b""))
+    node.step(HeartbeatResponse(member, 1, node.term, b"", max_index_bytes=1001))
     await changes.change(promotion)
     assert member in node.conf_state.voters

@@ -12,7 +12,7 @@ from raftkv.raft.config import DiskStatus
 from raftkv.replica.requests.reconciler import Reconciler
 from tests.support.replica.alone import in_virtual_time
 
-HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": False, "index_full": False, "match": 7}
+HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": False, "match": 7}
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ async def test_no_voter_is_removed_while_a_listed_one_is_unhealthy(
     reconciler = Reconciler(
         node,
         Mock(members=members),
-        Mock(change_here=lambda *_, **__: pytest.fail("a voter is removed")),
+        Mock(lacks_memory=lambda _: False, change_here=lambda *_, **__: pytest.fail("a voter is removed")),
         linearizable=AsyncMock(),
         transfer_leadership=pytest.fail,
         call_peer=pytest.fail,
