@@ -280,14 +280,22 @@ async def _reporting_to_systemd(member: "MemberServer") -> AsyncIterator[None]:
     ended = False
 
     async def report() -> None:
-        shown = None
+        shown, failing = None, False
         while True:
+            last = ended
             if (now := (member.activity(), member.is_ready)) != shown:
-                shown = now
-                await asyncio.to_thread(systemd.notify, now[0], ready=now[1])
-            elif ended:
+                try:
+                    await asyncio.to_thread(systemd.notify, now[0], ready=now[1])
+                    shown, failing = now, False
+                except OSError as error:
+                    if not failing:
+                        logger.warning(
+                            "cannot notify systemd at NOTIFY_SOCKET=%s: %s", os.environ["NOTIFY_SOCKET"], error
+                        )
+                    failing = True
+            if last:
                 return
-            else:
+            if not ended:
                 await asyncio.sleep(STATUS_SECONDS)
 
     logger.addHandler(member.waiting_reason)

@@ -7,8 +7,6 @@ from typing import TextIO
 
 from raftkv.system import sockets
 
-logger = logging.getLogger(__name__)
-
 _PRIORITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6}
 """The priorities of syslog(3), by the lowest log level that has them. Lower levels have priority 7."""
 
@@ -19,20 +17,21 @@ def expects_notifications() -> bool:
 
 
 def notify(status: str, *, ready: bool = False) -> None:
-    """Send the text for `systemctl status`, and whether the start is complete. Blocks, and logs errors."""
-    if not expects_notifications():
-        return
+    """Send the text for `systemctl status`, and whether the start is complete. Blocks.
+
+    Call this only if `expects_notifications()`.
+
+    Raises:
+        OSError: the service manager cannot be reached.
+    """
     address = os.environ["NOTIFY_SOCKET"]
     # The text may quote other members. A newline would begin another assignment, and systemd drops long messages.
     line = " ".join(status.split())[:900]
     message = "READY=1\n" * ready + f"STATUS={line}"
-    try:
-        with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as manager:
-            # Allow a long wait: the service manager's queue may be full while the machine boots.
-            manager.settimeout(30)
-            manager.sendto(message.encode(errors="replace"), "\0" + address[1:] if address[0] == "@" else address)
-    except OSError as error:
-        logger.warning("cannot notify systemd at NOTIFY_SOCKET=%s: %s", address, error)
+    with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as manager:
+        # Allow a long wait: the service manager's queue may be full while the machine boots.
+        manager.settimeout(30)
+        manager.sendto(message.encode(errors="replace"), "\0" + address[1:] if address[0] == "@" else address)
 
 
 def is_journal(stream: TextIO) -> bool:

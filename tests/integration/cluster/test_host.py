@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.supervision.program import RAFTKV, Program
-from tests.support.processes import CALL_SECONDS, Cluster, free_ports, wait_log
+from tests.support.processes import CALL_SECONDS, Cluster, free_ports
 from tests.support.restoring import raftctl
 
 
@@ -67,11 +67,3 @@ def test_systemd_is_notified_once_the_member_serves(new_one: Cluster, abstract: 
         while not manager.recv(4096).startswith(b"READY=1\n"):
             pass
     assert b"\netcd_server_has_leader 1\n" in page(member.endpoint, "/metrics")
-
-
-def test_a_missing_socket_of_systemd_only_causes_a_warning(new_one: Cluster) -> None:
-    member = new_one.members[0]
-    member.set_variable("NOTIFY_SOCKET", "/nonexistent")
-    new_one.start()
-    wait_log(member, "cannot notify systemd at NOTIFY_SOCKET=/nonexistent")
-    member.stop()

@@ -11,6 +11,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import time
 import uuid
 from collections.abc import Iterator
 from http.client import HTTPConnection
@@ -62,6 +63,21 @@ def test_the_status_names_the_members_that_are_missing(new_three: Cluster) -> No
         assert "READY" not in "".join(waiting)
         assert f"{second.name} at {peer_url(second)}" in waiting[-1]
         assert peer_url(third) in waiting[-1]
+
+
+def test_a_notification_that_fails_is_repeated(new_one: Cluster) -> None:
+    """systemd would otherwise kill a healthy member, which seems never to finish its start."""
+    member, name = new_one.members[0], f"raftkv-{uuid.uuid4().hex}"
+    member.set_variable("NOTIFY_SOCKET", f"@{name}")
+    new_one.start()
+    # Give the member time to report its last status.
+    time.sleep(1)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(f"\0{name}")
+        manager.settimeout(START_SECONDS)
+        receive(manager, "^READY=1")
+    member.stop()
+    assert member.log().count("cannot notify systemd") == 2, "once before it listened, and once afterwards"
 
 
 def test_a_member_that_rejoins_is_ready_only_as_a_voter(new_three: Cluster) -> None:
