@@ -32,6 +32,11 @@ def sim(*arguments: str, hash_seed: str | None = None, mutant: str | None = None
     )
 
 
+def sim_with_a_bare_majority(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run `raftkv sim` with these arguments, and leave a minority of the voters down after the faults."""
+    return _forked("tests.simulation.bare_majority", *arguments)
+
+
 def python(source: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run a program that is given as text, as `python -c` does."""
     return _forked("tests.simulation.script", source, *arguments)

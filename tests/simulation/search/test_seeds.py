@@ -8,7 +8,7 @@ import math
 
 import pytest
 
-from tests.simulation.searching import BOUND_SECONDS, sim
+from tests.simulation.searching import BOUND_SECONDS, sim, sim_with_a_bare_majority
 
 FIRST_SEED = 10**9
 """Start of the fixed seeds, far above those of `make check` and of the nightly workflow."""
@@ -38,6 +38,17 @@ def test_every_check_passes(seeds: int, seconds: int) -> None:
     assert summary["undecided"] <= seeds / 10
     # These runs check no liveness.
     assert summary["beyond_repair"] <= math.ceil(MAX_BEYOND_REPAIR * seeds), summary["beyond_repair_seeds"]
+
+
+@pytest.mark.plain_python("replaces a method")
+@pytest.mark.parametrize("seeds", [40, pytest.param(400, marks=pytest.mark.soak)])
+@pytest.mark.timeout(BOUND_SECONDS)
+def test_writes_resume_although_a_minority_stays_down(seeds: int) -> None:
+    done = sim_with_a_bare_majority("--seeds", str(seeds), "--first", str(FIRST_SEED), "--seconds", "6", "--jobs", "1")
+    assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
+    summary = json.loads(done.stdout)
+    # With no voter to spare, a single recovering member is an excuse. Most runs must still have to resume.
+    assert summary["beyond_repair"] <= seeds / 4, summary["beyond_repair_seeds"]
 
 
 def test_the_seeds_of_make_check_pass() -> None:
