@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.store.engine import MANIFEST
 from raftkv.supervision.program import RAFTKV
 from raftkv.testing import until
-from tests.integration.cluster.store_files import flip_bit, flush
+from tests.integration.cluster.store_files import flip_bit, flush, store_of
 from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
 from tests.support.remedies import (
     add_and_start,
@@ -103,6 +104,25 @@ def test_a_sole_member_that_has_lost_its_log_is_restored(one: Cluster, lose: Los
     run(one, f"raftctl snapshot save {tmp_path}/backup.db")
     lose(one.members[0])
     assert "`raftctl snapshot restore`" in refusal(one.members[0])
+    restore_all(one, tmp_path / "backup.db")
+    check_healthy(one)
+
+
+@soak
+@pytest.mark.parametrize("running", [False, True], ids=["damaged users", "files vanish"])
+def test_a_sole_member_that_cannot_be_salvaged_is_restored(one: Cluster, running: bool, tmp_path: Path) -> None:
+    member = one.members[0]
+    run(one, f"raftctl snapshot save {tmp_path}/backup.db")
+    if running:
+        shutil.rmtree(member.data)
+        attempt(one, "raftctl defrag --command-timeout 5s")
+        assert member.wait() == 1
+        assert "if no majority is left, restore a backup" in member.log().splitlines()[-1]
+    else:
+        member.stop()
+        flip_bit(store_of(member) / MANIFEST, 30)
+        assert "In a cluster of one, restore a backup" in refusal(member)
+        assert "or restore a backup" in attempt(one, f"raftctl snapshot salvage {member.data} {tmp_path}/s.db").stderr
     restore_all(one, tmp_path / "backup.db")
     check_healthy(one)
 
@@ -218,7 +238,7 @@ def test_a_member_with_the_wrong_token_is_started_afresh(tmp_path: Path) -> None
 
 
 @soak
-@pytest.mark.parametrize("remedy", ["--force-new-cluster", "restore a backup"])
+@pytest.mark.parametrize("remedy", ["--force-new-cluster", "--restore-from"])
 def test_a_rejoin_without_a_majority_ends_with_a_new_cluster(tmp_path: Path, remedy: str) -> None:
     with cluster(tmp_path, 3, "--auto-rejoin") as three:
         write(three)
@@ -229,8 +249,14 @@ def test_a_rejoin_without_a_majority_ends_with_a_new_cluster(tmp_path: Path, rem
         waiting.start()
         wait_log(waiting, "If a majority is lost for good")
         assert remedy in waiting.log()
-        if remedy == "restore a backup":
-            restore_all(three, tmp_path / "backup.db")
+        if remedy == "--restore-from":
+            # A member that has data would ignore the flag.
+            assert "stop all members, move their data away, and restore" in waiting.log()
+            three.stop()
+            for member in three.members:
+                member.data.rename(tmp_path / f"{member}.away")
+                member.arguments += [remedy, str(tmp_path / "backup.db"), "--restore-start-revision=1000"]
+            three.start()
         else:
             survivor.kill()
             survivor.arguments.append(remedy)
@@ -239,6 +265,39 @@ def test_a_rejoin_without_a_majority_ends_with_a_new_cluster(tmp_path: Path, rem
             assert "run `raftctl member add` and use an empty --data-dir" in waiting.log().splitlines()[-1]
             add_and_start(three, waiting)
         check_healthy(three, [survivor, waiting])
+
+
+@soak
+def test_a_new_cluster_that_may_rejoin_gets_all_its_members(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3, "--auto-rejoin") as three:
+        for member in three.members[:2]:
+            member.start()
+        wait_log(three.members[0], "a new cluster needs all initial members")
+        three.start()
+        write(three)
+        check_healthy(three)
+
+
+@soak
+@pytest.mark.parametrize("remedy", ["list the current members", "use an empty data directory"])
+def test_a_list_of_strangers_is_corrected_or_gets_new_data(one: Cluster, remedy: str) -> None:
+    member, alone = one.members[0], one.members[0].flag("--initial-cluster")
+    member.stop()
+    member.arguments.append("--strict-initial-cluster")
+    *_, last = (one.new_member(name) for name in ("b", "c"))
+    for listed in one.members:
+        listed.set_flag("--initial-cluster", last.flag("--initial-cluster"))
+        listed.set_flag("--initial-cluster-state", "new")
+    assert remedy in refusal(member)
+    if remedy == "list the current members":
+        member.set_flag("--initial-cluster", alone)
+        member.start()
+        check_healthy(one, [member])
+    else:
+        member.set_flag("--data-dir", str(member.directory / "empty"))
+        one.start()
+        write(one)
+        check_healthy(one)
 
 
 @soak
