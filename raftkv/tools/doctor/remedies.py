@@ -42,6 +42,7 @@ class Remedy(Enum):
 
     # Repair, rejoin and recovery
     WAIT_FOR_START = "Its log shows the progress."
+    FOLLOW_LOG = "Its log says why, and what to do."
     WAIT_FOR_RETURN = (
         "It returns by itself if a majority is healthy. Until then, stop no other member and delete nothing."
     )

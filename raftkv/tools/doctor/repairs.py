@@ -17,6 +17,7 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
         if not (seen.absent or (seen.joining and seen.knows_leader)) or seen.waits_for_space:
             continue
         code, summary = "starting", f"{name} is still starting."
+        remedy = Remedy.WAIT_FOR_START
         if seen.joining:
             code, summary = "joining", f"{name} is catching up for the first time, and serves no data until then."
         elif seen.after.total("raftkv_member_state", state="rejoining"):
@@ -26,8 +27,8 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
         elif seen.after.total("raftkv_member_state", state="restoring"):
             summary = f"{name} has no data, and is restoring a backup or waiting for the others to do so."
         elif seen.after.total("raftkv_member_state", state="waiting"):
-            summary = f"{name} is waiting to be added to the cluster. Its log says why."
-        advice = advise(Remedy.WAIT_FOR_START if code == "starting" else Remedy.WAIT_FOR_RETURN)
+            summary, remedy = f"{name} is waiting to be added to the cluster.", Remedy.FOLLOW_LOG
+        advice = advise(remedy if code == "starting" else Remedy.WAIT_FOR_RETURN)
         evidence = [f"/readyz: {reason.rpartition('raftkv: ')[2].rstrip('.')}." for reason in seen.unready]
         check = f"raftctl endpoint health --endpoints {seen.endpoint}"
         yield Finding(severity, code, [name], summary, evidence, advice, [check])

@@ -17,9 +17,11 @@ import pytest
 from raftkv.client import Client, ClientError, Member
 from raftkv.system import failpoints
 from raftkv.testing import until
+from raftkv.tools.doctor.remedies import Remedy
 from tests.support.certificates import Authority
 from tests.support.membership import FAST
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, wait_log
+from tests.support.remedies import advised
 from tests.support.users import CHEAP, PASSWORD
 from tests.support.zygote import Result, raftctl
 
@@ -161,6 +163,30 @@ def test_three_five_three_and_five_members_on_kept_directories(tmp_path: Path) -
         after = listed(running)
         assert [name for name in sorted(after) if after[name].id != before[name].id] == ["m3", "m4"]
         assert all(list(one.data.glob("member/quarantine/0001-lost/*.wal")) for one in (m3, m4))
+
+
+@pytest.mark.soak
+def test_a_waiting_member_is_added_as_its_log_advises(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FLAGS) as running, writing(running, running.members[:2]):
+        *two, member = running.members
+        resize(running, two, ["removed m2"], "--remove-only")
+        wait_log(member, "Add one with `raftctl member reconcile`")
+        advised(member.endpoint, "starting", Remedy.FOLLOW_LOG)
+        member.stop()
+        former = shutil.copytree(member.data, tmp_path / "former")
+        member.start()
+        resize(running, running.members, joining("m2"))
+
+        member.kill()
+        shutil.rmtree(member.data)
+        former.rename(member.data)
+        member.start()
+        lost = listed(running)["m2"].id
+        wait_log(member, f"has member {lost:x} at {member.peer_url}, which has started before")
+        assert "If its data is lost, remove it, and add it again" in member.log()
+        resize(running, two, ["removed m2"], "--remove-only")
+        resize(running, running.members, joining("m2"))
+        running.wait_ready(member)
 
 
 def test_a_run_continues_after_the_command_the_leader_and_the_new_member_were_killed(tmp_path: Path) -> None:
