@@ -6,6 +6,7 @@ left out. A few are followed in other files, beside the tests that build their s
 
 import contextlib
 import datetime
+import itertools
 import re
 import shutil
 import signal
@@ -510,6 +511,28 @@ def test_a_store_at_its_quota_shrinks_or_gets_more(tmp_path: Path, code: str, re
             one.members[0].set_flag("--quota-backend-bytes", str(2 * QUOTA_BYTES))
             one.start()
         wait_no_problem(one.endpoints)
+        check_healthy(one)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("remedy", [Remedy.COMPACT, Remedy.DELETE_KEYS])
+def test_a_full_index_shrinks(tmp_path: Path, remedy: Remedy) -> None:
+    with cluster(tmp_path, 1, "--max-index-bytes", "500000") as one, one.client(timeout=60) as client:
+        write(one)
+        # Beside this value, the dead versions are too small to make the member rewrite their segment by itself.
+        client.put("large", bytes(1_400_000))
+        with contextlib.suppress(errors.NoSpace):
+            for number in itertools.count():
+                suffix = number if remedy is Remedy.DELETE_KEYS else 0
+                client.txn(then=[Put(f"small/{suffix}/{key}", "") for key in range(100)])
+        usage, compact, defragment, _ = advised(one.endpoints, "full", remedy)["commands"]
+        assert "small/" in run(one, usage)
+        if remedy is Remedy.DELETE_KEYS:
+            run(one, "raftctl del small/ --prefix")
+            compact = f"raftctl compaction {client.admin.status().revision}"
+        run(one, compact)
+        run(one, defragment)
+        wait_gone(one.endpoints, "full")
         check_healthy(one)
 
 

@@ -2,7 +2,9 @@
 
 import base64
 import contextlib
+import itertools
 import json
+import re
 import socket
 import threading
 import time
@@ -25,7 +27,8 @@ from raftkv.transport.http import frames
 from tests.integration.cluster.http_pages import get, post
 from tests.integration.cluster.large_txns import nested
 from tests.support.cgroups import CONFINED, MemoryGroup, memory_group
-from tests.support.processes import STABLE_LEADER, Cluster, Process, wait_log
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, wait_log
+from tests.support.remedies import run
 from tests.support.watching import PATH as WATCH
 from tests.support.watching import Stream
 
@@ -85,6 +88,12 @@ def fill(member: Process, keys: int, value_bytes: int, prefix: bytes = b"k/") ->
         names = [b"%b%029d" % (prefix, number) for number in range(first, min(keys, first + step))]
         puts = [pb.RequestOp(request_put=pb.PutRequest(key=name, value=bytes(value_bytes))) for name in names]
         call(member, "Txn", pb.TxnRequest(success=[nested(puts)]))
+
+
+def fill_with_long_keys(member: Process) -> None:
+    """Put keys of 100 kB until one is refused."""
+    for number in itertools.count():
+        call(member, "Put", pb.PutRequest(key=b"k/%d" % number + bytes(100_000), value=b"v"))
 
 
 def listed(member: Process, **fields: Any) -> int:
@@ -199,13 +208,56 @@ def test_a_learner_with_a_full_index_does_not_stop_puts(tmp_path: Path) -> None:
         voter, small = running.members[0], running.new_member("small")
         small.set_flag("--max-index-bytes", "100000")
         with voter.client() as client:
-            client.admin.add_member([small.peer_url], learner=True)
+            learner = client.admin.add_member([small.peer_url], learner=True)
             small.start()
             fill(voter, 2000, 1)
             wait_log(small, "this learner is not promoted")
             fill(voter, 3000, 1)
             until(lambda: listed(small, keys_only=True, serializable=True) == 3000, "it has all keys")
             assert not client.admin.alarms()
+            small.stop()
+            small.set_flag("--max-index-bytes", "10000000")
+            small.start()
+            run(running, f"raftctl member promote {learner.id:x} --endpoints {voter.endpoint}")
+
+
+@soak
+def test_few_long_keys_leave_the_index_once_a_later_revision_is_compacted(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "--max-index-bytes", "500000") as running, running.client() as client:
+        (member,) = running.members
+        client.put("last", "v")
+        with pytest.raises(grpc.RpcError, match="database space exceeded"):
+            fill_with_long_keys(member)
+        call(member, "DeleteRange", pb.DeleteRangeRequest(**ALL))
+        client.delete("last")
+        client.admin.compact(member.status().revision)
+        client.admin.defragment()
+        until(lambda: not client.admin.alarms(), "the alarm has ended")
+        fill(member, 10, 1)
+
+
+@soak
+def test_the_memory_limit_is_raised_as_the_log_advises(tmp_path: Path) -> None:
+    with memory_group(160 * MIB) as group, Cluster(tmp_path, 1, program=CONFINED) as running:
+        (member,) = running.members
+
+        def restart(mib: int) -> None:
+            running.stop()
+            group.limit(mib * MIB)
+            running.start()
+
+        group.confine(member)
+        running.start()
+        (advised,) = re.findall(r"too low.*: raise it to (\d+) MiB", member.log())
+        restart(int(advised))
+        assert member.log().count("is too low") == 1
+        with pytest.raises(grpc.RpcError, match="database space exceeded"):
+            fill_with_long_keys(member)
+        wait_log(member, "or raise the memory limit")
+        restart(512)
+        until(lambda: not member.status().errors, "the alarm has ended")
+        fill(member, 10, 1)
+        assert not group.kills()
 
 
 def test_a_learner_with_too_little_memory_is_not_promoted_before_its_index_fills(tmp_path: Path) -> None:
