@@ -7,27 +7,33 @@ import os
 import re
 import shutil
 import signal
+import sys
 from collections.abc import Iterable
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from pyrage.x25519 import Identity
 
 from raftkv.backup.archive import Bucket, Catalog, open_bucket
 from raftkv.backup.archive.manifests import read_manifests
 from raftkv.backup.archive.names import LABEL
-from raftkv.backup.archive.revisions import REVISION_MARGIN
+from raftkv.backup.archive.revisions import REVISION_LIMIT, REVISION_MARGIN
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.pb.log_pb2 import Ancestry
 from raftkv.server.config import Config
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.restore.source import RestoreSource
-from raftkv.testing import until
-from tests.integration.cluster.archives import writing
-from tests.integration.cluster.store_files import Failpoints
+from raftkv.store.engine import MANIFEST
+from raftkv.testing import Program, until
+from tests.integration.backup import operating
+from tests.integration.cluster.archives import put, writing
+from tests.integration.cluster.store_files import Failpoints, flip_bit
 from tests.support.lost_cluster import KEY, archive_of_a_lost_cluster, archived, shorten_silences
+from tests.support.paths import ROOT
 from tests.support.processes import Cluster, Process, cluster, wait_log
-from tests.support.remedies import refusal
+from tests.support.remedies import quoted, refusal, restore_all, run
 from tests.support.zygote import raftctl
 
 START = 5_000_000_000
@@ -44,6 +50,11 @@ def lost(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def from_file(lost: Path, tmp_path: Path) -> tuple[str, ...]:
     return "--restore-from", str(shutil.copy(lost / "good.db", tmp_path)), "--restore-start-revision", str(START)
+
+
+@pytest.fixture
+def archive(lost: Path, tmp_path: Path) -> Path:
+    return shutil.copytree(lost / "archive", tmp_path / "archive")
 
 
 @pytest.fixture
@@ -153,8 +164,7 @@ def test_a_growing_timeline_needs_a_token(bucket: Bucket, tmp_path: Path) -> Non
         refused(three, "token is used up")
 
 
-def test_members_agree_on_a_timeline_that_has_stopped_growing(lost: Path, tmp_path: Path) -> None:
-    archive = shutil.copytree(lost / "archive", tmp_path / "archive")
+def test_members_agree_on_a_timeline_that_has_stopped_growing(lost: Path, archive: Path, tmp_path: Path) -> None:
     config = Config(restore_from=f"file://{archive}")
     history = RestoreHistory(config, RestoreSource(config))
     token = history.live_token(history.survey())
@@ -352,8 +362,8 @@ def test_sigterm_ends_a_replay(from_file: tuple[str, ...], tmp_path: Path) -> No
         assert state(one.members)[0] == b"good"
 
 
-def test_the_flags_that_export_prints_restore_the_same_point(lost: Path, tmp_path: Path) -> None:
-    url = f"file://{shutil.copytree(lost / 'archive', tmp_path / 'archive')}"
+def test_the_flags_that_export_prints_restore_the_same_point(archive: Path, tmp_path: Path) -> None:
+    url = f"file://{archive}"
     printed = raftctl("backup", "export", url, str(tmp_path / "unused.db"), "--rev", "2").stdout.decode()
     (flags,) = re.findall(r"^  (--restore-from .*)", printed, re.MULTILINE)
     with Cluster(tmp_path, 1, *flags.split(), "--restore-rev=9") as one:
@@ -361,3 +371,255 @@ def test_the_flags_that_export_prints_restore_the_same_point(lost: Path, tmp_pat
         one.members[0].arguments.remove("--restore-rev=9")
         one.start()
         assert state(one.members)[:2] == (b"good", 3 + REVISION_MARGIN)
+
+
+# The remedies of the other refusals
+
+
+def check_restores(group: Cluster, value: bytes) -> None:
+    group.start()
+    assert state(group.members)[0] == value
+
+
+@pytest.mark.soak
+def test_the_flags_for_a_file_are_corrected(from_file: tuple[str, ...], tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, "--restore-from", f"file://{from_file[1]}", "--force-new-cluster") as one:
+        (member,) = one.members
+        refused(one, "would split the cluster .*: remove one")
+        member.arguments.remove("--force-new-cluster")
+        member.arguments.append("--restore-rev=2")
+        follow(refused(one, "is a file, but a URL names an archive"), one)
+        refused(one, "remove --restore-rev")
+        member.arguments.remove("--restore-rev=2")
+        margin = int(refused(one, "set --restore-start-revision above all of them").split()[-1])
+        member.set_flag("--restore-start-revision", str(REVISION_LIMIT))
+        refused(one, r"choose one below 10\^14")
+        member.set_flag("--restore-start-revision", str(3 + margin))
+        check_restores(one, b"good")
+
+
+@pytest.mark.soak
+def test_the_flags_for_an_archive_are_corrected(archive: Path, tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, "--restore-from", f"file://{tmp_path}/other") as one:
+        (member,) = one.members
+        refused(one, "check that this is the cluster's --backup-url")
+        member.set_flag("--restore-from", str(archive))
+        member.set_flag("--restore-time", "0s ago")
+        follow(refused(one, "would be another moment on each member"), one)
+        url = follow(refused(one, "is a directory: if it is an archive"), one)
+        (nearest,) = re.findall(r"\(--restore-rev (\d+)\)", refused(one, "the nearest restore point"))
+        member.set_flag("--restore-rev", nearest)
+        refused(one, "cannot be used together: remove one")
+        member.set_flag("--restore-time", "")
+        member.set_flag("--restore-timeline", "0" * 16)
+        listed = run(one, f"{quoted(refused(one, 'has no timeline'), 'raftctl backup list')} {url}")
+        timeline = archived(url, 3).timeline
+        assert timeline in listed
+        member.set_flag("--restore-timeline", timeline)
+        check_restores(one, b"bad")
+
+
+@pytest.mark.soak
+def test_an_encrypted_archive_gets_its_private_key_and_an_intact_object(tmp_path: Path) -> None:
+    url, file = f"file://{tmp_path}/archive", tmp_path / "key"
+    archive_of_a_lost_cluster(tmp_path / "old", url, "--backup-recipient", operating.recipient(operating.KEY))
+    (base,) = tmp_path.glob("archive/*-base-*")
+    with Cluster(tmp_path, 1, "--restore-from", url) as one:
+        (member,) = one.members
+        refused(one, "pass the file with the private key as --restore-identity")
+        member.set_flag("--restore-identity", str(Identity.generate()))
+        refused(one, "put the key into a file, and pass that")
+        member.set_flag("--restore-identity", str(file))
+        refused(one, "cannot read the private key .*: check the path")
+        file.write_text(operating.recipient(operating.KEY))
+        refused(one, "pass the file that age-keygen wrote")
+        file.write_text(str(Identity.generate()))
+        refused(one, "pass the private key of the cluster's --backup-recipient as --restore-identity")
+        file.write_text(str(operating.KEY))
+        flip_bit(base, -1)
+        refused(one, "replace it with an intact copy")
+        flip_bit(base, -1)
+        check_restores(one, b"bad")
+
+
+@pytest.mark.soak
+def test_an_archive_of_a_newer_format_is_restored_after_an_upgrade(tmp_path: Path) -> None:
+    url, module = f"file://{tmp_path}/archive", "raftkv.backup.archive.block_codec"
+    script = f"import sys, raftkv.main, {module}; {module}._VERSION += 1; sys.exit(raftkv.main.main())"
+    newer = Program([sys.executable, "-c", script], {"PYTHONPATH": str(ROOT), "RAFTKV_PURE": "1"})
+    with cluster(tmp_path / "old", 1, "--backup-url", url, "--backup-verify=false", program=newer) as old:
+        archived(url, put(old, KEY, b"newer"))
+    with Cluster(tmp_path, 1, "--restore-from", url) as one:
+        (member,) = one.members
+        refused(one, "upgrade raftkv")
+        member.start(newer)
+        wait_log(member, "skips this")
+        member.kill()
+        member.set_flag("--restore-token", re.findall(r"token (\S+) skips this", member.log())[0])
+        member.start(newer)
+        check_restores(one, b"newer")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("accepts", [False, True], ids=["restore from there", "accept the loss"])
+def test_an_old_copy_of_the_archive_is_not_used_by_mistake(tmp_path: Path, accepts: bool) -> None:
+    url, copy = f"file://{tmp_path}/archive", f"file://{tmp_path}/copy"
+    with cluster(tmp_path / "old", 1, "--backup-url", url) as old:
+        archived(url, put(old, KEY, b"copied"))
+        old.stop()
+        shutil.copytree(tmp_path / "archive", tmp_path / "copy")
+        old.start()
+        archived(url, put(old, KEY, b"later"))
+    shorten_silences(url)
+    with Cluster(tmp_path, 1, "--restore-from", copy, "--backup-url", url) as one:
+        advice = refused(one, "restore from there, or accept the loss with --restore-rev")
+        follow(advice if accepts else f"--restore-from {url}", one)
+        check_restores(one, b"copied" if accepts else b"later")
+
+
+@pytest.mark.soak
+def test_a_time_is_restored_after_the_next_upload(tmp_path: Path) -> None:
+    url = f"file://{tmp_path}/archive"
+    with cluster(tmp_path / "old", 1, "--backup-url", url, "--backup-interval", "10m") as old:
+        archived(url, 1)
+        put(old, KEY, b"then")
+        with Cluster(tmp_path, 1, "--restore-from", url, "--restore-time", datetime.now(UTC).isoformat()) as one:
+            put(old, KEY, b"later")
+            refused(one, "try again after its next upload")
+            # A member uploads when it stops.
+            old.stop()
+            shorten_silences(url)
+            check_restores(one, b"then")
+
+
+@pytest.mark.soak
+def test_a_cluster_that_still_runs_is_stopped(tmp_path: Path) -> None:
+    url = f"file://{tmp_path}/archive"
+    with cluster(tmp_path / "old", 1, "--backup-url", url) as old, Cluster(tmp_path, 1, "--restore-from", url) as one:
+        archived(url, put(old, KEY, b"live"))
+        with writing(old):
+            refused(one, "Stop the old one, and start again")
+        old.stop()
+        shorten_silences(url)
+        check_restores(one, b"live")
+
+
+@pytest.mark.soak
+def test_data_that_was_not_mounted_is_put_back_and_its_token_expires(archive: Path, tmp_path: Path) -> None:
+    url = f"file://{archive}"
+    with cluster(tmp_path, 1, "--restore-from", url, "--backup-url", url) as one:
+        (member,) = one.members
+        archived(url, put(one, KEY, b"before"))
+        member.stop()
+        member.data.rename(tmp_path / "volume")
+        follow(refused(one, "If its data was only moved or not mounted, put it back"), one)
+        shutil.rmtree(member.data, ignore_errors=True)
+        (tmp_path / "volume").rename(member.data)
+        check_restores(one, b"before")
+
+        archived(url, put(one, KEY, b"after"))
+        wipe(member)
+        refused(one, "Stop the old one, and remove the token")
+        del member.arguments[-2:]
+        shorten_silences(url)
+        follow(refused(one, "already founded"), one)
+        check_restores(one, b"after")
+
+
+@pytest.mark.soak
+def test_revisions_near_the_limit_are_restored_through_a_file(archive: Path, tmp_path: Path) -> None:
+    url, high = f"file://{archive}", str(REVISION_LIMIT - 1000)
+    with cluster(tmp_path, 1, "--restore-from", url, "--backup-url", url, "--restore-start-revision", high) as one:
+        archived(url, put(one, KEY, b"high"))
+        wipe(*one.members)
+        del one.members[0].arguments[-2:]
+        follow(refused(one, "already founded"), one)
+        refused(one, "restore an exported file with `raftctl snapshot restore`")
+        run(one, f"raftctl backup export {url} {tmp_path}/exported.db")
+        restore_all(one, tmp_path / "exported.db")
+        check_restores(one, b"high")
+
+
+@pytest.mark.soak
+def test_the_files_of_an_interrupted_restore_are_deleted(from_file: tuple[str, ...], tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, *from_file) as one:
+        (member,) = one.members
+        prepared = member.data / "member/prepared"
+
+        def interrupt() -> None:
+            member.set_variable("RAFTKV_FAILPOINTS", "restore-decided=exit")
+            member.start()
+            assert member.wait() == -signal.SIGKILL
+            member.set_variable("RAFTKV_FAILPOINTS", "")
+
+        interrupt()
+        member.set_flag("--restore-from", "")
+        assert refusal(member).endswith(f"or delete {prepared}")
+        shutil.rmtree(prepared)
+        member.arguments = member.arguments[: -len(from_file)]
+        one.start()
+        member.stop()
+
+        member.arguments += from_file
+        for segment in member.data.glob("member/wal/*.wal"):
+            segment.unlink()
+        shutil.rmtree(member.data / "member/store")
+        assert f"to restore, move {member.data}/member away" in refusal(member)
+        (member.data / "member").rename(tmp_path / "away")
+
+        interrupt()
+        flip_bit(prepared / "store" / MANIFEST, 30)
+        assert refusal(member).endswith(f"check the disk, and delete {prepared}")
+        shutil.rmtree(prepared)
+        # The decision was recorded before the damage was found.
+        follow(refused(one, "already founded"), one)
+        follow(refused(one, "cannot start at revision"), one)
+        check_restores(one, b"good")
+
+
+@pytest.mark.soak
+def test_members_whose_urls_are_swapped_get_the_right_list(from_file: tuple[str, ...], tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3, *from_file) as three:
+        first, second, third = three.members
+        right = first.flag("--initial-cluster")
+        first.set_flag("--initial-cluster", f"m0={first.peer_url},m1={third.peer_url},m2={second.peer_url}")
+        start(*three.members)
+        wait_log(first, "member m2 answers at the URL of m1: correct --initial-cluster")
+        first.stop()
+        first.set_flag("--initial-cluster", right)
+        check_restores(three, b"good")
+
+
+@pytest.mark.soak
+def test_a_member_that_finds_a_cluster_returns_joins_or_replaces_it(from_file: tuple[str, ...], tmp_path: Path) -> None:
+    def advised(member: Process, advice: str) -> None:
+        member.start()
+        wait_log(member, advice)
+        wipe(member)
+
+    with cluster(tmp_path, 3) as running:
+        put(running, KEY, b"running")
+        for member in running.members:
+            member.arguments += from_file
+        first = running.members[0]
+        first.stop()
+        first.data.rename(tmp_path / "volume")
+        advised(first, "To return to that cluster, put this member's data back")
+        (tmp_path / "volume").rename(first.data)
+        check_restores(running, b"running")
+
+        added = running.new_member("new")
+        added.arguments += from_file
+        added.set_flag("--initial-cluster-state", "new")
+        member_id = run(running, f"raftctl member add new --peer-urls {added.peer_url}").split()[1]
+        advised(added, "After `raftctl member add`, use --initial-cluster-state existing")
+        added.join(int(member_id, 16))
+        check_restores(running, b"running")
+        running.remove_member(added)
+
+        wipe(first)
+        advised(first, "To restore, stop all members and move their data away")
+        running.stop()
+        for member in running.members[1:]:
+            member.data.rename(tmp_path / f"{member}.away")
+        check_restores(running, b"good")
