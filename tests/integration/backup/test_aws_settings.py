@@ -3,6 +3,7 @@
 import http.server
 import json
 import logging
+import os
 import re
 import shutil
 import subprocess
@@ -25,6 +26,8 @@ Configure = Callable[..., None]
 KEY = {"ACCESS_KEY_ID": "variable", "SECRET_ACCESS_KEY": "s3cret"}
 ROLE = "arn:aws:iam::123456789012:role/backup"
 TEMPORARY = {"SecretAccessKey": "s3cret", "SessionToken": "s3cret-token", "Expiration": "2999-01-01T00:00:00Z"}
+NO_KEY = dict.fromkeys(KEY, "")
+PROFILE_ONE = {**NO_KEY, "PROFILE": "one"}
 NOWHERE = "http://127.0.0.1:1"
 
 
@@ -178,6 +181,52 @@ def test_a_mistake_is_named_without_showing_a_secret(
     with pytest.raises(ArchiveError, match=error) as raised:
         signer()
     assert "s3cret" not in "".join(traceback.format_exception(raised.value)) + caplog.text
+
+
+@pytest.mark.parametrize(
+    ("config", "wrong", "advice", "right"),
+    [
+        ("", {"S3_ENDPOINT": NOWHERE}, "unset it, and use AWS_ENDPOINT_URL", {}),
+        ("", {"ACCESS_KEY": "variable"}, "unset it, and use AWS_ACCESS_KEY_ID", {}),
+        ("", {"TOKEN": "s3cret"}, "unset it, and use AWS_SESSION_TOKEN", {"SESSION_TOKEN": "s3cret"}),
+        ("", {"SECRET_ACCESS_KEY": ""}, "set both, or neither", {}),
+        ("", {"REGION": "US East"}, "use a name such as us-east-1", {"REGION": "us-east-1"}),
+        ("", NO_KEY, "or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", {}),
+        (f"[profile other]\n{key('x')}", {"PROFILE": "absent"}, "check AWS_PROFILE", {"PROFILE": "other"}),
+        ("", {"CONFIG_FILE": "/absent"}, "check the path", {"CONFIG_FILE": os.devnull}),
+        *(
+            (f"[profile one]\n{setting}\n[profile other]", PROFILE_ONE, "use a profile", {"PROFILE": "other"})
+            for setting in (f"role_arn = {ROLE}\nmfa_serial = 1", "s3 =\n  use_accelerate_endpoint = true")
+        ),
+    ],
+)
+def test_a_mistake_is_corrected_as_advised(
+    configure: Configure, endpoint: str, config: str, wrong: dict[str, str], advice: str, right: dict[str, str]
+) -> None:
+    configure(config, EC2_METADATA_DISABLED="true", **{**KEY, "ENDPOINT_URL": endpoint, **wrong})
+    with pytest.raises(ArchiveError, match=advice):
+        signer()
+    configure(**{**dict.fromkeys(wrong, ""), **KEY, **right})
+    assert signer() == "variable us-east-1"
+
+
+@pytest.mark.soak
+def test_the_advised_settings_for_a_ca_and_a_proxy_take_effect(
+    configure: Configure, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority = Authority(tmp_path)
+    for name in [name for name in os.environ if name.upper().endswith("_PROXY")]:
+        monkeypatch.delenv(name)
+    with serving(Amazon, authority.issue("s3")) as url:
+        configure(**KEY, ENDPOINT_URL=url, CA_BUNDLE=__file__)
+        with pytest.raises(ArchiveError, match="use certificates in PEM format"):
+            signer()
+        configure(**KEY, CA_BUNDLE=authority.file)
+        monkeypatch.setenv(REFUSED["AWS_PROXY_URL"], NOWHERE)
+        with pytest.raises(ArchiveError, match="no response"):
+            signer()
+        monkeypatch.setenv(REFUSED["AWS_PROXY_EXCLUDES"], "127.0.0.1")
+        assert signer()
 
 
 def test_the_guide_names_every_refused_variable() -> None:

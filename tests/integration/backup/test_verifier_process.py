@@ -16,16 +16,19 @@ import pytest
 from raftkv.backup.archive import ArchiveError, Catalog, open_bucket
 from raftkv.backup.archive.errors import Damaged
 from raftkv.backup.archive.names import LABEL
+from raftkv.backup.archiver import Problem
 from raftkv.backup.archiver.scrubber import REQUEST_BYTES
 from raftkv.backup.archiver.verifier_main import PacedBucket
 from raftkv.backup.archiver.verifier_process import VerifierProcess
 from raftkv.replica.runtime.background import WorkerThread
 from raftkv.system import memory
-from raftkv.testing import until
-from tests.integration.cluster.archives import metric
+from raftkv.testing import Program, until
+from tests.integration.backup.operating import check_backup_works, logged, wait_checked
+from tests.integration.cluster.archives import metric, put
 from tests.integration.cluster.store_files import Failpoints, flip_bit
+from tests.support.paths import ROOT
 from tests.support.processes import Cluster, Process, cluster, wait_log
-from tests.support.remedies import check_healthy, doctor, follower, write
+from tests.support.remedies import check_healthy, doctor, follower, quoted, run, write
 from tests.support.s3_server import CREDENTIALS
 from tests.support.small_disk import mounted
 
@@ -156,11 +159,58 @@ def test_a_killed_child_is_reported_and_a_former_leader_kills_its_own(tmp_path: 
 
 
 @pytest.mark.soak
-def test_an_archive_on_another_file_system_causes_no_warning(sole: Cluster, tmp_path: Path) -> None:
+def test_an_archive_on_the_disk_of_the_data_gets_its_own_storage(sole: Cluster, tmp_path: Path) -> None:
+    (member,) = sole.members
+    sole.start()
+    wait_log(member, "check that its storage is mounted")
+    wait_log(member, "archived a base backup")
+    member.stop()
+    (tmp_path / "archive").rename(tmp_path / "hidden")
     with mounted(tmp_path / "archive"):
         sole.start()
-        wait_log(sole.members[0], "archived a base backup")
-        assert "same file system" not in sole.members[0].log()
+        run(sole, quoted(logged(member, Problem.MISSING), "raftctl backup init"))
+        check_backup_works(sole, open_bucket(f"file://{tmp_path}/archive"))
+        assert member.log().count("same file system") == 1
+
+
+@pytest.mark.soak
+def test_the_verification_succeeds_once_the_cause_of_its_failure_is_removed(sole: Cluster) -> None:
+    (member,) = sole.members
+    # Only the child's interpreter sees this variable, and cannot start with it.
+    script = "import os, sys, raftkv.main; os.environ['PYTHONIOENCODING'] = 'x'; sys.exit(raftkv.main.main())"
+    member.start(Program([sys.executable, "-c", script], {"PYTHONPATH": str(ROOT)}))
+    sole.wait_ready()
+    write(sole)
+    wait_log(member, "the verification has exited with status 1")
+    member.stop()
+
+    failpoints = Failpoints(member)
+    failpoints.set(PAUSED)
+    sole.start()
+    child = paused_child(member)
+    failpoints.set("")
+    os.kill(int(child.name), signal.SIGKILL)
+    wait_log(member, "If memory has run out, provide more")
+    wait_checked(member, 2, "verified")
+
+    def forbid_the_directory() -> bool:
+        chattr("+i")
+        if exists := scratch(member).exists():
+            chattr("-i")
+        return not exists
+
+    def chattr(change: str) -> None:
+        done = subprocess.run(["chattr", change, scratch(member).parent], capture_output=True, text=True, check=False)
+        if done.returncode:
+            pytest.skip(f"chattr is not permitted here: {done.stderr.strip()}")
+
+    until(forbid_the_directory, "no verification has its directory")
+    try:
+        revision = put(sole, "later")
+        logged(member, Problem.REPLAY, "cannot run the verification")
+    finally:
+        chattr("-i")
+    wait_checked(member, revision, "verified")
 
 
 @pytest.mark.soak
@@ -182,3 +232,16 @@ def test_every_member_reports_a_hung_archive_and_still_stops(tmp_path: Path, sto
         check_healthy(two)
         for member in two.members:
             member.stop()
+
+
+@pytest.mark.soak
+def test_the_backup_begins_once_a_hung_archive_responds(sole: Cluster, tmp_path: Path) -> None:
+    label = tmp_path / "archive" / LABEL
+    label.parent.mkdir()
+    os.mkfifo(label)
+    sole.start()
+    write(sole)
+    logged(sole.members[0], Problem.UNREACHABLE, "check its server and the network")
+    with label.open("r+b", buffering=0):
+        label.unlink()
+    check_backup_works(sole, open_bucket(f"file://{label.parent}"))

@@ -13,11 +13,12 @@ import pytest
 
 from raftctl.failure import INCOMPLETE
 from raftkv.client import Client, ClientError, Delete, Key, Put
+from raftkv.store.engine import MANIFEST
 from raftkv.store.engine.files import SALVAGE_REMEDY
 from raftkv.tools.doctor.remedies import Remedy
-from tests.integration.cluster.store_files import VALUE, damage_value, flip_bit, flush, segments
+from tests.integration.cluster.store_files import VALUE, damage_value, flip_bit, flush, segments, store_of
 from tests.support import raftctl as programs
-from tests.support.processes import Cluster, Process, wait_log
+from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.remedies import advised
 from tests.support.restoring import raftctl, restored
 from tests.support.salvaging import fingerprint
@@ -156,3 +157,23 @@ def test_a_member_that_refuses_to_start_is_salvaged(new_one: Cluster, tmp_path: 
     assert done.returncode == 0, done.stderr
     with restored(tmp_path / "new", 1, tmp_path / "salvaged.db") as new:
         assert contents(new) == KEYS | {"bad": VALUE, "last": b"entry"}
+
+
+@pytest.mark.soak
+def test_another_member_is_salvaged_if_the_users_or_the_log_are_lost(tmp_path: Path) -> None:
+    file = str(tmp_path / "salvaged.db")
+    with cluster(tmp_path / "old", 3) as three:
+        with three.client() as client:
+            fill(client)
+        three.wait_ready()
+        for member in three.members:
+            flush(member)
+    without_users, without_log, intact = three.members
+    flip_bit(store_of(without_users) / MANIFEST, 30)
+    shutil.rmtree(without_log.data / "member/wal")
+    for member in (without_users, without_log):
+        refused = raftctl("snapshot", "salvage", str(member.data), file)
+        assert (refused.returncode, b"salvage another member" in refused.stderr) == (1, True), refused.stderr
+    assert raftctl("snapshot", "salvage", str(intact.data), file).returncode == 0
+    with restored(tmp_path / "new", 1, Path(file)) as new:
+        assert contents(new) == KEYS | {"bad": VALUE}

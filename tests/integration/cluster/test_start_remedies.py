@@ -8,9 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from pyrage.x25519 import Identity
 
+from raftkv.backup.archive import open_bucket
+from raftkv.backup.archive.names import LABEL
 from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program
+from tests.integration.cluster.archives import put, wait_archived
 from tests.support.paths import ROOT
 from tests.support.processes import Cluster, cluster, free_ports, wait_log
 from tests.support.remedies import check_healthy, refusal, restore_all, run, write
@@ -18,6 +22,9 @@ from tests.support.small_disk import fill, mounted
 
 soak = pytest.mark.soak
 NOBODY = 65534
+JWT = f"jwt,priv-key={__file__},sign-method"
+AGE_KEY = Identity.generate()
+ARCHIVE, RECIPIENT = "--backup-url=file://{directory}/archive", f"--backup-recipient={AGE_KEY.to_public()}"
 
 
 def wrapped(*prefix: str) -> Program:
@@ -146,6 +153,23 @@ def test_the_output_of_the_log_moves_to_a_writable_directory(new_one: Cluster, t
     assert "ready to serve" in (tmp_path / "output").read_text()
 
 
+@soak
+@pytest.mark.parametrize(("action", "name"), [("list", ""), (f"read {LABEL} from", LABEL)], ids=["directory", "object"])
+def test_an_archive_is_made_readable(new_one: Cluster, tmp_path: Path, action: str, name: str) -> None:
+    member, archive = new_one.members[0], tmp_path / "archive"
+    bucket = open_bucket(f"file://{archive}")
+    member.set_flag("--backup-url", bucket.url)
+    check_starts(new_one, without("dac_override", "dac_read_search"))
+    wait_archived(bucket, 2)
+    member.stop()
+    (archive / name).chmod(0o300)
+    member.start(without("dac_override", "dac_read_search"))
+    wait_log(member, f"cannot {action} the archive {bucket.url} (Permission denied): check that it is mounted and read")
+    (archive / name).chmod(0o700)
+    new_one.wait_ready()
+    wait_archived(bucket, put(new_one, "latest"))
+
+
 # Other formats
 
 
@@ -245,6 +269,10 @@ def test_a_joining_member_reaches_its_cluster(stopped: Cluster, remedy: str) -> 
             "--tls-max-version=TLS1.2 --cipher-suites=TLS_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
         ),
         ("--backup-url=archive", "use file:///absolute/path", "--backup-url=file://{directory}/archive"),
+        (f"--backup-recipient={AGE_KEY} {ARCHIVE}", "pass its public key", f"{RECIPIENT} {ARCHIVE}"),
+        (f"--backup-recipient=key.txt {ARCHIVE}", "pass the age1… that age-keygen prints", f"{RECIPIENT} {ARCHIVE}"),
+        (f"--auth-token={JWT}=none", "; use ", f"--auth-token={JWT}=HS256"),
+        ("--rate-limit=ann/put=5", "methods are named as in the API: Put", "--rate-limit=ann/Put=5"),
     ],
     ids=lambda value: value.partition("=")[0] if value.startswith("--") else "",
 )
@@ -252,7 +280,7 @@ def test_a_refused_flag_is_corrected(new_one: Cluster, tmp_path: Path, wrong: st
     """The other flags of the member include a complete --initial-cluster."""
     member = new_one.members[0]
     others = member.arguments
-    member.arguments = [*others, *wrong.split()]
+    member.arguments = [*others, *wrong.format(directory=tmp_path).split()]
     assert advice in refusal(member)
     member.arguments = [*others, *right.format(directory=tmp_path).split()]
     check_starts(new_one)

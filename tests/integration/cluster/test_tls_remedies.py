@@ -147,3 +147,16 @@ def test_the_password_of_a_key_is_removed(tmp_path: Path) -> None:
         one.start()
         write(one)
         check_healthy(one)
+
+
+@soak
+def test_certificates_are_required_so_that_their_names_can_be_checked(tmp_path: Path) -> None:
+    certificate, key = trusted(tmp_path).issue("member")
+    flags = f"--peer-cert-file={certificate}", f"--peer-key-file={key}", "--peer-cert-allowed-cn=member"
+    with Cluster(tmp_path, 2, *flags, peer_tls=True) as two:
+        assert "also set --peer-client-cert-auth" in refusal(two.members[0])
+        for member in two.members:
+            member.arguments += ["--peer-client-cert-auth", f"--peer-trusted-ca-file={tmp_path}/trusted.pem"]
+        two.start()
+        write(two)
+        check_healthy(two)

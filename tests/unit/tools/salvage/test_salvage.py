@@ -368,6 +368,7 @@ def test_paths_that_would_do_harm_are_refused(source: Source, tmp_path: Path) ->
         with pytest.raises(OfflineError, match=words):
             salvage(str(tmp_path / directory), str(tmp_path / file))
     assert fingerprint(tmp_path) == before
+    assert salvage(str(tmp_path / "data"), str(tmp_path / "salvaged.db")).complete
 
 
 def test_a_file_on_another_disk_helps_if_the_temporary_copy_is_damaged(
