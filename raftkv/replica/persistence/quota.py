@@ -33,6 +33,14 @@ MEASURE_SECONDS = 0.5
 LEASE_BYTES = 600
 """Memory of a lease with one key, and of its timer on the leader."""
 
+_FULL_VOTER = (
+    "puts are refused: delete keys or revoke leases, compact to the current revision (`raftctl compaction --physical "
+    "REVISION`), and defragment this member (`raftctl defrag`). If that is not enough, raise the memory limit or "
+    "--max-index-bytes"
+)
+# A learner refuses to defragment.
+_FULL_LEARNER = "this learner is not promoted: raise the memory limit or --max-index-bytes"
+
 
 def index_bytes(store: Store) -> int:
     """Return the estimated memory of a store's keys, versions and leases."""
@@ -126,10 +134,9 @@ class Quota:
         if self.index_full and not was_full:
             is_learner = self._node.id in self._node.conf_state.learners
             logger.warning(
-                "the index has reached its limit of %d MiB of memory, so %s: delete keys, compact the "
-                "history and defragment, or raise the memory limit or --max-index-bytes",
+                "the index has reached its limit of %d MiB of memory, so %s",
                 self.max_index_bytes >> 20,
-                "this learner is not promoted" if is_learner else "puts are refused",
+                _FULL_LEARNER if is_learner else _FULL_VOTER,
             )
 
     def _measured(self) -> None:

@@ -116,7 +116,7 @@ def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> F
     if not near and index_limit and index >= NEARLY_FULL * index_limit:
         summary = f"The index of {one.name} fills its share of the memory, so the whole cluster refuses puts."
         usage = f"Its keys, versions and leases take {size(int(index))} of {size(int(index_limit))}."
-        remedies, near = [Remedy.COMPACT, Remedy.DELETE_KEYS, Remedy.RAISE_MEMORY], True
+        remedies, near = [Remedy.COMPACT, Remedy.SHRINK_INDEX, Remedy.RAISE_MEMORY], True
     elif not near and one.seen.is_raftkv:
         summary = f"The disk of {one.name} is full, so the whole cluster refuses puts."
         remedies = [Remedy.FREE_DISK]

@@ -76,6 +76,7 @@ class Remedy(Enum):
     # Space
     COMPACT = "Find what takes the space. If it is history, compact it."
     DELETE_KEYS = "If it is keys, delete some, and then compact up to the revision of the deletion instead."
+    SHRINK_INDEX = "If it is keys or leases, remove some, and then compact up to the current revision instead."
     RAISE_QUOTA = "Otherwise raise --quota-backend-bytes."
     RAISE_MEMORY = "Otherwise raise its memory limit, or --max-index-bytes."
     FREE_DISK = "Free space on the file system of its data directory."

@@ -515,7 +515,7 @@ def test_a_store_at_its_quota_shrinks_or_gets_more(tmp_path: Path, code: str, re
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("remedy", [Remedy.COMPACT, Remedy.DELETE_KEYS])
+@pytest.mark.parametrize("remedy", [Remedy.COMPACT, Remedy.SHRINK_INDEX])
 def test_a_full_index_shrinks(tmp_path: Path, remedy: Remedy) -> None:
     with cluster(tmp_path, 1, "--max-index-bytes", "500000") as one, one.client(timeout=60) as client:
         write(one)
@@ -523,11 +523,11 @@ def test_a_full_index_shrinks(tmp_path: Path, remedy: Remedy) -> None:
         client.put("large", bytes(1_400_000))
         with contextlib.suppress(errors.NoSpace):
             for number in itertools.count():
-                suffix = number if remedy is Remedy.DELETE_KEYS else 0
+                suffix = number if remedy is Remedy.SHRINK_INDEX else 0
                 client.txn(then=[Put(f"small/{suffix}/{key}", "") for key in range(100)])
         usage, compact, defragment, _ = advised(one.endpoints, "full", remedy)["commands"]
         assert "small/" in run(one, usage)
-        if remedy is Remedy.DELETE_KEYS:
+        if remedy is Remedy.SHRINK_INDEX:
             run(one, "raftctl del small/ --prefix")
             compact = f"raftctl compaction {client.admin.status().revision}"
         run(one, compact)

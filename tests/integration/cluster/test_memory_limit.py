@@ -8,7 +8,7 @@ import re
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,8 @@ import grpc
 import hpack
 import pytest
 
-from raftkv.client import ClientError
+from raftkv import errors
+from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
 from raftkv.tools.doctor.pages import MetricsPage
@@ -28,7 +29,7 @@ from tests.integration.cluster.http_pages import get, post
 from tests.integration.cluster.large_txns import nested
 from tests.support.cgroups import CONFINED, MemoryGroup, memory_group
 from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, wait_log
-from tests.support.remedies import run
+from tests.support.remedies import quoted, run
 from tests.support.watching import PATH as WATCH
 from tests.support.watching import Stream
 
@@ -94,6 +95,18 @@ def fill_with_long_keys(member: Process) -> None:
     """Put keys of 100 kB until one is refused."""
     for number in itertools.count():
         call(member, "Put", pb.PutRequest(key=b"k/%d" % number + bytes(100_000), value=b"v"))
+
+
+def shrink_index(one: Cluster, leases: Iterable[int] = ()) -> None:
+    """Wait until a sole member logs that its index is full, and empty the index as that line advises."""
+    (member,) = one.members
+    wait_log(member, "puts are refused: delete keys or revoke leases")
+    with member.client() as client:
+        client.delete(prefix="k/")
+        for lease in leases:
+            client.call(rpcs.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease))
+    run(one, quoted(member.log(), "raftctl compaction").replace("REVISION", str(member.status().revision)))
+    run(one, quoted(member.log(), "raftctl defrag"))
 
 
 def listed(member: Process, **fields: Any) -> int:
@@ -211,7 +224,7 @@ def test_a_learner_with_a_full_index_does_not_stop_puts(tmp_path: Path) -> None:
             learner = client.admin.add_member([small.peer_url], learner=True)
             small.start()
             fill(voter, 2000, 1)
-            wait_log(small, "this learner is not promoted")
+            wait_log(small, "this learner is not promoted: raise the memory limit or --max-index-bytes")
             fill(voter, 3000, 1)
             until(lambda: listed(small, keys_only=True, serializable=True) == 3000, "it has all keys")
             assert not client.admin.alarms()
@@ -222,17 +235,33 @@ def test_a_learner_with_a_full_index_does_not_stop_puts(tmp_path: Path) -> None:
 
 
 @soak
-def test_few_long_keys_leave_the_index_once_a_later_revision_is_compacted(tmp_path: Path) -> None:
+@pytest.mark.parametrize("content", ["keys", "leases"])
+def test_a_full_index_shrinks_as_the_log_advises(tmp_path: Path, content: str) -> None:
     with cluster(tmp_path, 1, "--max-index-bytes", "500000") as running, running.client() as client:
-        (member,) = running.members
-        client.put("last", "v")
-        with pytest.raises(grpc.RpcError, match="database space exceeded"):
-            fill_with_long_keys(member)
-        call(member, "DeleteRange", pb.DeleteRangeRequest(**ALL))
-        client.delete("last")
-        client.admin.compact(member.status().revision)
-        client.admin.defragment()
+        leases = []
+        with contextlib.suppress(grpc.RpcError, errors.NoSpace):
+            while content == "leases":
+                leases.append(client.call(rpcs.LEASE_GRANT, pb.LeaseGrantRequest(TTL=3600)).ID)
+            fill_with_long_keys(running.members[0])
+        shrink_index(running, leases)
         until(lambda: not client.admin.alarms(), "the alarm has ended")
+        fill(running.members[0], 10, 1)
+
+
+@soak
+def test_a_limit_that_the_last_deleted_keys_exceed_is_raised(tmp_path: Path) -> None:
+    """A compaction keeps the keys that its own revision has deleted, if they are few and small."""
+    with cluster(tmp_path, 1, "--max-index-bytes", "50000") as running:
+        (member,) = running.members
+        fill(member, 1000, 1)
+        shrink_index(running)
+        with pytest.raises(grpc.RpcError, match="database space exceeded"):
+            fill(member, 1, 1)
+        assert "If that is not enough, raise the memory limit or --max-index-bytes" in member.log()
+        member.stop()
+        member.set_flag("--max-index-bytes", str(2 * MIB))
+        running.start()
+        until(lambda: not member.status().errors, "the alarm has ended")
         fill(member, 10, 1)
 
 
@@ -253,7 +282,7 @@ def test_the_memory_limit_is_raised_as_the_log_advises(tmp_path: Path) -> None:
         assert member.log().count("is too low") == 1
         with pytest.raises(grpc.RpcError, match="database space exceeded"):
             fill_with_long_keys(member)
-        wait_log(member, "or raise the memory limit")
+        wait_log(member, "raise the memory limit")
         restart(512)
         until(lambda: not member.status().errors, "the alarm has ended")
         fill(member, 10, 1)
