@@ -27,8 +27,8 @@ from raftkv.system import resources
 from raftkv.system.disk import OsDisk
 
 _INVALID_METADATA = (
-    "the restored store has leases, users or other metadata that raftkv did not write: "
-    "choose an earlier restore point, or an intact copy of the archive"
+    "the restored store has leases, users or other metadata that raftkv did not write; "
+    "an earlier restore point may be intact"
 )
 
 
@@ -53,6 +53,18 @@ class Exported(NamedTuple):
 
 
 @contextlib.contextmanager
+def decoding_metadata() -> Iterator[None]:
+    """Turn the errors of invalid leases, users and members into ArchiveError.
+
+    A replay does not decode them, so they only show when the store is used.
+    """
+    try:
+        yield
+    except (DecodeError, struct.error) as error:
+        raise ArchiveError(_INVALID_METADATA) from error
+
+
+@contextlib.contextmanager
 def scratch_directory(parent: str | None) -> Iterator[str]:
     """Create a private directory in `parent`, or with the system's temporary files, and remove it afterwards.
 
@@ -61,16 +73,13 @@ def scratch_directory(parent: str | None) -> Iterator[str]:
     """
     resources.raise_file_limit()
     try:
-        with tempfile.TemporaryDirectory(prefix=".raftkv-restore-", dir=parent) as directory:
+        with tempfile.TemporaryDirectory(prefix=".raftkv-restore-", dir=parent) as directory, decoding_metadata():
             yield directory
     except OSError as error:
         where = parent or tempfile.gettempdir()
         raise ArchiveError(f"cannot write in {where}: {(error.strerror or str(error)).lower()}") from error
     except StoreDamaged as error:
         raise ArchiveError(f"the restored store is damaged: {error.problem}") from error
-    except (DecodeError, struct.error) as error:
-        # Invalid leases, users and members only show during hashing or exporting: a replay does not decode them.
-        raise ArchiveError(_INVALID_METADATA) from error
 
 
 def export(

@@ -8,14 +8,18 @@ import os
 from functools import partial
 
 from raftkv.backup.archive import BlockDecoder, Target, format_time, open_bucket, read_identities, replay
+from raftkv.backup.archive.exporting import decoding_metadata
 from raftkv.backup.archive.revisions import REVISION_LIMIT, REVISION_MARGIN
 from raftkv.backup.snapshot.conversion import convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.pb.peer_pb2 import RestoredState
 from raftkv.protocol.times import parse_time
 from raftkv.replica.state.changes import hash_state
+from raftkv.replica.state.membership import Membership
 from raftkv.server.config import Config, StartError
+from raftkv.store.auth import AuthStore
 from raftkv.store.engine import Backend
+from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import OsDisk
 
@@ -91,9 +95,13 @@ class RestoreSource:
         if self.archive is None:
             return self._convert(directory, progress)
         decoder = BlockDecoder(read_identities(self._identity) if self._identity else ())
-        with contextlib.closing(replay.restore(self.archive, decoder, target, OsDisk(), directory, progress)) as done:
+        with (
+            decoding_metadata(),
+            contextlib.closing(replay.restore(self.archive, decoder, target, OsDisk(), directory, progress)) as done,
+        ):
             for note in done.notes:
                 logger.warning("%s", note)
+            _decode_metadata(done.store)
             index, revision, _ = done.point
             state = RestoredState(timeline=done.timeline, index=index, revision=revision, hash=done.hash().digest)
             done.store.flush()
@@ -108,6 +116,13 @@ class RestoreSource:
             convert(file, backend, progress=partial(progress, "reading the file"))
             store = Store(backend)
             return RestoredState(revision=store.revision, hash=hash_state(store.view(), 0).digest)
+
+
+def _decode_metadata(store: Store) -> None:
+    """Decode what a member loads at its start, so that an error comes before the restore is decided and recorded."""
+    LeaseStore(store)
+    AuthStore(store).load()
+    Membership(store)
 
 
 def _time_us(config: Config) -> int | None:

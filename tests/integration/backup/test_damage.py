@@ -118,6 +118,25 @@ def test_objects_are_deleted(kind: str, bucket: Bucket, tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("storage", ["directory"], indirect=True)
+def test_deleted_objects_are_put_back(bucket: Bucket, tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, *flags(bucket)) as running:
+        (member,) = running.members
+        wait_checked(member, 1)
+        first = put(running, "k", "first")
+        wait_checked(member, put(running, "k", "second"))
+        copies = {name: bucket.get(name) for name in bucket.list() if "-base-" in name}
+        bucket.delete([*copies])
+        wait_log(member, "Put them back if you have copies")
+        with pytest.raises(ExportRefused):
+            export(bucket, "--rev", str(first))
+        for name, data in copies.items():
+            bucket.put(name, data)
+        check_backup_works(running, bucket)
+        assert export(bucket, "--rev", str(first)) == {b"k": b"first"}
+
+
+@pytest.mark.soak
 def test_the_label_is_damaged(bucket: Bucket, tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *flags(bucket)) as running:
         wait_archived(bucket, 1)

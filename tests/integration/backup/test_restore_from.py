@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 from pyrage.x25519 import Identity
 
-from raftkv.backup.archive import Bucket, Catalog, open_bucket
+from raftkv.backup.archive import BlockDecoder, BlockEncoder, Bucket, Catalog, open_bucket
+from raftkv.backup.archive.blocks import decode_changes
 from raftkv.backup.archive.manifests import read_manifests
 from raftkv.backup.archive.names import LABEL
 from raftkv.backup.archive.revisions import REVISION_LIMIT, REVISION_MARGIN
@@ -25,11 +26,11 @@ from raftkv.pb.log_pb2 import Ancestry
 from raftkv.server.config import Config
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.restore.source import RestoreSource
-from raftkv.store.engine import MANIFEST
+from raftkv.store.engine import AUTH, LEASES, MANIFEST
 from raftkv.testing import Program, until
 from tests.integration.backup import operating
-from tests.integration.cluster.archives import put, writing
-from tests.integration.cluster.store_files import Failpoints, flip_bit
+from tests.integration.cluster.archives import put, wait_archived, writing
+from tests.integration.cluster.store_files import Failpoints, flip_bit, flush, store_of
 from tests.support.lost_cluster import KEY, archive_of_a_lost_cluster, archived, shorten_silences
 from tests.support.paths import ROOT
 from tests.support.processes import Cluster, Process, cluster, wait_log
@@ -420,6 +421,51 @@ def test_the_flags_for_an_archive_are_corrected(archive: Path, tmp_path: Path) -
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("problem", ["unrelated timelines: choose", "several timelines .* choose with"])
+def test_one_of_two_timelines_is_chosen(tmp_path: Path, problem: str) -> None:
+    url, copy = f"file://{tmp_path}/archive", tmp_path / "copy"
+    with cluster(tmp_path / "old", 1, "--backup-url", url) as old:
+        (member,) = old.members
+        archived(url, 1)
+        flush(member)
+        old.stop()
+        shutil.copytree(store_of(member), copy)
+        old.start()
+        first = archived(url, put(old, KEY, b"first")).timeline
+        if problem.startswith("several"):
+            # Without --bump-revision, the restored cluster uses revision 2 again.
+            restore_all(old, copy)
+        else:
+            wipe(member)
+            old.start()
+        wait_archived(open_bucket(url), put(old, KEY, b"second"), other_than=first)
+    shorten_silences(url)
+    with Cluster(tmp_path, 1, "--restore-from", url, "--restore-rev=2") as one:
+        assert first in refused(one, f"{problem} --restore-timeline").partition("choose")[2]
+        one.members[0].set_flag("--restore-timeline", first)
+        check_restores(one, b"first")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(("table", "key"), [(LEASES, bytes(8)), (AUTH, b"user/ann")], ids=["lease", "user"])
+def test_a_point_before_foreign_metadata_is_restored(archive: Path, tmp_path: Path, table: bytes, key: bytes) -> None:
+    url, bucket = f"file://{archive}", open_bucket(f"file://{archive}")
+    (timeline,) = Catalog.read(bucket).timelines.values()
+    for segment in timeline.changes:
+        blocks = [*decode_changes(segment, BlockDecoder().decode(segment.name, bucket.get(segment.name)))]
+        for entry in (entry for block in blocks for entry in block.entries):
+            if any(kv.value == b"bad" for kv in entry.kvs):
+                entry.items.add(table=table, key=key, value=b"\xff", place=1)
+        bucket.put(
+            segment.name, BlockEncoder().encode_object(segment.name, [one.SerializeToString() for one in blocks])
+        )
+    with Cluster(tmp_path, 1, "--restore-from", url) as one:
+        refused(one, "metadata that raftkv did not write.* earlier restore point")
+        one.members[0].set_flag("--restore-rev", "2")
+        check_restores(one, b"good")
+
+
+@pytest.mark.soak
 def test_an_encrypted_archive_gets_its_private_key_and_an_intact_object(tmp_path: Path) -> None:
     url, file = f"file://{tmp_path}/archive", tmp_path / "key"
     archive_of_a_lost_cluster(tmp_path / "old", url, "--backup-recipient", operating.recipient(operating.KEY))
@@ -442,16 +488,31 @@ def test_an_encrypted_archive_gets_its_private_key_and_an_intact_object(tmp_path
         check_restores(one, b"bad")
 
 
+def with_next(module: str, version: str) -> Program:
+    """Return a raftkv in which the version of one format is higher by one."""
+    script = f"import sys, raftkv.main, {module}; {module}.{version} += 1; sys.exit(raftkv.main.main())"
+    return Program([sys.executable, "-c", script], {"PYTHONPATH": str(ROOT), "RAFTKV_PURE": "1"})
+
+
 @pytest.mark.soak
-def test_an_archive_of_a_newer_format_is_restored_after_an_upgrade(tmp_path: Path) -> None:
-    url, module = f"file://{tmp_path}/archive", "raftkv.backup.archive.block_codec"
-    script = f"import sys, raftkv.main, {module}; {module}._VERSION += 1; sys.exit(raftkv.main.main())"
-    newer = Program([sys.executable, "-c", script], {"PYTHONPATH": str(ROOT), "RAFTKV_PURE": "1"})
+@pytest.mark.parametrize(
+    ("newer", "advice"),
+    [
+        (with_next("raftkv.backup.archive.block_codec", "_VERSION"), "reads format .*: upgrade raftkv"),
+        (with_next("raftkv.store.engine.manifest", "FORMAT_VERSION"), "Use the version that wrote it"),
+        (Program.python("tests.integration.upgrade.newer", PYTHONPATH=str(ROOT)), "cluster version.*: upgrade raftkv"),
+    ],
+    ids=["objects", "store", "cluster version"],
+)
+def test_an_archive_of_a_newer_release_is_restored_after_an_upgrade(
+    tmp_path: Path, newer: Program, advice: str
+) -> None:
+    url = f"file://{tmp_path}/archive"
     with cluster(tmp_path / "old", 1, "--backup-url", url, "--backup-verify=false", program=newer) as old:
         archived(url, put(old, KEY, b"newer"))
     with Cluster(tmp_path, 1, "--restore-from", url) as one:
         (member,) = one.members
-        refused(one, "upgrade raftkv")
+        refused(one, advice)
         member.start(newer)
         wait_log(member, "skips this")
         member.kill()
@@ -512,6 +573,7 @@ def test_data_that_was_not_mounted_is_put_back_and_its_token_expires(archive: Pa
         archived(url, put(one, KEY, b"before"))
         member.stop()
         member.data.rename(tmp_path / "volume")
+        # The operator sets the token first, and only then notices the missing mount.
         follow(refused(one, "If its data was only moved or not mounted, put it back"), one)
         shutil.rmtree(member.data, ignore_errors=True)
         (tmp_path / "volume").rename(member.data)
