@@ -22,6 +22,8 @@ class MemoryGroup:
     def __init__(self, directory: Path, version: int) -> None:
         self._directory = directory
         self._version = version
+        self.processes = directory / "cgroup.procs"
+        """The file to which a process writes its ID in order to enter the group."""
 
     def limit(self, size: int) -> None:
         """Set the limit (bytes)."""

@@ -27,7 +27,7 @@ SPARE_MEMORY_BYTES = 128 << 20
 """Memory that is left to the member."""
 CHILD_BYTES, KEY_BYTES = 128 << 20, 200
 """Estimated memory of the child, and of each key in its index. It only avoids starts that cannot succeed."""
-_OTHERWISE = "or set --backup-verify=false and run `raftctl backup verify` on another machine"
+_ELSEWHERE = "set --backup-verify=false and run `raftctl backup verify` on another machine"
 
 
 class VerifierProcess:
@@ -69,7 +69,7 @@ class VerifierProcess:
                     os.mkdir(self._directory, 0o700)
                 self._supervise(arguments, cancelled)
             except OSError as error:
-                raise ArchiveError(f"cannot run the verification ({error}): remove the cause, {_OTHERWISE}") from error
+                raise ArchiveError(f"cannot run the verification ({error}). If this persists, {_ELSEWHERE}") from error
             finally:
                 shutil.rmtree(self._directory, ignore_errors=True)
 
@@ -113,7 +113,7 @@ class VerifierProcess:
             if free is not None and free < needed:
                 raise ArchiveError(
                     f"the verification was {outcome}, because it needs {needed >> 20} MiB of free {what}, and finds "
-                    f"{free >> 20} MiB: provide more, {_OTHERWISE}"
+                    f"{free >> 20} MiB: provide more, or {_ELSEWHERE}"
                 )
 
 
@@ -125,9 +125,9 @@ def _check_exit(status: int, output: bytes) -> None:
         raise ArchiveError(reason)
     if status < 0:
         raise ArchiveError(
-            f"the verification was killed by signal {-status}. If memory has run out, provide more, {_OTHERWISE}"
+            f"the verification was killed by signal {-status}. If memory has run out, provide more, or {_ELSEWHERE}"
         )
     if status:
         raise ArchiveError(
-            f"the verification has exited with status {status} ({reason}): remove the cause, {_OTHERWISE}"
+            f"the verification has exited with status {status} ({reason}). If this persists, {_ELSEWHERE}"
         )

@@ -23,12 +23,13 @@ from raftkv.backup.archiver.verifier_process import VerifierProcess
 from raftkv.replica.runtime.background import WorkerThread
 from raftkv.system import memory
 from raftkv.testing import Program, until
-from tests.integration.backup.operating import check_backup_works, logged, wait_checked
+from tests.integration.backup.operating import check_backup_works, flags, logged, problems, wait_checked
 from tests.integration.cluster.archives import metric, put
 from tests.integration.cluster.store_files import Failpoints, flip_bit
+from tests.support.cgroups import CONFINED, memory_group
 from tests.support.paths import ROOT
 from tests.support.processes import Cluster, Process, cluster, wait_log
-from tests.support.remedies import check_healthy, doctor, follower, quoted, run, write
+from tests.support.remedies import attempt, check_healthy, doctor, follower, quoted, run, write
 from tests.support.s3_server import CREDENTIALS
 from tests.support.small_disk import mounted
 
@@ -174,43 +175,59 @@ def test_an_archive_on_the_disk_of_the_data_gets_its_own_storage(sole: Cluster, 
 
 
 @pytest.mark.soak
-def test_the_verification_succeeds_once_the_cause_of_its_failure_is_removed(sole: Cluster) -> None:
+@pytest.mark.parametrize(
+    ("variable", "problem"),
+    [("'PYTHONIOENCODING', 'none'", "has exited with status 1"), ("'LONG', 'x' * 2**21", "Argument list too long")],
+    ids=["exits", "cannot run"],
+)
+def test_a_verification_that_keeps_failing_is_run_elsewhere(sole: Cluster, variable: str, problem: str) -> None:
     (member,) = sole.members
-    # Only the child's interpreter sees this variable, and cannot start with it.
-    script = "import os, sys, raftkv.main; os.environ['PYTHONIOENCODING'] = 'x'; sys.exit(raftkv.main.main())"
-    member.start(Program([sys.executable, "-c", script], {"PYTHONPATH": str(ROOT)}))
+    # The member's interpreter has already started, so only the child suffers from the variable.
+    script = f"import os, sys, raftkv.main; os.environ.setdefault({variable}); sys.exit(raftkv.main.main())"
+    program = Program([sys.executable, "-c", script], {"PYTHONPATH": str(ROOT)})
+    member.start(program)
     sole.wait_ready()
-    write(sole)
-    wait_log(member, "the verification has exited with status 1")
+    line = logged(member, Problem.REPLAY, problem)
+    assert "If this persists, set --backup-verify=false" in line
     member.stop()
+    member.arguments.append("--backup-verify=false")
+    member.start(program)
+    sole.wait_ready()
+    revision = put(sole, "later")
 
-    failpoints = Failpoints(member)
-    failpoints.set(PAUSED)
-    sole.start()
-    child = paused_child(member)
-    failpoints.set("")
-    os.kill(int(child.name), signal.SIGKILL)
-    wait_log(member, "If memory has run out, provide more")
-    wait_checked(member, 2, "verified")
+    def verified() -> bool:
+        attempt(sole, f"{quoted(line, 'raftctl backup verify')} {member.flag('--backup-url')}")
+        return metric(member, "verified_revision") >= revision
 
-    def forbid_the_directory() -> bool:
-        chattr("+i")
-        if exists := scratch(member).exists():
-            chattr("-i")
-        return not exists
+    until(verified, "the cluster learns of the operator's verification", pause=1)
+    assert not problems(member)
 
-    def chattr(change: str) -> None:
-        done = subprocess.run(["chattr", change, scratch(member).parent], capture_output=True, text=True, check=False)
-        if done.returncode:
-            pytest.skip(f"chattr is not permitted here: {done.stderr.strip()}")
 
-    until(forbid_the_directory, "no verification has its directory")
-    try:
-        revision = put(sole, "later")
-        logged(member, Problem.REPLAY, "cannot run the verification")
-    finally:
-        chattr("-i")
-    wait_checked(member, revision, "verified")
+@pytest.mark.soak
+def test_the_verification_gets_more_memory(tmp_path: Path) -> None:
+    archiving = flags(open_bucket(f"file://{tmp_path}/archive"), key=None)
+    with memory_group(256 << 20) as group, Cluster(tmp_path, 1, *archiving, program=CONFINED) as one:
+        (member,) = one.members
+        group.confine(member)
+        failpoints = Failpoints(member)
+        one.start()
+        assert "provide more" in logged(member, Problem.REPLAY, "of free memory")
+        group.limit(384 << 20)
+        wait_checked(member, 1, "verified")
+
+        failpoints.set(PAUSED)
+        revision = put(one, "later")
+        child = paused_child(member)
+        failpoints.set("")
+        # A running member would notice the shortage, and stop its child before the kernel does.
+        member.pause()
+        hog = f"import os; open('{group.processes}', 'w').write(str(os.getpid())); b'x' * (384 << 20)"
+        subprocess.run([sys.executable, "-c", hog], check=False)
+        until(lambda: child not in children(member), "the kernel has killed the child")
+        member.signal(signal.SIGCONT)
+        wait_log(member, "killed by signal 9. If memory has run out, provide more")
+        group.limit(1 << 30)
+        wait_checked(member, revision, "verified")
 
 
 @pytest.mark.soak
