@@ -5,7 +5,7 @@ import http.client
 import http.server
 import ssl
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import parse_qs, urlsplit
@@ -41,13 +41,23 @@ def serving(
 
 
 @contextlib.contextmanager
-def s3_proxy(endpoint: str, certificate: tuple[Path, Path] | None = None) -> Iterator[tuple[str, list[S3Request]]]:
-    """Forward requests to `endpoint`. Yield the proxy's URL, and the growing list of the requests."""
+def s3_proxy(
+    endpoint: str,
+    certificate: tuple[Path, Path] | None = None,
+    refusal: Callable[[str], int | None] = lambda authorization: None,
+) -> Iterator[tuple[str, list[S3Request]]]:
+    """Forward requests to `endpoint`. Yield the proxy's URL, and the growing list of the requests.
+
+    `refusal` gets the header Authorization of each request, and may return an HTTP status with which to refuse it.
+    """
     requests: list[S3Request] = []
 
     class Forwarder(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             sent = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            if status := refusal(self.headers.get("Authorization", "")):
+                self.send_error(status)
+                return
             with contextlib.closing(http.client.HTTPConnection(urlsplit(endpoint).netloc)) as upstream:
                 # The signature covers the header Host, so it must stay as it is.
                 upstream.request(self.command, self.path, sent, dict(self.headers))

@@ -26,15 +26,15 @@ REFUSED = {
     "AWS_S3_ENDPOINT_URL": "AWS_ENDPOINT_URL",
     "AWS_STS_ENDPOINT": "AWS_ENDPOINT_URL_STS",
     "AWS_METADATA_ENDPOINT": "AWS_EC2_METADATA_SERVICE_ENDPOINT",
-    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST": "addressing_style in a profile",
+    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST": "addressing_style = virtual in the s3 settings of a profile",
     "AWS_S3_EXPRESS": "a general purpose bucket",
     "AWS_ACCESS_KEY": "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_KEY": "AWS_SECRET_ACCESS_KEY",
     "AWS_TOKEN": "AWS_SESSION_TOKEN",
-    "AWS_SKIP_SIGNATURE": "credentials",
+    "AWS_SKIP_SIGNATURE": "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
     "AWS_ALLOW_INVALID_CERTIFICATES": "AWS_CA_BUNDLE",
     "AWS_PROXY_CA_CERTIFICATE": "AWS_CA_BUNDLE",
-    "AWS_PROXY_URL": "HTTPS_PROXY",
+    "AWS_PROXY_URL": "HTTPS_PROXY, or HTTP_PROXY for an http:// endpoint",
     "AWS_PROXY_EXCLUDES": "NO_PROXY",
 }
 """Variables with which other programs change the server, the identity or the trust, each with its replacement."""

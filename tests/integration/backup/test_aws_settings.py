@@ -1,11 +1,14 @@
 """The settings of AWS: each one takes effect, or is refused by its name."""
 
+import contextlib
 import http.server
 import json
 import logging
 import os
 import re
+import select
 import shutil
+import socket
 import subprocess
 import traceback
 from collections.abc import Callable, Iterator
@@ -27,19 +30,40 @@ KEY = {"ACCESS_KEY_ID": "variable", "SECRET_ACCESS_KEY": "s3cret"}
 ROLE = "arn:aws:iam::123456789012:role/backup"
 TEMPORARY = {"SecretAccessKey": "s3cret", "SessionToken": "s3cret-token", "Expiration": "2999-01-01T00:00:00Z"}
 NO_KEY = dict.fromkeys(KEY, "")
-PROFILE_ONE = {**NO_KEY, "PROFILE": "one"}
 NOWHERE = "http://127.0.0.1:1"
 
 
 class Amazon(http.server.BaseHTTPRequestHandler):
-    """Hands out credentials as STS and ECS do, and answers a read with the key and the region that have signed it."""
+    """Hands out credentials as STS, ECS and EC2 do, and answers a read with the key and the region of its signature.
+
+    It also poses as a proxy, which answers the requests itself.
+    """
 
     def do_GET(self) -> None:
         if self.path == "/container":
             self.respond(json.dumps({"AccessKeyId": "container", "Token": "s3cret-token", **TEMPORARY}))
+        elif self.path.endswith("/security-credentials/"):
+            self.respond("role")
+        elif self.path.endswith("/security-credentials/role"):
+            self.respond(json.dumps({"AccessKeyId": "instance", "Token": "s3cret-token", **TEMPORARY}))
+        elif self.path.endswith("/request"):
+            self.respond(f"{self.path} {self.headers.get('x-amz-security-token', '')}".strip())
         else:
             assert self.path == "/bucket/signer"
             self.respond(" ".join(*re.findall(r"Credential=(\w+)/\d+/([\w-]+)/", self.headers["Authorization"])))
+
+    def do_PUT(self) -> None:
+        assert self.path == "/latest/api/token"
+        self.respond("s3cret-token")
+
+    def do_CONNECT(self) -> None:
+        self.send_response_only(200)
+        self.end_headers()
+        with socket.create_connection(("127.0.0.1", int(self.path.rpartition(":")[2]))) as server:
+            other = {self.connection: server, server: self.connection}
+            with contextlib.suppress(OSError):
+                while data := (ready := select.select([*other], [], [])[0][0]).recv(65536):
+                    other[ready].sendall(data)
 
     def do_POST(self) -> None:
         (action,) = re.findall(r"Action=(\w+)", self.rfile.read(int(self.headers["Content-Length"])).decode())
@@ -63,6 +87,8 @@ def endpoint() -> Iterator[str]:
 def configure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Configure:
     """A function that writes ~/.aws/config, and sets variables, whose names lack "AWS_"."""
     clear_aws_settings(monkeypatch)
+    for name in [name for name in os.environ if name.upper().endswith("_PROXY")]:
+        monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / ".aws").mkdir()
 
@@ -80,6 +106,11 @@ def configure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Configure:
 
 def signer() -> str:
     return open_bucket("s3://bucket").get("signer").decode()
+
+
+def request() -> str:
+    """Return the target of a request as the server or the proxy sees it, and its session token."""
+    return open_bucket("s3://bucket").get("request").decode()
 
 
 def key(name: str) -> str:
@@ -184,49 +215,90 @@ def test_a_mistake_is_named_without_showing_a_secret(
 
 
 @pytest.mark.parametrize(
-    ("config", "wrong", "advice", "right"),
+    ("wrong", "advice", "right"),
     [
-        ("", {"S3_ENDPOINT": NOWHERE}, "unset it, and use AWS_ENDPOINT_URL", {}),
-        ("", {"ACCESS_KEY": "variable"}, "unset it, and use AWS_ACCESS_KEY_ID", {}),
-        ("", {"TOKEN": "s3cret"}, "unset it, and use AWS_SESSION_TOKEN", {"SESSION_TOKEN": "s3cret"}),
-        ("", {"SECRET_ACCESS_KEY": ""}, "set both, or neither", {}),
-        ("", {"REGION": "US East"}, "use a name such as us-east-1", {"REGION": "us-east-1"}),
-        ("", NO_KEY, "or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", {}),
-        (f"[profile other]\n{key('x')}", {"PROFILE": "absent"}, "check AWS_PROFILE", {"PROFILE": "other"}),
-        ("", {"CONFIG_FILE": "/absent"}, "check the path", {"CONFIG_FILE": os.devnull}),
-        *(
-            (f"[profile one]\n{setting}\n[profile other]", PROFILE_ONE, "use a profile", {"PROFILE": "other"})
-            for setting in (f"role_arn = {ROLE}\nmfa_serial = 1", "s3 =\n  use_accelerate_endpoint = true")
-        ),
+        ({"SECRET_ACCESS_KEY": ""}, "set both, or neither", KEY),
+        ({"REGION": "US East"}, "use a name such as us-east-1", {"REGION": "us-east-1"}),
+        (NO_KEY, "or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", KEY),
+        ({"CONFIG_FILE": "/absent"}, "check the path", {"CONFIG_FILE": os.devnull}),
+        ({**NO_KEY, "PROFILE": "absent"}, "check AWS_PROFILE", {"PROFILE": "plain"}),
+        ({**NO_KEY, "PROFILE": "mfa"}, "use a profile that asks for no code", {"PROFILE": "plain"}),
+        ({**NO_KEY, "PROFILE": "accelerated"}, "use a profile without it", {"PROFILE": "plain"}),
     ],
 )
 def test_a_mistake_is_corrected_as_advised(
-    configure: Configure, endpoint: str, config: str, wrong: dict[str, str], advice: str, right: dict[str, str]
+    configure: Configure, endpoint: str, wrong: dict[str, str], advice: str, right: dict[str, str]
 ) -> None:
-    configure(config, EC2_METADATA_DISABLED="true", **{**KEY, "ENDPOINT_URL": endpoint, **wrong})
+    profiles = f"[profile plain]\n{key('variable')}[profile mfa]\nrole_arn = {ROLE}\nmfa_serial = 1\n"
+    profiles += "[profile accelerated]\ns3 =\n  use_accelerate_endpoint = true"
+    configure(profiles, EC2_METADATA_DISABLED="true", **{**KEY, "ENDPOINT_URL": endpoint, **wrong})
     with pytest.raises(ArchiveError, match=advice):
         signer()
-    configure(**{**dict.fromkeys(wrong, ""), **KEY, **right})
+    configure(**right)
     assert signer() == "variable us-east-1"
 
 
 @pytest.mark.soak
-def test_the_advised_settings_for_a_ca_and_a_proxy_take_effect(
-    configure: Configure, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_every_refused_variable_is_replaced_as_advised(
+    configure: Configure, endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    authority = Authority(tmp_path)
-    for name in [name for name in os.environ if name.upper().endswith("_PROXY")]:
+    replaced = set()
+
+    def replace(name: str, config: str = "", **variables: object) -> None:
+        """Set a refused variable, and then, in its place, the settings that its error names."""
+        monkeypatch.setenv(name, "true")
+        with pytest.raises(ArchiveError, match=f"^{name} is not supported: unset it, and use ") as raised:
+            signer()
+        assert variables.keys() <= {*re.findall(r"\w+", str(raised.value))}
         monkeypatch.delenv(name)
-    with serving(Amazon, authority.issue("s3")) as url:
-        configure(**KEY, ENDPOINT_URL=url, CA_BUNDLE=__file__)
-        with pytest.raises(ArchiveError, match="use certificates in PEM format"):
-            signer()
-        configure(**KEY, CA_BUNDLE=authority.file)
-        monkeypatch.setenv(REFUSED["AWS_PROXY_URL"], NOWHERE)
-        with pytest.raises(ArchiveError, match="no response"):
-            signer()
-        monkeypatch.setenv(REFUSED["AWS_PROXY_EXCLUDES"], "127.0.0.1")
-        assert signer()
+        for variable, value in variables.items():
+            monkeypatch.setenv(variable, str(value))
+        (tmp_path / ".aws/config").write_text(config)
+        replaced.add(name)
+
+    for name in ("AWS_ENDPOINT", "AWS_S3_ENDPOINT", "AWS_S3_ENDPOINT_URL"):
+        configure(**KEY, ENDPOINT_URL=NOWHERE)
+        replace(name, AWS_ENDPOINT_URL=endpoint)
+        assert signer() == "variable us-east-1"
+    replace("AWS_S3_EXPRESS")
+    assert request() == "/bucket/request"
+
+    # The identity. An empty variable counts as unset.
+    configure(**NO_KEY)
+    replace("AWS_METADATA_ENDPOINT", AWS_EC2_METADATA_SERVICE_ENDPOINT=endpoint)
+    assert signer() == "instance us-east-1"
+    (tmp_path / "token").write_text("s3cret-identity")
+    configure(ROLE_ARN=ROLE, WEB_IDENTITY_TOKEN_FILE=tmp_path / "token", ENDPOINT_URL=NOWHERE, ENDPOINT_URL_S3=endpoint)
+    replace("AWS_STS_ENDPOINT", AWS_ENDPOINT_URL_STS=endpoint)
+    assert signer() == "AssumeRoleWithWebIdentity us-east-1"
+    replace("AWS_SKIP_SIGNATURE", AWS_ACCESS_KEY_ID="first", AWS_SECRET_ACCESS_KEY="s3cret")
+    assert signer() == "first us-east-1"
+    replace("AWS_ACCESS_KEY", AWS_ACCESS_KEY_ID="second")
+    replace("AWS_SECRET_KEY", AWS_SECRET_ACCESS_KEY="s3cret-second")
+    assert signer() == "second us-east-1"
+    replace("AWS_TOKEN", AWS_SESSION_TOKEN="s3cret-token")
+    assert request() == "/bucket/request s3cret-token"
+
+    # Trust and proxies. Only a proxy can reach a host in the domain "invalid".
+    authority = Authority(tmp_path)
+    with serving(Amazon, authority.issue("s3", ["127.0.0.1", "s3.invalid"])) as secure:
+        configure(SESSION_TOKEN="", ENDPOINT_URL_S3=secure)
+        replace("AWS_ALLOW_INVALID_CERTIFICATES", AWS_CA_BUNDLE=authority.file)
+        assert request() == "/bucket/request"
+        configure(ENDPOINT_URL_S3=secure.replace("127.0.0.1", "s3.invalid"))
+        replace("AWS_PROXY_URL", HTTPS_PROXY=endpoint, HTTP_PROXY=endpoint)
+        assert request() == "/bucket/request"
+        configure(ENDPOINT_URL_S3="http://s3.invalid", CA_BUNDLE="")
+        assert request() == "http://s3.invalid/bucket/request"
+        monkeypatch.setenv("HTTP_PROXY", secure)
+        replace("AWS_PROXY_CA_CERTIFICATE", AWS_CA_BUNDLE=authority.file)
+        assert request() == "http://s3.invalid/bucket/request"
+        replace("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "[default]\ns3 =\n  addressing_style = virtual")
+        assert request() == "http://bucket.s3.invalid/request"
+        configure(ENDPOINT_URL_S3=endpoint)
+        replace("AWS_PROXY_EXCLUDES", NO_PROXY="127.0.0.1")
+        assert request() == "/bucket/request"
+    assert replaced == REFUSED.keys()
 
 
 def test_the_guide_names_every_refused_variable() -> None:
@@ -242,6 +314,9 @@ def test_a_ca_bundle_replaces_the_authorities_of_the_system(
     with serving(Amazon, authority.issue("s3")) as url:
         configure(**KEY, ENDPOINT_URL=url)
         with pytest.raises(ArchiveError, match=r"UnknownIssuer\): set AWS_CA_BUNDLE"):
+            signer()
+        configure(**KEY, CA_BUNDLE=__file__)
+        with pytest.raises(ArchiveError, match="use certificates in PEM format"):
             signer()
         configure(**KEY, CA_BUNDLE=tmp_path / "both.pem")
         assert signer()

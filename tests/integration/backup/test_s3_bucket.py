@@ -51,8 +51,9 @@ def test_folder_markers_and_odd_keys_of_neighbours_are_not_listed(server: S3Serv
     server.request("PUT", f"{BUCKET}/odd/u/a%09tab", "1")
     assert bucket.list() == bucket.list("t-") == {"t-a": 1}
     server.request("PUT", f"{BUCKET}/odd/a%09tab", "1")
-    with pytest.raises(ArchiveError, match=r"odd/a\\ttab.*: remove that object"):
+    with pytest.raises(ArchiveError, match=r"odd/a\\ttab.*: remove that object, or .* a folder of its own"):
         bucket.list()
+    assert open_bucket(f"{bucket.url}/own").list() == {}
     server.request("DELETE", f"{BUCKET}/odd/a%09tab")
     assert bucket.list() == {"t-a": 1}
 

@@ -9,11 +9,14 @@ import pytest
 
 from raftkv.backup.archive import Target, open_bucket
 from tests.integration.cluster.archives import exported_keys, wait_archived
+from tests.support.certificates import Authority
 from tests.support.processes import Cluster, free_ports, wait_log
 from tests.support.raftctl import run as run_program
 from tests.support.remedies import KEY, VALUE, one, run, write
+from tests.support.s3_proxy import s3_proxy
 from tests.support.s3_server import BUCKET, CREDENTIALS, S3Server, s3_server
 from tests.support.small_disk import fill, mounted
+from tests.support.wrong_clock import WrongClock
 
 __all__ = ["one"]
 """A fixture, which pytest finds by its name."""
@@ -82,6 +85,53 @@ def test_a_setting_for_s3_is_corrected(
     new_one.start()
     write(new_one)
     check_archived(new_one, url, tmp_path)
+
+
+@soak
+@pytest.mark.parametrize("status", [503, 507, 400], ids=["unhealthy", "full", "other region"])
+def test_the_backup_begins_once_s3_accepts_its_requests(
+    server: S3Server, new_one: Cluster, tmp_path: Path, status: int
+) -> None:
+    """A proxy gives these answers, because SeaweedFS accepts every region and cannot be made to fail on request."""
+    member, url = new_one.members[0], f"s3://{BUCKET}/{tmp_path.name}"
+    repaired = False
+
+    def refusal(authorization: str) -> int | None:
+        return None if repaired or "/eu-west-1/" in authorization else status
+
+    with s3_proxy(server.endpoint, refusal=refusal) as (endpoint, _):
+        member.set_variable("AWS_ENDPOINT_URL", endpoint)
+        member.set_flag("--backup-url", url)
+        new_one.start()
+        write(new_one)
+        wait_log(member, f"{status}): check that the server is healthy and not full, and that AWS_REGION is correct")
+        if status == 400:
+            member.stop()
+            member.set_variable("AWS_REGION", "eu-west-1")
+            new_one.start()
+        else:
+            repaired = True
+        check_archived(new_one, url, tmp_path)
+        member.stop()
+
+
+@soak
+@pytest.mark.parametrize(("days", "reason"), [(-30, "NotValidYet"), (30, "Expired")])
+def test_the_certificate_of_s3_is_accepted_once_the_clock_is_corrected(
+    server: S3Server, new_one: Cluster, tmp_path: Path, days: int, reason: str
+) -> None:
+    member, url, authority = new_one.members[0], f"s3://{BUCKET}/{reason}", Authority(tmp_path)
+    clock = WrongClock(member, days * 24 * 3600)
+    with s3_proxy(server.endpoint, authority.issue("s3")) as (endpoint, _):
+        member.set_variable("AWS_ENDPOINT_URL", endpoint)
+        member.set_variable("AWS_CA_BUNDLE", str(authority.file))
+        member.set_flag("--backup-url", url)
+        new_one.start()
+        write(new_one)
+        wait_log(member, f"{reason}): renew the certificate, or correct this machine's clock")
+        clock.set(0)
+        check_archived(new_one, url, tmp_path)
+        clock.stop_member()
 
 
 @soak
