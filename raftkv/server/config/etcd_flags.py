@@ -63,8 +63,11 @@ REFUSED = {
     "discovery-endpoints": (("",), _NO_DISCOVERY),
     "discovery-srv": (("",), _NO_DISCOVERY),
     "discovery-token": (("",), _NO_DISCOVERY),
-    "host-whitelist": (("", "*"), "raftkv cannot restrict host names: use TLS, or a proxy in front of it"),
-    "proxy": (("off",), "raftkv has no proxy mode: connect clients to the members"),
+    "host-whitelist": (
+        ("", "*"),
+        "raftkv cannot restrict host names, so only TLS stops DNS rebinding: remove the flag",
+    ),
+    "proxy": (("off",), "raftkv has no proxy mode: remove the flag, and connect clients to the members"),
 }
 """For each unsupported flag: the values that turn it off and are accepted, and the error for any other value."""
 

@@ -223,17 +223,18 @@ def disk_error(error: OSError, path: str) -> StartError:
     """Describe an error of the operating system in one line, with its remedy."""
     where = error.filename if isinstance(error.filename, str) else path
     reason = (error.strerror or str(error)).lower()
+    # Never suggest another directory: a sole member would start there without its data.
     remedies = {
-        errno.ENOSPC: "free some space, or choose another --data-dir",
-        errno.EDQUOT: "raise the quota, or choose another --data-dir",
-        errno.EACCES: "let this user read and write the whole data directory, or choose another --data-dir",
-        errno.EPERM: "remove any immutable attribute (`chattr -R -i`), or choose another --data-dir",
-        errno.EROFS: "mount the file system writable, or choose another --data-dir",
-        errno.ENOLCK: "enable locks on the file server, or choose another --data-dir",
+        errno.ENOSPC: "free some space",
+        errno.EDQUOT: "raise the quota",
+        errno.EACCES: "let this user read and write the whole data directory",
+        errno.EPERM: "remove any immutable attribute (`chattr -R -i`)",
+        errno.EROFS: "mount the file system writable",
+        errno.ENOLCK: "enable locks on the file server",
         errno.EMFILE: MORE_FILES,
         errno.ENFILE: MORE_FILES,
-        errno.ENOTDIR: "move the file out of the way, or choose another --data-dir",
-        errno.EEXIST: "move the file out of the way, or choose another --data-dir",
+        errno.ENOTDIR: "move the file out of the way",
+        errno.EEXIST: "move the file out of the way",
     }
-    remedy = remedies.get(error.errno or 0, "check the disk, or choose another --data-dir")
+    remedy = remedies.get(error.errno or 0, "check the disk")
     return StartError(f"cannot use {where}: {reason}: {remedy}")

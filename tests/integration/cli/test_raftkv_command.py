@@ -460,7 +460,7 @@ def test_a_start_on_a_full_or_read_only_disk_fails_without_leaving_files(
     assert last.startswith("raftkv: ")
     assert message in last.lower()
     assert f"{tmp_path / 'disk'}" in last
-    assert last.endswith("or choose another --data-dir")
+    assert last.endswith(("free some space", "mount the file system writable"))
     assert "Errno" not in last
     assert "Traceback" not in result.stderr
 

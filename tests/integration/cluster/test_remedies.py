@@ -197,6 +197,23 @@ def test_a_joining_member_is_given_the_others(one: Cluster) -> None:
 
 
 @soak
+@pytest.mark.parametrize("remedy", ["put its --data-dir back", "restore a backup"])
+def test_a_sole_member_that_cannot_join_gets_its_data(one: Cluster, remedy: str, tmp_path: Path) -> None:
+    member = one.members[0]
+    run(one, f"raftctl snapshot save {tmp_path}/backup.db")
+    member.stop()
+    member.data.rename(tmp_path / "volume")
+    member.set_flag("--initial-cluster-state", "existing")
+    assert remedy in refusal(member).partition("If this is the only member")[2]
+    if remedy == "restore a backup":
+        restore_all(one, tmp_path / "backup.db")
+    else:
+        (tmp_path / "volume").rename(member.data)
+        member.start()
+    check_healthy(one)
+
+
+@soak
 def test_a_member_that_has_moved_is_updated(three: Cluster) -> None:
     member = follower(three)
     member.stop()
@@ -301,16 +318,21 @@ def test_a_list_of_strangers_is_corrected_or_gets_new_data(one: Cluster, remedy:
 
 
 @soak
-def test_the_directory_of_another_member_is_exchanged(three: Cluster) -> None:
+@pytest.mark.parametrize("remedy", ["use another --data-dir", "the --name and URLs it was created with"])
+def test_a_member_with_the_directory_of_another_gets_its_own_or_becomes_the_other(three: Cluster, remedy: str) -> None:
     first, second = three.serving_members(three.leader())
     own = str(first.data)
     first.stop()
     second.stop()
     first.set_flag("--data-dir", str(second.data))
-    assert "use another --data-dir" in refusal(first)
-    first.set_flag("--data-dir", own)
-    three.start()
-    check_healthy(three)
+    assert remedy in refusal(first)
+    if remedy == "use another --data-dir":
+        first.set_flag("--data-dir", own)
+    else:
+        for flag in ("--name", "--initial-advertise-peer-urls", "--listen-peer-urls"):
+            first.set_flag(flag, second.flag(flag))
+    first.start()
+    check_healthy(three, [first])
 
 
 # Data directories and ports

@@ -1,6 +1,7 @@
 """The disk, an address or a flag keeps a member from starting. It starts once its advice has been followed."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -104,7 +105,6 @@ def test_a_disk_is_mounted_writable_and_space_is_freed(disk: Path, new_one: Clus
 
 
 @soak
-@pytest.mark.parametrize("moves", [False, True], ids=["repaired", "another directory"])
 @pytest.mark.parametrize(
     ("calls", "error", "advice"),
     [
@@ -113,8 +113,8 @@ def test_a_disk_is_mounted_writable_and_space_is_freed(disk: Path, new_one: Clus
         ("openat", "EIO", "check the disk"),
     ],
 )
-def test_an_error_of_the_file_system_ends_or_is_avoided(
-    new_one: Cluster, tmp_path: Path, calls: str, error: str, advice: str, moves: bool
+def test_a_member_starts_once_an_error_of_the_file_system_ends(
+    new_one: Cluster, calls: str, error: str, advice: str
 ) -> None:
     """Few kernels offer quotas or NFS to a test, so strace makes the system calls for one file fail instead."""
     if not shutil.which("strace"):
@@ -124,10 +124,33 @@ def test_an_error_of_the_file_system_ends_or_is_avoided(
     fault = ("-P", str(member.data / "member/lock"), "-e", f"trace={calls}", "-e", f"inject={calls}:error={error}")
     # With -D, the process that the test stops is the member, not strace.
     failing = wrapped("strace", "-D", "-f", "-o", os.devnull, *fault)
-    assert refusal(member, failing).endswith(f": {advice}, or choose another --data-dir")
-    if moves:
-        member.set_flag("--data-dir", str(tmp_path / "elsewhere"))
-    check_starts(new_one, failing if moves else RAFTKV)
+    assert refusal(member, failing).endswith(f": {advice}")
+    check_starts(new_one)
+
+
+@soak
+def test_a_directory_or_an_address_that_is_taken_is_avoided(stopped: Cluster, tmp_path: Path) -> None:
+    stopped.start()
+    (holder,) = stopped.members
+    (tmp_path / "foreign/member/notes").mkdir(parents=True)
+    (tmp_path / "closed").mkdir(0o500)
+    user = without("dac_override")
+    with Cluster(tmp_path / "other", 1) as other:
+        (member,) = other.members
+        member.set_flag("--listen-metrics-urls", f"unix://{tmp_path}/s")
+        for flag, wrong, problem in (
+            ("--data-dir", str(holder.data), "is in use"),
+            ("--data-dir", str(tmp_path / "foreign"), "holds other files"),
+            ("--listen-client-urls", holder.client_url, "already in use"),
+            ("--listen-metrics-urls", f"unix://{tmp_path}/closed/s", "permission denied"),
+            ("--listen-metrics-urls", f"unix://{tmp_path}/missing/s", "no such file"),
+        ):
+            right = member.flag(flag)
+            member.set_flag(flag, wrong)
+            assert re.search(f"{problem}.* choose another {flag}$", refusal(member, user))
+            member.set_flag(flag, right)
+        check_starts(other, user)
+    check_healthy(stopped)
 
 
 @soak
@@ -164,7 +187,8 @@ def test_an_archive_is_made_readable(new_one: Cluster, tmp_path: Path, action: s
     member.stop()
     (archive / name).chmod(0o300)
     member.start(without("dac_override", "dac_read_search"))
-    wait_log(member, f"cannot {action} the archive {bucket.url} (Permission denied): check that it is mounted and read")
+    wait_log(member, f"cannot {action} the archive {bucket.url} (Permission denied)")
+    assert "check that it is mounted and readable" in member.log()
     (archive / name).chmod(0o700)
     new_one.wait_ready()
     wait_archived(bucket, put(new_one, "latest"))
@@ -260,8 +284,8 @@ def test_a_joining_member_reaches_its_cluster(stopped: Cluster, remedy: str) -> 
     [
         ("--unsafe-no-fsync", "remove the flag", ""),
         ("--discovery-srv=example.com", "list all members in --initial-cluster", ""),
-        ("--host-whitelist=example.com", "use TLS, or a proxy in front of it", ""),
-        ("--proxy=on", "connect clients to the members", ""),
+        ("--host-whitelist=example.com", "remove the flag", ""),
+        ("--proxy=on", "remove the flag, and connect clients to the members", ""),
         ("--feature-gates=Unknown=true", "choose from", "--feature-gates=InitialCorruptCheck=true"),
         (
             "--tls-max-version=TLS1.2 --cipher-suites=TLS_AES_128_GCM_SHA256",
@@ -271,7 +295,7 @@ def test_a_joining_member_reaches_its_cluster(stopped: Cluster, remedy: str) -> 
         ("--backup-url=archive", "use file:///absolute/path", "--backup-url=file://{directory}/archive"),
         (f"--backup-recipient={AGE_KEY} {ARCHIVE}", "pass its public key", f"{RECIPIENT} {ARCHIVE}"),
         (f"--backup-recipient=key.txt {ARCHIVE}", "pass the age1… that age-keygen prints", f"{RECIPIENT} {ARCHIVE}"),
-        (f"--auth-token={JWT}=none", "; use ", f"--auth-token={JWT}=HS256"),
+        (f"--auth-token={JWT}=none", "HS256", f"--auth-token={JWT}=HS256"),
         ("--rate-limit=ann/put=5", "methods are named as in the API: Put", "--rate-limit=ann/Put=5"),
     ],
     ids=lambda value: value.partition("=")[0] if value.startswith("--") else "",

@@ -11,6 +11,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from tests.support.certificates import Authority
 from tests.support.processes import Cluster, wait_log
 from tests.support.remedies import check_healthy, refusal, write
+from tests.support.wrong_clock import WrongClock
 
 soak = pytest.mark.soak
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
@@ -160,3 +161,20 @@ def test_certificates_are_required_so_that_their_names_can_be_checked(tmp_path: 
         two.start()
         write(two)
         check_healthy(two)
+
+
+@soak
+@pytest.mark.parametrize("days", [-30, 30], ids=["behind", "ahead"])
+def test_members_connect_once_a_clock_is_corrected(tmp_path: Path, days: int) -> None:
+    trusted(tmp_path).issue("member")
+    with secured(tmp_path, 2) as two:
+        first, second = two.members
+        clock = WrongClock(first, days * 24 * 3600)
+        first.start()
+        second.start()
+        wait_log(first, "check the clock")
+        clock.set(0)
+        two.wait_ready()
+        write(two)
+        check_healthy(two)
+        clock.stop_member()

@@ -220,6 +220,15 @@ def test_an_undecided_change_of_users_is_refused(tmp_path: Path) -> None:
     assert saved(source, assume_committed=True)[0].complete
 
 
+def test_another_member_is_salvaged_if_only_it_knows_that_a_change_of_users_is_committed(tmp_path: Path) -> None:
+    behind, other = (filled(Source(tmp_path / name / "data", voters=3)) for name in ("behind", "other"))
+    for source, commit in ((behind, 2), (other, 3)):
+        source.add(user_add=USER)
+        source.close(commit=commit)
+    refuses(behind, "entry 3 changes users or roles.*: salvage another member")
+    assert saved(other)[0].complete
+
+
 # Segments and the manifest
 
 LOSSES: dict[str, Callable[[Path], object]] = {
