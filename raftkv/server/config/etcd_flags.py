@@ -65,7 +65,7 @@ REFUSED = {
     "discovery-token": (("",), _NO_DISCOVERY),
     "host-whitelist": (
         ("", "*"),
-        "raftkv cannot restrict host names, so only TLS stops DNS rebinding: remove the flag",
+        "raftkv cannot restrict host names: remove the flag, and use TLS against DNS rebinding",
     ),
     "proxy": (("off",), "raftkv has no proxy mode: remove the flag, and connect clients to the members"),
 }
