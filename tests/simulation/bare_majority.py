@@ -36,7 +36,7 @@ def stop_a_minority(cluster: SimulatedCluster) -> list[int]:
     stopped = intact[len(voters) // 2 + 1 :]
     for number in stopped:
         cluster.kill(number, power=False)
-        patch.object(cluster.machines[number], "start", lambda: None).start()
+        cluster.machines[number].start = lambda: None  # type: ignore[method-assign]
     return stopped
 
 
