@@ -60,6 +60,10 @@ class Replica:
 
     def start(self) -> None:
         """Start ticking. The only voter of a cluster campaigns immediately."""
+        # The leader may promote a learner after its first heartbeat response, which can precede the first tick.
+        self.api.quota.measure()
+        self.components.low_space.report()
+        self.node.report_disk(self.components.disk.tick())
         if self.node.conf_state.voters == (self.node.id,):
             self.node.campaign()
         self.components.ticker.start()

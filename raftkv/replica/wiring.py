@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from raftkv.raft import DiskStatus, InstallSnapshot, NodeId, RaftNode
+from raftkv.raft import InstallSnapshot, NodeId, RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.driver.applier import Applier
@@ -234,8 +234,6 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
     disk = DiskMonitor(
         election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
     )
-    # A learner may catch up before its first tick, so even its first response must have the limit.
-    node.report_disk(DiskStatus(max_index_bytes=index_limit))
     scheduler = ReadScheduler(options.read_budget, read_job)
     return _Runtime(
         node, environment, options, fail_stop, wakeup, jobs, read_job, timings, slow_requests, disk, scheduler

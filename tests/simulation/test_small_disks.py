@@ -16,6 +16,7 @@ from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Quarantine
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import REPAIRS, Options
+from raftkv.tools.simulation.scheduler import SECOND
 from tests.simulation.calls import call, get, put
 from tests.simulation.searching import sim
 
@@ -116,6 +117,28 @@ def test_a_full_learner_gets_no_entries_raises_no_alarm_and_is_not_promoted(clus
     cluster.run_for(1.0)
     promote(cluster, leader, member)
     assert get(cluster, learner.number, b"key") == VALUE
+
+
+@pytest.mark.parametrize("event", ["restart", "new leader"])
+def test_a_full_learner_is_not_promoted_before_its_disk_is_known(cluster: SimulatedCluster, event: str) -> None:
+    leader, successor, _ = roles(cluster)
+    member, learner = add_learner(cluster, leader)
+    for _ in range(3):
+        compact_log(cluster, leader)
+    cluster.run_for(5.0)
+    learner.disk.leave_free(RESERVE // 2)
+    cluster.run_for(1.0)
+    if event == "restart":
+        cluster.kill(learner.number, power=False)
+        learner.start()
+    else:
+        replica(leader).node.transfer_leader(replica(successor).node.id)
+        assert cluster.run_until(lambda: cluster.leader() is successor.process, 3.0, step=0.001)
+        leader = successor
+    end = cluster.scheduler.now + SECOND
+    while cluster.scheduler.now < end:
+        with pytest.raises(StatusError, match=errors.LearnerNotReady.TEXT):
+            promote(cluster, leader, member)
 
 
 def test_a_learner_that_refuses_its_snapshot_is_not_promoted_and_holds_no_log(cluster: SimulatedCluster) -> None:

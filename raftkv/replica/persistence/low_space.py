@@ -79,6 +79,11 @@ class LowSpaceHandler:
 
     def tick(self) -> None:
         """Act on the last measurement of the disk."""
+        self.report()
+        self._relieve()
+
+    def report(self) -> None:
+        """Pass the last measurement of the disk on to the disk monitor."""
         quota, damaged = self._quota, self._store.backend.damage is not None
         if self._last_index != self._node.log.last_index:
             self._last_index = self._node.log.last_index
@@ -90,8 +95,8 @@ class LowSpaceHandler:
             self._full_bytes = quota.missing_bytes(int(HEADROOM * self._reserve_bytes))
         if not was_full and self.missing_bytes()["entries"]:
             logger.error("%s. Until then, this learner receives no data, and is not promoted", self.problem)
-        self._disk.report(full=self._full_bytes > 0, damaged=damaged, shortage=self.problem)
-        self._relieve()
+        full = self._full_bytes > 0
+        self._disk.report(full=full, damaged=damaged, shortage=self.problem, has_room=not (full or quota.index_full))
 
     def _relieve(self) -> None:
         """Delete quarantined files once the free space is below the threshold for clearing NOSPACE.

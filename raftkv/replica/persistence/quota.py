@@ -122,7 +122,7 @@ class Quota:
         self._measure_index()
         if self._volume is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
-            self._jobs.run(self._wal_thread, self._measure, self._measured)
+            self._jobs.run(self._wal_thread, self.measure, self._measured)
         # Keep the alarm until the free space has been measured: after a restart, the disk may still be full.
         disk_known = self._volume is None or self._measured_bytes is not None
         if self._alarms.is_automatic(self._node.id) and disk_known and self._has_room():
@@ -144,7 +144,8 @@ class Quota:
         if self.disk_full and not self._fail_stop.stopped:
             self.raise_alarm()
 
-    def _measure(self) -> None:
+    def measure(self) -> None:
+        """Measure the free disk space. Blocks."""
         if self._volume is not None:
             self._admitted_bytes = 0
             self._measured_bytes = self._volume.free_bytes()
@@ -168,7 +169,7 @@ class Quota:
         # Fast clients can write more than the reserve between two measurements, so measure again if the admitted
         # requests may have filled the disk. Each counts twice: once for the log and once for the store.
         if not self.fits(cost_bytes + 2 * self._admitted_bytes):
-            self._measure()
+            self.measure()
             if not self.fits(cost_bytes):
                 return False
         self._admitted_bytes += cost_bytes

@@ -279,9 +279,9 @@ class MemberChanges:
     # Checks
 
     def lacks_memory(self, follower: NodeId) -> bool:
-        """As the leader, return whether this member's index would fill that of a follower.
+        """As the leader, return whether this member's index reaches a follower's limit.
 
-        The follower's own index cannot tell, because it acknowledges entries before it has applied them.
+        The follower's own index shows that too late, because it acknowledges entries before it has applied them.
         """
         return 0 < self._node.followers()[follower].max_index_bytes <= self._index_bytes()
 
@@ -340,10 +340,10 @@ class MemberChanges:
             raise errors.MemberNotLearner
         if not found.name or self._matched(member) < READY_SHARE * self._node.log.last_index:
             raise errors.LearnerNotReady
-        # Refuse a learner that lacks space or a snapshot. It would not help a quorum, and as a voter with a full disk
-        # or index it could stop all puts with NOSPACE.
+        # Refuse a learner that lacks a snapshot, or has not told this leader that it has room. It would not help a
+        # quorum, and as a voter with a full disk or index it could stop all puts with NOSPACE.
         progress = self._node.followers()[member]
-        if progress.disk_full or self.lacks_memory(member) or progress.needs_snapshot(self._node.log.snapshot_index):
+        if not progress.has_room or self.lacks_memory(member) or progress.needs_snapshot(self._node.log.snapshot_index):
             raise errors.LearnerNotReady
         if self._strict:
             # An unreachable learner would count towards the quorum from now on, however complete its log is.
