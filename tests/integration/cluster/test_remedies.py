@@ -343,8 +343,13 @@ def test_a_refused_directory_or_port_works_after_its_remedy(one: Cluster, tmp_pa
     member = one.members[0]
     directory, kept = member.data / "member", tmp_path / "kept"
     member.stop()
-    directory.rename(kept)
 
+    member.data.rename(tmp_path / "unmounted")
+    member.data.symlink_to(tmp_path / "volume")
+    assert "its target if --data-dir is a link" in refusal(member)
+    (tmp_path / "unmounted").rename(tmp_path / "volume")
+
+    directory.rename(kept)
     directory.touch()
     assert "move the file out of the way" in refusal(member)
     directory.unlink()
