@@ -113,7 +113,8 @@ def test_a_member_that_is_replaced_again_and_again_gets_a_working_disk(tmp_path:
         member.kill()
         shutil.rmtree(member.data)
         disk = Failpoints(member)
-        disk.set("wal-create=eio")
+        # It fails once it has its new ID. With a disk that fails from the start, it would never ask for one.
+        disk.set("rejoin-moved=eio")
 
         def advised() -> bool:
             # Like a supervisor.

@@ -134,6 +134,8 @@ def test_files_that_were_only_moved_are_put_back(three: Cluster, part: str, tmp_
     member.stop()
     (member.data / part).rename(tmp_path / "moved")
     assert "put it back, but never an older copy" in refusal(member)
+    # The refused start has left a marker in a new directory, which a mount would hide.
+    shutil.rmtree(member.data / part, ignore_errors=True)
     (tmp_path / "moved").rename(member.data / part)
     member.start()
     check_healthy(three)
