@@ -100,3 +100,20 @@ def test_damage_justifies_a_stop_only_in_the_file_that_a_fault_has_damaged(clust
     assert machine.explains(StoreDamaged(damaged, "is truncated"))
     assert not machine.explains(StoreDamaged(intact, "is truncated"))
     assert not machine.explains(AssertionError())
+
+
+def test_files_that_count_as_synced_survive_a_power_failure() -> None:
+    """The check of quarantined stores (I34) relies on this. A failed sync may leave old sectors on the disk."""
+    disk = FaultyDisk()
+    disk.make_directory("/store")
+    for number in range(20):
+        file = disk.create(f"/store/{number}", 2000)
+        file.write(0, b"x" * 2000)
+        disk.fail("sync", errno.EIO)
+        with pytest.raises(OSError, match="Input/output error"):
+            file.sync()
+    disk.sync_directory("/store")
+    synced = disk.synced_files("/store")
+    disk.crash()
+    assert 0 < len(synced) < 20
+    assert synced == {path: disk.read(path) for path in synced}

@@ -290,7 +290,9 @@ class FaultyDisk:
     def synced_files(self, directory: str) -> dict[str, bytes]:
         """Return the contents of the files in a directory that have been written and synced, by path."""
         inodes = {path: inode for path, inode in sorted(self._cached.items()) if os.path.dirname(path) == directory}
-        return {path: bytes(inode.cached) for path, inode in inodes.items() if inode.durable and not inode.dirty}
+        clean = {path: inode for path, inode in inodes.items() if inode.durable and not inode.dirty}
+        # A failed sync also leaves a file clean, although the disk lacks some of its sectors.
+        return {path: bytes(inode.cached) for path, inode in clean.items() if inode.cached == inode.durable}
 
     def copy(self, directory: str, *, durable: bool = False) -> "FaultyDisk":
         """Return a new disk with a copy of a directory's files: as cached, or with `durable` only what is on disk."""
