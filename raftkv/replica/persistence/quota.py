@@ -69,7 +69,7 @@ class Quota:
         fail_stop: FailStop,
         max_index_bytes: int = UNLIMITED,
     ) -> None:
-        """Create a quota. The first tick measures the disk.
+        """Create a quota. The disk counts as free until `measure` has run.
 
         Args:
             node: the Raft node.
