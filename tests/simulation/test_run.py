@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import OVERLOAD_PREFIX
+from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.tools.simulation.members import Operator
 from raftkv.tools.simulation.options import Options
@@ -97,3 +98,37 @@ def test_a_dead_loop_closes_the_coroutine_of_a_new_task() -> None:
     coroutine = clean_up()
     loop.create_task(coroutine)
     assert inspect.getcoroutinestate(coroutine) == inspect.CORO_CLOSED
+
+
+@pytest.mark.parametrize("simulation", [3], indirect=True)
+def test_the_operator_moves_a_member_whose_removal_only_some_know(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    operator, member = Operator(cluster), next(one for one, number in cluster.members.items() if number == 2)
+    cluster.kill(2, power=False)
+    cluster.run_for(6.0)
+    update = rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=["http://moved:2380"])
+    call(cluster, 0, "/etcdserverpb.Cluster/MemberUpdate", update.SerializeToString())
+    cluster.run_for(3.0)
+    leader, lagging = sorted(cluster.processes(), key=lambda process: process is not cluster.leader())
+    lagging.replica.components.applier.suspend()
+    remove = rpc_pb2.MemberRemoveRequest(ID=member)
+    call(cluster, leader.number, "/etcdserverpb.Cluster/MemberRemove", remove.SerializeToString())
+    operator._move_machines()
+    assert cluster.machines[2].url == "http://moved:2380"
+
+
+def test_a_member_that_is_moved_before_its_first_start_gets_its_new_url() -> None:
+    cluster = SimulatedCluster(Options(seed=1, faults=frozenset({"lost-volume", "address-changes"})))
+    member = next(one for one, number in cluster.members.items() if number == 2)
+    for machine in cluster.machines[:2]:
+        # Without this, a new cluster would wait for all its members.
+        machine.config = replace(machine.config, auto_rejoin=False)
+        machine.start()
+    put(cluster, 0, b"a", b"1")
+    update = rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=["http://moved:2380"])
+    call(cluster, 0, "/etcdserverpb.Cluster/MemberUpdate", update.SerializeToString())
+    cluster.machines[2].move("http://moved:2380")
+    cluster.start(2)
+    cluster.run_for(15.0)
+    assert get(cluster, 2, b"a") == b"1"
+    cluster.close()

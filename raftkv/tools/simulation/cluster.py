@@ -133,7 +133,10 @@ class SimulatedCluster:
         if config.initial_cluster_state == "new":
             others = [other for other in self.machines if other is not machine]
             remembered = any(other.known_peers and other.unmounted is None for other in others)
-            if not machine.starts or not self.invariants.elections or (remembered and not self._listed[0]):
+            # With --auto-rejoin, the cluster recognizes a member without data by its URL, which must then be current.
+            outdated = config.auto_rejoin and machine.url not in config.initial_advertise_peer_urls
+            first_start = not (machine.starts or outdated)
+            if first_start or not self.invariants.elections or (remembered and not self._listed[0]):
                 return config
         listed = {f"m{self.members.get(one, one)}": urls for one, urls in self._listed[1].items()}
         return replace(

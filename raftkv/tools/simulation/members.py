@@ -47,8 +47,8 @@ class Operator:
         self._stopping = False
         self._moves = ADDRESS_CHANGES in cluster.options.faults
         self._new_urls = (f"http://moved{number}:2380" for number in count())
-        self._newest: tuple[int, dict[NodeId, str]] = 0, {}
-        """The newest member list that any member has applied: its log index, and the URL of each member."""
+        self._newest: dict[int, tuple[int, str]] = {}
+        """By machine, the newest applied member list that names it: the log index of that list, and the URL."""
         self.changes = 0
         """Number of changes that were acknowledged."""
 
@@ -138,17 +138,19 @@ class Operator:
         self._cluster.scheduler.after(PAUSE_SECONDS, self._keep_moving_machines)
 
     def _move_machines(self) -> None:
-        """Give every machine the address that the newest member list has for it.
+        """Give every machine the newest address that any member list has for it.
 
-        Some machines restart for that, and others keep running, as when a DNS record changes.
+        That includes a removed member: if a lost tail takes the removal away, its vote is needed again. Some machines
+        restart for the move, and others keep running, as when a DNS record changes.
         """
         cluster = self._cluster
         for membership in (process.replica.state.membership for process in cluster.processes()):
-            if membership.changed_at > self._newest[0]:
-                self._newest = membership.changed_at, {one.ID: one.peerURLs[0] for one in membership.members}
-        for member, number in cluster.members.items():
+            for one in membership.members:
+                number = cluster.members.get(one.ID)
+                if number is not None and membership.changed_at > self._newest.get(number, (0, ""))[0]:
+                    self._newest[number] = membership.changed_at, one.peerURLs[0]
+        for number, (_, url) in sorted(self._newest.items()):
             machine = cluster.machines[number]
-            url = self._newest[1].get(member, machine.url)
             if url != machine.url:
                 machine.move(url)
                 if machine.process is not None and not self._stopping and self._rng.random() < 0.7:
