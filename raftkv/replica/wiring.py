@@ -412,7 +412,7 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         state.store,
         state.alarms,
         propose=core.consensus.propose,
-        may_raise=alarm_owners.may_raise,
+        may_raise=lambda: alarm_owners.may_raise() and not low_space.delays_alarm,
         max_bytes=options.quota_bytes,
         max_index_bytes=options.max_index_bytes,
         volume=environment.volume,
@@ -420,7 +420,7 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         thread=environment.wal_thread,
         fail_stop=runtime.fail_stop,
     )
-    low_space = LowSpaceHandler(
+    low_space: LowSpaceHandler = LowSpaceHandler(
         node,
         state.store,
         quota,

@@ -9,6 +9,7 @@ import pytest
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import StatusError
+from raftkv.replica.persistence.low_space import ALARM_DELAY_SECONDS
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.server.assembly import known_members
@@ -207,6 +208,28 @@ def test_quarantined_files_are_deleted_instead_of_an_alarm_unless_they_differed(
     cluster.run_for(3.0)
     assert ("old" in follower.disk.list(directory), alarmed(leader)) == (kind == DIFFERED, False)
     assert Quarantine(follower.disk, follower.data_dir.path).unfinished(kind) is None
+
+
+@pytest.mark.parametrize("healthy", [True, False])
+def test_an_alarm_waits_briefly_for_the_deletion_of_quarantined_files(cluster: SimulatedCluster, healthy: bool) -> None:
+    leader, follower, other = roles(cluster)
+    cluster.kill(follower.number, power=False)
+    directory = keep(follower, LOST)
+    cluster.start(follower.number)
+    if not healthy:
+        cluster.kill(other.number, power=False)
+        damage(leader)
+    cluster.run_for(3.0)
+    put(cluster, leader.number, b"more", b"")
+
+    def fill() -> bool:
+        # Refill the disk, because the member also frees space by compacting its log.
+        if "old" in follower.disk.list(directory):
+            follower.disk.leave_free(RESERVE // 2)
+        return alarmed(leader)
+
+    assert cluster.run_until(fill, ALARM_DELAY_SECONDS + 1.0, step=0.001) != healthy
+    assert ("old" in follower.disk.list(directory)) != healthy
 
 
 @pytest.mark.parametrize("trouble", ["down", "damaged"])

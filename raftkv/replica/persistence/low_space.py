@@ -21,6 +21,8 @@ LEAVING_HEADROOM = HEADROOM + CLEAR_MARGIN
 """`HEADROOM` before a member leaves for a repair. The store must still fit if the log takes another segment first."""
 RELIEF_SECONDS = 1.0
 """Interval at which a member that is low on space looks for quarantined files."""
+ALARM_DELAY_SECONDS = 2.0
+"""Time in which a member that has become low on space may delete quarantined files instead of raising NOSPACE."""
 
 
 class LowSpaceHandler:
@@ -62,6 +64,16 @@ class LowSpaceHandler:
         """Space that must be freed before the disk no longer counts as full."""
         self._relief: asyncio.Task[None] | None = None
         self._relieved_at = float("-inf")
+        self._fitted_at = self._loop.time()
+        """When this member was last seen not to be low on space."""
+        self._quarantined = True
+        """Whether there may be quarantined files to delete. They are only created while no replica runs."""
+
+    @property
+    def delays_alarm(self) -> bool:
+        """Whether the disk has filled up so suddenly that NOSPACE must wait for the deletion of quarantined files."""
+        recent = self._loop.time() - self._fitted_at < ALARM_DELAY_SECONDS
+        return recent and self._quarantined and self._quota.disk_full
 
     def missing_bytes(self) -> dict[str, int]:
         """Return the space that is lacking, by purpose. A voter that lacks room for entries raises NOSPACE instead."""
@@ -101,14 +113,21 @@ class LowSpaceHandler:
     def _relieve(self) -> None:
         """Delete quarantined files once the free space is below the threshold for clearing NOSPACE.
 
-        The alarm is only raised at a lower threshold, so the files are deleted before they can cause it.
+        The alarm is only raised at a lower threshold, so the files are usually deleted before they can cause it. The
+        first call also finds out whether there are any.
         """
         margin, now = int(CLEAR_MARGIN * self._reserve_bytes), self._loop.time()
-        idle = self._relief is None or self._relief.done()
-        if idle and not self._quota.fits(margin) and now - self._relieved_at >= RELIEF_SECONDS:
+        if self._quota.fits(margin):
+            self._fitted_at = now
+            if self._relief is None:
+                self._relief = self._loop.create_task(self._delete(0))
+        elif (self._relief is None or self._relief.done()) and now - self._relieved_at >= RELIEF_SECONDS:
             self._relieved_at = now
             wanted = self._reserve_bytes + margin + self._store.backend.pending_bytes + 1
-            self._relief = self._loop.create_task(self.for_snapshot.relieve(wanted))
+            self._relief = self._loop.create_task(self._delete(wanted))
+
+    async def _delete(self, wanted_bytes: int) -> None:
+        self._quarantined = await self.for_snapshot.relieve(wanted_bytes)
 
     def close(self) -> None:
         """Begin no further deletion."""

@@ -82,10 +82,15 @@ class SpaceCheck:
             logger.error("%s. The store has %d bytes", self.problem, size_bytes)
         return not self.missing_bytes
 
-    async def relieve(self, wanted_bytes: int) -> None:
-        """Delete quarantined files until this much is free, or none is left."""
-        if self._volume is not None:
-            await self._free(self._volume, wanted_bytes, in_part=True)
+    async def relieve(self, wanted_bytes: int) -> bool:
+        """Delete quarantined files until this much is free, or none is left. Return whether some may be left."""
+        if (volume := self._volume) is None:
+            return False
+        await self._free(volume, wanted_bytes, in_part=True)
+        try:
+            return await in_thread(self._thread, volume.quarantined_bytes) > 0
+        except OSError:
+            return True
 
     def check_reserve(self) -> None:
         """Raise OSError if the reserve is being used, for example because another program fills the disk. Blocks."""
