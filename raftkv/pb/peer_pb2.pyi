@@ -387,7 +387,7 @@ class Heartbeat(_message.Message):
     def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ..., commit_term: _Optional[int] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("context", "disk_ticks", "stalled_recently", "losses", "disk_full", "damaged", "max_index_bytes", "has_room")
+    __slots__ = ("context", "disk_ticks", "stalled_recently", "losses", "disk_full", "damaged", "max_index_bytes", "has_capacity")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     DISK_TICKS_FIELD_NUMBER: _ClassVar[int]
     STALLED_RECENTLY_FIELD_NUMBER: _ClassVar[int]
@@ -395,7 +395,7 @@ class HeartbeatResponse(_message.Message):
     DISK_FULL_FIELD_NUMBER: _ClassVar[int]
     DAMAGED_FIELD_NUMBER: _ClassVar[int]
     MAX_INDEX_BYTES_FIELD_NUMBER: _ClassVar[int]
-    HAS_ROOM_FIELD_NUMBER: _ClassVar[int]
+    HAS_CAPACITY_FIELD_NUMBER: _ClassVar[int]
     context: bytes
     disk_ticks: int
     stalled_recently: bool
@@ -403,8 +403,8 @@ class HeartbeatResponse(_message.Message):
     disk_full: bool
     damaged: bool
     max_index_bytes: int
-    has_room: bool
-    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ..., losses: _Optional[int] = ..., disk_full: bool = ..., damaged: bool = ..., max_index_bytes: _Optional[int] = ..., has_room: bool = ...) -> None: ...
+    has_capacity: bool
+    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ..., losses: _Optional[int] = ..., disk_full: bool = ..., damaged: bool = ..., max_index_bytes: _Optional[int] = ..., has_capacity: bool = ...) -> None: ...
 
 class InstallSnapshot(_message.Message):
     __slots__ = ("metadata",)

@@ -55,7 +55,7 @@ class DiskStatus:
     """Whether the disk is nearly full. A learner then gets no entries."""
     damaged: bool = False
     """Whether a file of the state machine is known to be damaged."""
-    has_room: bool = False
+    has_capacity: bool = False
     """Whether neither the disk nor the state machine's index is full. Raft only passes this on to the leader."""
     max_index_bytes: int = 0
     """The state machine's limit on the memory of its index; 0: none. Raft only passes this on to the leader."""

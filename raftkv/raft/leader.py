@@ -342,7 +342,7 @@ class Leader:
         progress.silent_ticks = 0
         progress.disk_ticks, progress.stalled_recently = message.disk_ticks, message.stalled_recently
         progress.disk_full, progress.damaged = message.disk_full, message.damaged
-        progress.has_room, progress.max_index_bytes = message.has_room, message.max_index_bytes
+        progress.has_capacity, progress.max_index_bytes = message.has_capacity, message.max_index_bytes
         # A lost probe may be repeated now.
         progress.probe_sent = False
         if progress.match < self._log.last_index:

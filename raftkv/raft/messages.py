@@ -173,7 +173,7 @@ class HeartbeatResponse:
     disk_full: bool = False
     damaged: bool = False
     max_index_bytes: int = 0
-    has_room: bool = False
+    has_capacity: bool = False
 
 
 @dataclass(slots=True)

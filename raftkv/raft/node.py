@@ -825,7 +825,7 @@ class RaftNode:
             disk.full,
             disk.damaged,
             disk.max_index_bytes,
-            disk.has_room,
+            disk.has_capacity,
         )
         # Only a durable term may be revealed. If it is durable, the response need not wait for entries that are being
         # written.

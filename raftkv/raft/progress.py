@@ -54,7 +54,7 @@ class Progress:
         self.silent_ticks = NEVER
         """Ticks since the follower last responded to a heartbeat."""
         self.disk_ticks = self.max_index_bytes = 0
-        self.stalled_recently = self.disk_full = self.damaged = self.has_room = False
+        self.stalled_recently = self.disk_full = self.damaged = self.has_capacity = False
         """The follower's `DiskStatus` according to its last heartbeat response."""
         self.probe_sent = False
         """In PROBE: whether an append is in flight."""

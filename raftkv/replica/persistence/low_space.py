@@ -108,7 +108,9 @@ class LowSpaceHandler:
         if not was_full and self.missing_bytes()["entries"]:
             logger.error("%s. Until then, this learner receives no data, and is not promoted", self.problem)
         full = self._full_bytes > 0
-        self._disk.report(full=full, damaged=damaged, shortage=self.problem, has_room=not (full or quota.index_full))
+        self._disk.report(
+            full=full, damaged=damaged, shortage=self.problem, has_capacity=not (full or quota.index_full)
+        )
 
     def _relieve(self) -> None:
         """Delete quarantined files once the free space is below the threshold for clearing NOSPACE.

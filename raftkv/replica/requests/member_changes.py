@@ -343,7 +343,11 @@ class MemberChanges:
         # Refuse a learner that lacks a snapshot, or has not told this leader that it has room. It would not help a
         # quorum, and as a voter with a full disk or index it could stop all puts with NOSPACE.
         progress = self._node.followers()[member]
-        if not progress.has_room or self.lacks_memory(member) or progress.needs_snapshot(self._node.log.snapshot_index):
+        if (
+            not progress.has_capacity
+            or self.lacks_memory(member)
+            or progress.needs_snapshot(self._node.log.snapshot_index)
+        ):
             raise errors.LearnerNotReady
         if self._strict:
             # An unreachable learner would count towards the quorum from now on, however complete its log is.

@@ -177,7 +177,7 @@ class Reconciler:
             return "has too little memory for the index"
         stalled = progress.disk_ticks >= node.config.election_ticks
         problem = _disk_problem(full=progress.disk_full, stalled=stalled, damaged=progress.damaged)
-        if not (problem or progress.has_room) and member in node.conf_state.learners:
+        if not (problem or progress.has_capacity) and member in node.conf_state.learners:
             return "has a full index"
         return problem or ("has not caught up yet" if progress.match < commit else "")
 

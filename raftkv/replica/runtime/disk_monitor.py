@@ -72,20 +72,20 @@ class DiskMonitor:
         """Why the disk counts as stalled; empty if it does not."""
         self._remembered_ticks = 0
         """Ticks until the last stall is forgotten."""
-        self._full = self._damaged = self._has_room = False
+        self._full = self._damaged = self._has_capacity = False
         self.shortage = ""
         """Why the disk has no room to catch up with the leader; empty if it has."""
 
-    def report(self, *, full: bool, damaged: bool, shortage: str, has_room: bool = False) -> None:
+    def report(self, *, full: bool, damaged: bool, shortage: str, has_capacity: bool = False) -> None:
         """Record the other problems of the storage.
 
         Args:
             full: whether the disk is full.
             damaged: whether the store is damaged.
             shortage: why the disk has no room to catch up with the leader; empty if it has.
-            has_room: whether neither the disk nor the index is full.
+            has_capacity: whether neither the disk nor the index is full.
         """
-        self._full, self._damaged, self.shortage, self._has_room = full, damaged, shortage, has_room
+        self._full, self._damaged, self.shortage, self._has_capacity = full, damaged, shortage, has_capacity
 
     def flush_began(self, size_bytes: int) -> None:
         """Record the start of a flush of the store."""
@@ -110,7 +110,7 @@ class DiskMonitor:
         self._remembered_ticks = memory if problem else max(0, self._remembered_ticks - 1)
         ticks = max(self.log.recent_ticks(memory), self.store.recent_ticks(memory))
         recently, limit = self._remembered_ticks > 0, self._max_index_bytes
-        return DiskStatus(ticks, bool(problem), recently, self._full, self._damaged, self._has_room, limit)
+        return DiskStatus(ticks, bool(problem), recently, self._full, self._damaged, self._has_capacity, limit)
 
     def _find_problem(self) -> str:
         limit = self._election_ticks
