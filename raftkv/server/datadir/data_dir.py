@@ -233,7 +233,7 @@ def disk_error(error: OSError, path: str) -> StartError:
         errno.ENOLCK: "enable locks on the file server",
         errno.EMFILE: MORE_FILES,
         errno.ENFILE: MORE_FILES,
-        errno.ENOENT: "mount or restore it, or its target if --data-dir is a link",
+        errno.ENOENT: "mount or restore it. If --data-dir is a link, check its target",
         errno.ENOTDIR: "move the file out of the way",
         errno.EEXIST: "move the file out of the way",
     }

@@ -348,7 +348,7 @@ def test_a_refused_directory_or_port_works_after_its_remedy(one: Cluster, tmp_pa
 
     member.data.rename(tmp_path / "unmounted")
     member.data.symlink_to(tmp_path / "volume")
-    assert "its target if --data-dir is a link" in refusal(member)
+    assert "If --data-dir is a link, check its target" in refusal(member)
     (tmp_path / "unmounted").rename(tmp_path / "volume")
 
     directory.rename(kept)
