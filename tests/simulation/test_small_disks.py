@@ -18,7 +18,7 @@ from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import REPAIRS, Options
 from raftkv.tools.simulation.scheduler import SECOND
-from tests.simulation.calls import call, get, put
+from tests.simulation.calls import PUT, call, get, put
 from tests.simulation.searching import sim
 
 RESERVE = 32 << 10
@@ -230,6 +230,23 @@ def test_an_alarm_waits_briefly_for_the_deletion_of_quarantined_files(cluster: S
 
     assert cluster.run_until(fill, ALARM_DELAY_SECONDS + 1.0, step=0.001) != healthy
     assert ("old" in follower.disk.list(directory)) != healthy
+
+
+def test_a_put_that_does_not_fit_yet_raises_no_alarm_before_the_deletion(cluster: SimulatedCluster) -> None:
+    leader, follower, _ = roles(cluster)
+    cluster.kill(follower.number, power=False)
+    keep(follower, LOST)
+    cluster.start(follower.number)
+    cluster.run_for(3.0)
+    put(cluster, leader.number, b"more", b"")
+    cluster.run_for(3.0)
+    follower.disk.leave_free(RESERVE + RESERVE // 2)
+    replica(follower).api.quota.measure()
+    request = rpc_pb2.PutRequest(key=b"large", value=b"v" * RESERVE).SerializeToString()
+    last = replica(leader).node.log.last_index
+    with pytest.raises(StatusError, match=errors.NoSpace.TEXT):
+        call(cluster, follower.number, PUT, request)
+    assert replica(leader).node.log.last_index == last
 
 
 @pytest.mark.parametrize("trouble", ["down", "damaged"])

@@ -22,7 +22,7 @@ LEAVING_HEADROOM = HEADROOM + CLEAR_MARGIN
 RELIEF_SECONDS = 1.0
 """Interval at which a member that is low on space looks for quarantined files."""
 ALARM_DELAY_SECONDS = 2.0
-"""Time in which a member that has become low on space may delete quarantined files instead of raising NOSPACE."""
+"""Longest time for which NOSPACE waits for a deletion of quarantined files, from when the space became low."""
 
 
 class LowSpaceHandler:
@@ -56,6 +56,8 @@ class LowSpaceHandler:
         self._quota = quota
         self._disk = disk
         self._reserve_bytes = 0 if volume is None else volume.reserve_bytes
+        self._margin_bytes = int(CLEAR_MARGIN * self._reserve_bytes)
+        """Free space beyond the reserve below which this member is low on space."""
         self._loop = asyncio.get_running_loop()
         self.for_snapshot = SpaceCheck("a snapshot", volume, confirm=confirm, thread=thread)
         self.for_repair = SpaceCheck("a repair", volume, confirm=confirm, thread=thread, headroom=LEAVING_HEADROOM)
@@ -65,7 +67,7 @@ class LowSpaceHandler:
         self._relief: asyncio.Task[None] | None = None
         self._relieved_at = float("-inf")
         self._fitted_at = self._loop.time()
-        """When this member was last seen not to be low on space."""
+        """When this member was last seen not to be low on space, unless it has since tried to delete files."""
         self._quarantined = True
         """Whether there may be quarantined files to delete. They are only created while no replica runs."""
 
@@ -73,7 +75,7 @@ class LowSpaceHandler:
     def delays_alarm(self) -> bool:
         """Whether the disk has filled up so suddenly that NOSPACE must wait for the deletion of quarantined files."""
         recent = self._loop.time() - self._fitted_at < ALARM_DELAY_SECONDS
-        return recent and self._quarantined and self._quota.disk_full
+        return recent and self._quarantined and not self._quota.fits(self._margin_bytes)
 
     def missing_bytes(self) -> dict[str, int]:
         """Return the space that is lacking, by purpose. A voter that lacks room for entries raises NOSPACE instead."""
@@ -118,18 +120,20 @@ class LowSpaceHandler:
         The alarm is only raised at a lower threshold, so the files are usually deleted before they can cause it. The
         first call also finds out whether there are any.
         """
-        margin, now = int(CLEAR_MARGIN * self._reserve_bytes), self._loop.time()
-        if self._quota.fits(margin):
+        now = self._loop.time()
+        if self._quota.fits(self._margin_bytes):
             self._fitted_at = now
             if self._relief is None:
                 self._relief = self._loop.create_task(self._delete(0))
         elif (self._relief is None or self._relief.done()) and now - self._relieved_at >= RELIEF_SECONDS:
             self._relieved_at = now
-            wanted = self._reserve_bytes + margin + self._store.backend.pending_bytes + 1
+            wanted = self._reserve_bytes + self._margin_bytes + self._store.backend.pending_bytes + 1
             self._relief = self._loop.create_task(self._delete(wanted))
 
     async def _delete(self, wanted_bytes: int) -> None:
         self._quarantined = await self.for_snapshot.relieve(wanted_bytes)
+        if wanted_bytes:
+            self._fitted_at = float("-inf")
 
     def close(self) -> None:
         """Begin no further deletion."""
