@@ -168,7 +168,11 @@ class Leader:
         progress = self._progress.get(peer)
         if peer in self._confirmers:
             self._confirmers = ()
-        if progress is not None and progress.state is ProgressState.REPLICATE:
+        if progress is None:
+            return
+        # The peer may come back with a full disk, or with less memory.
+        progress.has_capacity = False
+        if progress.state is ProgressState.REPLICATE:
             progress.become_probe()
 
     def snapshot_reported(self, peer: NodeId, *, ok: bool) -> None:

@@ -60,7 +60,8 @@ class Replica:
 
     def start(self) -> None:
         """Start ticking. The only voter of a cluster campaigns immediately."""
-        # The leader may promote a learner after its first heartbeat response, which can precede the first tick.
+        # Measure before the first heartbeat response. An unmeasured disk counts as free, so the leader could promote a
+        # learner whose disk is full.
         self.api.quota.measure()
         self.components.low_space.report()
         self.node.report_disk(self.components.disk.tick())

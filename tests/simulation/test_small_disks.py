@@ -142,6 +142,16 @@ def test_a_full_learner_is_not_promoted_before_its_disk_is_known(cluster: Simula
             promote(cluster, leader, member)
 
 
+def test_the_leader_forgets_the_capacity_of_a_learner_that_is_down(cluster: SimulatedCluster) -> None:
+    leader = roles(cluster)[0]
+    member, learner = add_learner(cluster, leader)
+    cluster.run_for(5.0)
+    assert replica(leader).node.followers()[member].has_capacity
+    cluster.kill(learner.number, power=False)
+    cluster.run_for(0.5)
+    assert not replica(leader).node.followers()[member].has_capacity
+
+
 def test_a_learner_that_refuses_its_snapshot_is_not_promoted_and_holds_no_log(cluster: SimulatedCluster) -> None:
     leader = roles(cluster)[0]
     # So that the learner has more than 90% of the log.

@@ -76,7 +76,7 @@ class DiskMonitor:
         self.shortage = ""
         """Why the disk has no room to catch up with the leader; empty if it has."""
 
-    def report(self, *, full: bool, damaged: bool, shortage: str, has_capacity: bool = False) -> None:
+    def report(self, *, full: bool, damaged: bool, shortage: str, has_capacity: bool) -> None:
         """Record the other problems of the storage.
 
         Args:

@@ -25,6 +25,8 @@ HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": Fa
         (DiskStatus(), {"disk_ticks": 10}, "b has a stalled disk"),
         (DiskStatus(), {"damaged": True}, "b has a damaged store"),
         (DiskStatus(), {"silent_ticks": 10}, "b does not respond to heartbeats"),
+        (DiskStatus(), {"learner": True, "lacks_memory": True}, "b has too little memory for the index"),
+        (DiskStatus(), {"learner": True, "has_capacity": False}, "b has a full index, or has only just reconnected"),
         (DiskStatus(), {"match": 6}, "b has not caught up yet"),
     ],
 )
@@ -34,11 +36,16 @@ async def test_no_voter_is_removed_while_a_listed_one_is_unhealthy(
 ) -> None:
     members = [Member(ID=id_, name=name, peerURLs=[f"http://{name}:2380"]) for id_, name in enumerate("abc", 1)]
     node = Mock(id=1, leader=1, role=Role.LEADER, disk=disk, log=Mock(commit=7), config=Mock(election_ticks=10))
+    members[1].isLearner = follower.get("learner", False)
+    node.conf_state.learners = [member.ID for member in members if member.isLearner]
     node.followers.return_value = {2: Mock(**HEALTHY | follower), 3: Mock(**HEALTHY)}
     reconciler = Reconciler(
         node,
         Mock(members=members),
-        Mock(lacks_memory=lambda _: False, change_here=lambda *_, **__: pytest.fail("a voter is removed")),
+        Mock(
+            lacks_memory=lambda _: follower.get("lacks_memory", False),
+            change_here=lambda *_, **__: pytest.fail("a voter is removed"),
+        ),
         linearizable=AsyncMock(),
         transfer_leadership=pytest.fail,
         call_peer=pytest.fail,
