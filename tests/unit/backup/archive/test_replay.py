@@ -201,7 +201,9 @@ async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
         with pytest.raises(ArchiveError, match=message):
             verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
         with world.restored(revision=3) as found:
-            assert "this state may be wrong" in "".join(found.notes)
+            assert re.search("this state may be wrong.*`raftctl backup verify` shows why", "".join(found.notes))
+        with pytest.raises(ArchiveError, match=message):
+            verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
 
 
 @pytest.mark.parametrize("by_time", [False, True])
