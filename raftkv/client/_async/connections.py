@@ -113,10 +113,12 @@ class AsyncConnections:
             target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata
         ) -> tuple[str, A | None, AsyncGenerator[A, None]]:
             responses = self._transport.read(target, rpc, request, max(0.0, deadline - time.monotonic()), metadata)
+            # Arrange the closing before the call starts. The traceback of an interrupt would otherwise keep it open.
+            await stack.enter_async_context(contextlib.aclosing(responses))
             return target, await anext(responses, None), responses
 
-        target, response, responses = await self._send(begin, rpc, request, attempts)
-        async with contextlib.aclosing(responses):
+        async with contextlib.AsyncExitStack() as stack:
+            target, response, responses = await self._send(begin, rpc, request, attempts)
             while response is not None:
                 yield response
                 try:

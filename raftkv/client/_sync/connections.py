@@ -114,10 +114,12 @@ class Connections:
             target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata
         ) -> tuple[str, A | None, Generator[A, None, None]]:
             responses = self._transport.read(target, rpc, request, max(0.0, deadline - time.monotonic()), metadata)
+            # Arrange the closing before the call starts. The traceback of an interrupt would otherwise keep it open.
+            stack.enter_context(contextlib.closing(responses))
             return target, next(responses, None), responses
 
-        target, response, responses = self._send(begin, rpc, request, attempts)
-        with contextlib.closing(responses):
+        with contextlib.ExitStack() as stack:
+            target, response, responses = self._send(begin, rpc, request, attempts)
             while response is not None:
                 yield response
                 try:

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import itertools
-import os
 import random
 import signal
 import sys
@@ -14,6 +13,7 @@ from types import FrameType
 from typing import Any
 
 from raftkv.client import AsyncClient, Client, Put, rpcs
+from raftkv.client._process import gates
 from tests.integration.client.programs import WAIT_SECONDS, eventually
 from tests.integration.client.programs.forks import in_child, use
 
@@ -45,21 +45,9 @@ def in_watch(endpoint: str, prefix: str) -> None:
     assert [event.key for event in events] == names
 
 
-def at_random(endpoint: str, prefix: str, count: int) -> None:
-    """Interrupt each operation `count` times. Keep the exceptions, as a log or a notebook would."""
-    client = Client(endpoint, timeout=WAIT_SECONDS)
+def _operations(client: Client, prefix: str, kept: list[object]) -> list[Callable[[], None]]:
+    """Return one use of each kind of resource. The keys below `held/` exist only while something is held."""
     keys, numbers = client.namespace(prefix), itertools.count()
-    kept: list[object] = []
-    raised: list[BaseException] = []
-
-    def interrupt(_: int, frame: FrameType | None) -> None:
-        # No Python code can handle an exception at the first instruction of these methods, or one in a finalizer.
-        assert frame is not None
-        at_entry = frame.f_lineno == frame.f_code.co_firstlineno and "raftkv" in frame.f_code.co_filename
-        if at_entry and frame.f_code.co_name in ("__enter__", "__exit__", "kept"):
-            return
-        raised.append(RANDOM.choice((TimeoutError, KeyboardInterrupt))())
-        raise raised[-1]
 
     def lock() -> None:
         kept.append(shared := keys.lock(f"held/{next(numbers)}", ttl=TTL))
@@ -85,10 +73,40 @@ def at_random(endpoint: str, prefix: str, count: int) -> None:
         for _ in client.call_stream(rpcs.SNAPSHOT, rpcs.SNAPSHOT.request()):
             pass
 
+    return [lock, lease, campaign, watch, read, snapshot]
+
+
+def _enters_or_leaves_a_block(frame: FrameType) -> bool:
+    """Return whether a frame is at the first instruction of a method where no Python code can handle an exception."""
+    at_entry = frame.f_lineno == frame.f_code.co_firstlineno and "raftkv" in frame.f_code.co_filename
+    return at_entry and frame.f_code.co_name in ("__enter__", "__exit__", "kept")
+
+
+def _leases_end(client: Client, prefix: str) -> None:
+    eventually(lambda: client.count(prefix + "held/") == 0, lambda: list(client.keys(prefix + "held/")))
+
+
+def _calls_end() -> None:
+    """Wait until no call is left that would make a fork refuse the child's clients."""
+    eventually(lambda: not any(gate.threads() for gate in gates.ALL), lambda: [gate.calls for gate in gates.ALL])
+
+
+def at_random(endpoint: str, prefix: str, count: int) -> None:
+    """Interrupt each operation `count` times. Keep the exceptions, as a log or a notebook would."""
+    client = Client(endpoint, timeout=WAIT_SECONDS)
+    kept: list[object] = []
+    raised: list[BaseException] = []
+
+    def interrupt(_: int, frame: FrameType | None) -> None:
+        assert frame is not None
+        if not _enters_or_leaves_a_block(frame):
+            raised.append(RANDOM.choice((TimeoutError, KeyboardInterrupt))())
+            raise raised[-1]
+
     in_finalizers: list[object] = []
     sys.unraisablehook = lambda report: in_finalizers.append(report.exc_value)
     signal.signal(signal.SIGALRM, interrupt)
-    for operation in (lock, lease, campaign, watch, read, snapshot):
+    for operation in _operations(client, prefix, kept):
         durations = []
         for _ in range(3):
             begun = time.monotonic()
@@ -106,41 +124,84 @@ def at_random(endpoint: str, prefix: str, count: int) -> None:
         _works_in_another_thread(client, prefix)
     assert len(raised) > count
     assert all(error in raised for error in in_finalizers), in_finalizers
-    eventually(lambda: keys.count("held/") == 0, lambda: list(keys.keys("held/")))
-    assert in_child(lambda: use(client, prefix)) == 0
+    _leases_end(client, prefix)
+    _calls_end()
+    assert (status := in_child(lambda: use(client, prefix))) == 0, status
     client.close()
 
 
-def in_grpc(endpoint: str, prefix: str) -> None:
-    """Interrupt a call wherever grpcio and the client enter or leave a function, one place at a time."""
-    client = Client(endpoint, timeout=WAIT_SECONDS)
-    client.get(prefix)
-    kept = []
+def _interrupt_everywhere(
+    operation: Callable[[], object], matters: Callable[[FrameType], bool], check: Callable[[], None]
+) -> list[BaseException]:
+    """Run an operation once for each place where a signal handler could raise an exception, and raise one there.
+
+    Return the exceptions. Their tracebacks keep the interrupted frames alive.
+
+    Args:
+        operation: is repeated until a run passes no further place.
+        matters: selects the frames to interrupt.
+        check: is called after each interrupted run.
+    """
+    raised: list[BaseException] = []
+    in_finalizers: list[object] = []
+    sys.unraisablehook = lambda report: in_finalizers.append(report.exc_value)
+    own_frame = sys._getframe()
     for place in itertools.count():
         events = itertools.count()
 
         def interrupt(frame: FrameType, event: str, _: object, place: int = place, events: Any = events) -> None:
             # Python runs signal handlers when a function is entered, and after a function in C has returned.
-            if event in ("call", "c_return") and frame.f_code.co_name != "in_grpc" and next(events) == place:
-                raise TimeoutError
+            if event in ("call", "c_return") and frame is not own_frame and matters(frame) and next(events) == place:
+                raised.append(TimeoutError())
+                raise raised[-1]
 
         try:
             sys.setprofile(interrupt)
-            client.get(prefix)
-        except TimeoutError as error:
-            kept.append(error)
+            operation()
+        except TimeoutError:
+            pass
         else:
-            assert next(events) <= place, "the exception was swallowed"
-            break
+            if len(raised) == place:
+                break
+            assert raised[-1] in in_finalizers, "the exception was swallowed"
         finally:
             sys.setprofile(None)
+        try:
+            check()
+        except AssertionError as failure:
+            raise failure from raised[-1]
+    assert len(raised) > 30
+    return raised
+
+
+def in_client(endpoint: str, prefix: str) -> None:
+    """Interrupt each operation at every place in the client, including those that a timer would rarely hit."""
+    client = Client(endpoint, timeout=WAIT_SECONDS)
+    kept: list[object] = []
+
+    def matters(frame: FrameType) -> bool:
+        module = frame.f_globals.get("__name__", "")
+        return module.startswith(("raftkv", "contextlib")) and not _enters_or_leaves_a_block(frame)
+
+    for operation in _operations(client, prefix, kept):
+        operation()
+        kept += _interrupt_everywhere(operation, matters, _calls_end)
+    _leases_end(client, prefix)
+    client.close()
+
+
+def in_grpc(endpoint: str, prefix: str) -> None:
+    """Interrupt a call at every place, also in grpcio. Other threads can still use the channel."""
+    client = Client(endpoint, timeout=WAIT_SECONDS)
+    client.get(prefix)
+
+    def read_in_another_thread() -> None:
         thread = threading.Thread(target=client.get, args=(prefix,), daemon=True)
         thread.start()
         thread.join(WAIT_SECONDS)
-        if thread.is_alive():
-            sys.excepthook(TimeoutError, kept[-1], kept[-1].__traceback__)
-            os._exit(1)
-    assert len(kept) > 30
+        assert not thread.is_alive()
+
+    _interrupt_everywhere(lambda: client.get(prefix), lambda _: True, read_in_another_thread)
     client.close()
 
 
