@@ -238,7 +238,9 @@ def test_an_alarm_waits_briefly_for_the_deletion_of_quarantined_files(cluster: S
             follower.disk.leave_free(RESERVE // 2)
         return alarmed(leader)
 
-    assert cluster.run_until(fill, ALARM_DELAY_SECONDS + 1.0, step=0.001) != healthy
+    # A refusal by the leader ends the delay early.
+    seconds = ALARM_DELAY_SECONDS + 1.0 if healthy else ALARM_DELAY_SECONDS / 2
+    assert cluster.run_until(fill, seconds, step=0.001) != healthy
     assert ("old" in follower.disk.list(directory)) != healthy
 
 
