@@ -164,7 +164,7 @@ class Leader:
         return {peer: self._progress[peer] for peer in self._peers()}
 
     def unreachable(self, peer: NodeId) -> None:
-        """Stop streaming to this peer, and probe for the end of its log."""
+        """Stop streaming to this peer, probe for the end of its log, and forget the capacity that it reported."""
         progress = self._progress.get(peer)
         if peer in self._confirmers:
             self._confirmers = ()

@@ -67,13 +67,13 @@ class LowSpaceHandler:
         self._relief: asyncio.Task[None] | None = None
         self._relieved_at = float("-inf")
         self._fitted_at = self._loop.time()
-        """When this member was last seen not to be low on space, unless it has since tried to delete files."""
+        """Time of the last tick with enough space; -inf after an attempt to delete files, which ends the delay."""
         self._quarantined = True
         """Whether there may be quarantined files to delete. They are only created while no replica runs."""
 
     @property
     def delays_alarm(self) -> bool:
-        """Whether the disk has filled up so suddenly that NOSPACE must wait for the deletion of quarantined files."""
+        """Whether space has become low so recently that NOSPACE must wait for the deletion of quarantined files."""
         recent = self._loop.time() - self._fitted_at < ALARM_DELAY_SECONDS
         return recent and self._quarantined and not self._quota.fits(self._margin_bytes)
 
