@@ -108,18 +108,17 @@ class AsyncConnections:
         deadline = math.inf if timeout is None else attempts.deadline
         # The first response may take long, so only a probe can tell whether the member is frozen.
         self.rotation.doubt(attempts.target)
+        responses: AsyncGenerator[A, None] | None = None
 
-        async def begin(
-            target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata
-        ) -> tuple[str, A | None, AsyncGenerator[A, None]]:
+        async def begin(target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata) -> tuple[str, A | None]:
+            nonlocal responses
             responses = self._transport.read(target, rpc, request, max(0.0, deadline - time.monotonic()), metadata)
-            # Arrange the closing before the call starts. The traceback of an interrupt would otherwise keep it open.
-            await stack.enter_async_context(contextlib.aclosing(responses))
-            return target, await anext(responses, None), responses
+            return target, await anext(responses, None)
 
-        async with contextlib.AsyncExitStack() as stack:
-            target, response, responses = await self._send(begin, rpc, request, attempts)
-            while response is not None:
+        # An interrupt could skip the exit of a context manager, and its traceback would then keep the call open.
+        try:
+            target, response = await self._send(begin, rpc, request, attempts)
+            while responses is not None and response is not None:
                 yield response
                 try:
                     response = await anext(responses, None)
@@ -127,6 +126,9 @@ class AsyncConnections:
                     self.check()
                     message = causes.describe(target, status.code, status.message)
                     raise classify(status.code, message, repeatable=rpc.repeatable) from None
+        finally:
+            if responses is not None:
+                await responses.aclose()
 
     async def connect(self, timeout: float | None = None) -> tuple[str, str]:
         """Return an endpoint that is ready, and the token to send to it.

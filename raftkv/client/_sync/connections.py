@@ -109,18 +109,17 @@ class Connections:
         deadline = math.inf if timeout is None else attempts.deadline
         # The first response may take long, so only a probe can tell whether the member is frozen.
         self.rotation.doubt(attempts.target)
+        responses: Generator[A, None, None] | None = None
 
-        def begin(
-            target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata
-        ) -> tuple[str, A | None, Generator[A, None, None]]:
+        def begin(target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata) -> tuple[str, A | None]:
+            nonlocal responses
             responses = self._transport.read(target, rpc, request, max(0.0, deadline - time.monotonic()), metadata)
-            # Arrange the closing before the call starts. The traceback of an interrupt would otherwise keep it open.
-            stack.enter_context(contextlib.closing(responses))
-            return target, next(responses, None), responses
+            return target, next(responses, None)
 
-        with contextlib.ExitStack() as stack:
-            target, response, responses = self._send(begin, rpc, request, attempts)
-            while response is not None:
+        # An interrupt could skip the exit of a context manager, and its traceback would then keep the call open.
+        try:
+            target, response = self._send(begin, rpc, request, attempts)
+            while responses is not None and response is not None:
                 yield response
                 try:
                     response = next(responses, None)
@@ -128,6 +127,9 @@ class Connections:
                     self.check()
                     message = causes.describe(target, status.code, status.message)
                     raise classify(status.code, message, repeatable=rpc.repeatable) from None
+        finally:
+            if responses is not None:
+                responses.close()
 
     def connect(self, timeout: float | None = None) -> tuple[str, str]:
         """Return an endpoint that is ready, and the token to send to it.

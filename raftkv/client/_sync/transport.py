@@ -5,7 +5,6 @@ in the caller's thread, and `interrupts` repairs those. Everything else runs in 
 """
 
 import contextlib
-import math
 import queue
 import sys
 import time
@@ -145,7 +144,10 @@ class _Responses:
         self._start = start
         self._inherited = inherited
         self._call: Any = None
-        self._closed = False
+        self.wanted = True
+        """Whether the caller is still reading."""
+        self.resume: queue.SimpleQueue[None] = queue.SimpleQueue()
+        """Wakes the thread when a response has been taken, or when no more are wanted."""
         self._ready: deque[bytes | Exception | None] = deque()
         self._changed = Signal()
 
@@ -154,10 +156,10 @@ class _Responses:
         try:
             _enter(gates.WRITES, self)
             self._call = self._start()
-            while not self._closed and (response := next(self._call, None)) is not None:
+            while self.wanted and (response := next(self._call, None)) is not None:
                 self._ready.append(response)
                 self._changed.notify()
-                self._changed.wait_for(lambda: self._closed or not self._ready, math.inf)
+                self.resume.get()
         except Exception as error:
             end = _as_status(error) or error
         finally:
@@ -173,14 +175,13 @@ class _Responses:
         if self._inherited():
             raise channel_closed()
         response = self._ready.popleft()
-        self._changed.notify()
+        self.resume.put(None)
         if isinstance(response, Exception):
             raise response
         return response
 
-    def close(self) -> None:
-        self._closed = True
-        self._changed.notify()
+    def cancel_soon(self) -> None:
+        """Cancel the call from another thread, in case the background thread is waiting for a response."""
         if self in gates.WRITES.calls:
             with contextlib.suppress(RuntimeError):
                 spawn(_THREAD, self._cancel)
@@ -265,7 +266,10 @@ class Transport:
             while (response := responses.take(deadline)) is not None:
                 yield parse(rpc, response)
         finally:
-            responses.close()
+            # Wake the thread before entering any Python function, where a signal handler could raise an exception.
+            responses.wanted = False
+            responses.resume.put(None)
+            responses.cancel_soon()
 
     def open(
         self,

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import inspect
 import itertools
 import random
 import signal
@@ -46,7 +47,7 @@ def in_watch(endpoint: str, prefix: str) -> None:
 
 
 def _operations(client: Client, prefix: str, kept: list[object]) -> list[Callable[[], None]]:
-    """Return one use of each kind of resource. The keys below `held/` exist only while something is held."""
+    """Return operations that each use one kind of resource. Locks are added to `kept`, so no finalizer frees them."""
     keys, numbers = client.namespace(prefix), itertools.count()
 
     def lock() -> None:
@@ -73,7 +74,16 @@ def _operations(client: Client, prefix: str, kept: list[object]) -> list[Callabl
         for _ in client.call_stream(rpcs.SNAPSHOT, rpcs.SNAPSHOT.request()):
             pass
 
-    return [lock, lease, campaign, watch, read, snapshot]
+    def part_of_a_snapshot() -> None:
+        chunks = client.call_stream(rpcs.SNAPSHOT, rpcs.SNAPSHOT.request())
+        try:
+            next(chunks)
+            # Let the client fetch the next chunk, so that its thread is waiting when the stream is closed.
+            time.sleep(0.01)
+        finally:
+            chunks.close()
+
+    return [lock, lease, campaign, watch, read, snapshot, part_of_a_snapshot]
 
 
 def _enters_or_leaves_a_block(frame: FrameType) -> bool:
@@ -82,18 +92,24 @@ def _enters_or_leaves_a_block(frame: FrameType) -> bool:
     return at_entry and frame.f_code.co_name in ("__enter__", "__exit__", "kept")
 
 
-def _leases_end(client: Client, prefix: str) -> None:
+def _leases(client: Client) -> set[int]:
+    return {lease.ID for lease in client.call(rpcs.LEASE_LEASES, rpcs.LEASE_LEASES.request()).leases}
+
+
+def _wait_until_released(client: Client, prefix: str, earlier_leases: set[int]) -> None:
     eventually(lambda: client.count(prefix + "held/") == 0, lambda: list(client.keys(prefix + "held/")))
+    eventually(lambda: _leases(client) <= earlier_leases, lambda: _leases(client) - earlier_leases)
 
 
-def _calls_end() -> None:
-    """Wait until no call is left that would make a fork refuse the child's clients."""
+def _wait_until_calls_end() -> None:
+    """Wait until no call is left. After a fork, such a call would make the child's clients raise `Closed`."""
     eventually(lambda: not any(gate.threads() for gate in gates.ALL), lambda: [gate.calls for gate in gates.ALL])
 
 
 def at_random(endpoint: str, prefix: str, count: int) -> None:
     """Interrupt each operation `count` times. Keep the exceptions, as a log or a notebook would."""
     client = Client(endpoint, timeout=WAIT_SECONDS)
+    earlier_leases = _leases(client)
     kept: list[object] = []
     raised: list[BaseException] = []
 
@@ -124,22 +140,22 @@ def at_random(endpoint: str, prefix: str, count: int) -> None:
         _works_in_another_thread(client, prefix)
     assert len(raised) > count
     assert all(error in raised for error in in_finalizers), in_finalizers
-    _leases_end(client, prefix)
-    _calls_end()
+    _wait_until_released(client, prefix, earlier_leases)
+    _wait_until_calls_end()
     assert (status := in_child(lambda: use(client, prefix))) == 0, status
     client.close()
 
 
 def _interrupt_everywhere(
-    operation: Callable[[], object], matters: Callable[[FrameType], bool], check: Callable[[], None]
+    operation: Callable[[], object], matters: Callable[[FrameType, str], bool], check: Callable[[], None]
 ) -> list[BaseException]:
-    """Run an operation once for each place where a signal handler could raise an exception, and raise one there.
+    """Run an operation once for each function call in it, and raise an exception there as a signal handler could.
 
     Return the exceptions. Their tracebacks keep the interrupted frames alive.
 
     Args:
-        operation: is repeated until a run passes no further place.
-        matters: selects the frames to interrupt.
+        operation: is repeated until a run finishes without an interrupt.
+        matters: selects the places to interrupt, by the frame and the event of `sys.setprofile`.
         check: is called after each interrupted run.
     """
     raised: list[BaseException] = []
@@ -147,46 +163,52 @@ def _interrupt_everywhere(
     sys.unraisablehook = lambda report: in_finalizers.append(report.exc_value)
     own_frame = sys._getframe()
     for place in itertools.count():
-        events = itertools.count()
+        events, caught = itertools.count(), None
 
         def interrupt(frame: FrameType, event: str, _: object, place: int = place, events: Any = events) -> None:
             # Python runs signal handlers when a function is entered, and after a function in C has returned.
-            if event in ("call", "c_return") and frame is not own_frame and matters(frame) and next(events) == place:
+            possible = event in ("call", "c_return") and frame is not own_frame
+            if possible and matters(frame, event) and next(events) == place:
                 raised.append(TimeoutError())
                 raise raised[-1]
 
         try:
             sys.setprofile(interrupt)
             operation()
-        except TimeoutError:
-            pass
-        else:
-            if len(raised) == place:
-                break
-            assert raised[-1] in in_finalizers, "the exception was swallowed"
+        except TimeoutError as error:
+            caught = error
         finally:
             sys.setprofile(None)
+        if caught is None and len(raised) == place:
+            break
+        assert raised[place] is caught or raised[place] in in_finalizers, "the exception was swallowed"
         try:
             check()
         except AssertionError as failure:
-            raise failure from raised[-1]
+            raise failure from raised[place]
+    sys.unraisablehook = sys.__unraisablehook__
+    assert all(error in raised for error in in_finalizers), in_finalizers
     assert len(raised) > 30
     return raised
 
 
 def in_client(endpoint: str, prefix: str) -> None:
-    """Interrupt each operation at every place in the client, including those that a timer would rarely hit."""
+    """Interrupt each operation at every function call in the client, including those that a timer would rarely hit."""
     client = Client(endpoint, timeout=WAIT_SECONDS)
+    earlier_leases = _leases(client)
     kept: list[object] = []
 
-    def matters(frame: FrameType) -> bool:
+    def matters(frame: FrameType, event: str) -> bool:
+        # Closing a generator counts as a call too, but runs no signal handler. Python 3.11 would skip its `finally`.
+        if event == "call" and frame.f_code.co_flags & inspect.CO_GENERATOR:
+            return False
         module = frame.f_globals.get("__name__", "")
         return module.startswith(("raftkv", "contextlib")) and not _enters_or_leaves_a_block(frame)
 
     for operation in _operations(client, prefix, kept):
         operation()
-        kept += _interrupt_everywhere(operation, matters, _calls_end)
-    _leases_end(client, prefix)
+        kept += _interrupt_everywhere(operation, matters, _wait_until_calls_end)
+    _wait_until_released(client, prefix, earlier_leases)
     client.close()
 
 
@@ -201,7 +223,7 @@ def in_grpc(endpoint: str, prefix: str) -> None:
         thread.join(WAIT_SECONDS)
         assert not thread.is_alive()
 
-    _interrupt_everywhere(lambda: client.get(prefix), lambda _: True, read_in_another_thread)
+    _interrupt_everywhere(lambda: client.get(prefix), lambda *_: True, read_in_another_thread)
     client.close()
 
 
@@ -263,6 +285,11 @@ async def _cancelled(client: AsyncClient, prefix: str) -> None:
             await keys.put("watched", "")
             await changes.next(WAIT_SECONDS)
 
+    async def snapshot() -> None:
+        async with contextlib.aclosing(client.call_stream(rpcs.SNAPSHOT, rpcs.SNAPSHOT.request())) as chunks:
+            async for _ in chunks:
+                pass
+
     async def attempt(operation: Callable[[], Coroutine[Any, Any, None]], nth: int, *, late: bool) -> bool:
         task = asyncio.ensure_future(_CancelledAt(operation(), nth, late=late))
         kept.append(task)
@@ -272,7 +299,7 @@ async def _cancelled(client: AsyncClient, prefix: str) -> None:
 
     async with client, keys.lock("taken", ttl=60):
         for operation, late in itertools.product(
-            (lock, wait_for_lock, lease, campaign, register, watch), (False, True)
+            (lock, wait_for_lock, lease, campaign, register, watch, snapshot), (False, True)
         ):
             for nth in itertools.count():
                 if not await attempt(operation, nth, late=late):
@@ -281,3 +308,4 @@ async def _cancelled(client: AsyncClient, prefix: str) -> None:
         async with asyncio.timeout(WAIT_SECONDS):
             while await keys.count("held/") or await keys.count("taken/") > 1:
                 await asyncio.sleep(0.1)
+    _wait_until_calls_end()
