@@ -115,7 +115,7 @@ class AsyncConnections:
             responses = self._transport.read(target, rpc, request, max(0.0, deadline - time.monotonic()), metadata)
             return target, await anext(responses, None)
 
-        # An interrupt could skip the exit of a context manager, and its traceback would then keep the call open.
+        # Use `finally`, not `with`: a signal handler could raise an exception in `__exit__`, and leave the call open.
         try:
             target, response = await self._send(begin, rpc, request, attempts)
             while responses is not None and response is not None:

@@ -262,7 +262,8 @@ class Admin:
     ) -> Snapshot:
         digest, last = hashlib.sha256(), pb.SnapshotResponse()
         chunks = self._session.connections.call_stream(rpcs.SNAPSHOT, pb.SnapshotRequest(), timeout, endpoint)
-        with contextlib.closing(chunks):
+        # Use `finally`, not `with`, for the same reason as in `Connections.call_stream`.
+        try:
             for chunk in chunks:
                 # The last chunk is the checksum of the others.
                 digest.update(last.blob)
@@ -270,6 +271,8 @@ class Admin:
                 file.write(chunk.blob)
                 if progress is not None:
                     progress(file.tell(), file.tell() + chunk.remaining_bytes)
+        finally:
+            chunks.close()
         if last.blob != digest.digest():
             raise Unavailable(Code.DATA_LOSS, "the snapshot does not match its SHA-256 checksum: save it again")
         return Snapshot(file.tell(), last.version, may_be_stale=last.HasField("header"))

@@ -116,7 +116,7 @@ class Connections:
             responses = self._transport.read(target, rpc, request, max(0.0, deadline - time.monotonic()), metadata)
             return target, next(responses, None)
 
-        # An interrupt could skip the exit of a context manager, and its traceback would then keep the call open.
+        # Use `finally`, not `with`: a signal handler could raise an exception in `__exit__`, and leave the call open.
         try:
             target, response = self._send(begin, rpc, request, attempts)
             while responses is not None and response is not None:

@@ -147,7 +147,7 @@ class _Responses:
         self.wanted = True
         """Whether the caller is still reading."""
         self.resume: queue.SimpleQueue[None] = queue.SimpleQueue()
-        """Wakes the thread when a response has been taken, or when no more are wanted."""
+        """The thread's wake-up calls: one for each response taken, and one when the caller clears `wanted`."""
         self._ready: deque[bytes | Exception | None] = deque()
         self._changed = Signal()
 
@@ -263,7 +263,10 @@ class Transport:
         responses = _Responses(start, lambda: self._inherited)
         try:
             spawn(_THREAD, responses.run)
-            while (response := responses.take(deadline)) is not None:
+            # Python 3.13 skips `finally` if a signal handler raises an exception at the end of a loop with a condition.
+            while True:
+                if (response := responses.take(deadline)) is None:
+                    return
                 yield parse(rpc, response)
         finally:
             # Wake the thread before entering any Python function, where a signal handler could raise an exception.

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -24,8 +25,8 @@ def test_nothing_stays_held_after_exceptions_at_random_moments(live: str, prefix
     run(interrupts.at_random, live, prefix, count, quiet=False, seconds=800)
 
 
-def test_nothing_stays_held_after_an_exception_anywhere_in_the_client(live: str, prefix: str) -> None:
-    run(interrupts.in_client, live, prefix)
+def test_nothing_stays_held_after_an_exception_anywhere_in_the_client(live: str, prefix: str, tmp_path: Path) -> None:
+    run(interrupts.in_client, live, prefix, str(tmp_path / "snapshot"))
 
 
 def test_an_exception_anywhere_in_a_call_arrives_and_blocks_no_other_thread(live: str, prefix: str) -> None:

@@ -102,7 +102,7 @@ def _wait_until_released(client: Client, prefix: str, earlier_leases: set[int]) 
 
 
 def _wait_until_calls_end() -> None:
-    """Wait until no call is left. After a fork, such a call would make the child's clients raise `Closed`."""
+    """Wait until all calls have ended. An open one would make the clients of a forked child raise `Closed`."""
     eventually(lambda: not any(gate.threads() for gate in gates.ALL), lambda: [gate.calls for gate in gates.ALL])
 
 
@@ -192,20 +192,28 @@ def _interrupt_everywhere(
     return raised
 
 
-def in_client(endpoint: str, prefix: str) -> None:
-    """Interrupt each operation at every function call in the client, including those that a timer would rarely hit."""
+def in_client(endpoint: str, prefix: str, path: str) -> None:
+    """Interrupt each operation at one call in the client after another. A timer would rarely hit most of them."""
     client = Client(endpoint, timeout=WAIT_SECONDS)
     earlier_leases = _leases(client)
     kept: list[object] = []
 
     def matters(frame: FrameType, event: str) -> bool:
-        # Closing a generator counts as a call too, but runs no signal handler. Python 3.11 would skip its `finally`.
+        # Leave out the entries of generators, because closing one looks the same. That runs no signal handler, and
+        # Python 3.11 would skip the generator's `finally` if the profiler raised an exception there.
         if event == "call" and frame.f_code.co_flags & inspect.CO_GENERATOR:
             return False
         module = frame.f_globals.get("__name__", "")
         return module.startswith(("raftkv", "contextlib")) and not _enters_or_leaves_a_block(frame)
 
-    for operation in _operations(client, prefix, kept):
+    def give_up(*_: int) -> None:
+        raise InterruptedError
+
+    def aborted_save() -> None:
+        with contextlib.suppress(InterruptedError):
+            client.admin.save_snapshot(path, progress=give_up)
+
+    for operation in (*_operations(client, prefix, kept), aborted_save):
         operation()
         kept += _interrupt_everywhere(operation, matters, _wait_until_calls_end)
     _wait_until_released(client, prefix, earlier_leases)
