@@ -67,7 +67,7 @@ class LowSpaceHandler:
         self._relief: asyncio.Task[None] | None = None
         self._relieved_at = float("-inf")
         self._fitted_at = self._loop.time()
-        """Time of the last tick with enough space; -inf after an attempt to delete files, which ends the delay."""
+        """When the space was last taken to be enough. An attempt to delete files sets -inf, which ends the delay."""
         self._quarantined = True
         """Whether there may be quarantined files to delete. They are only created while no replica runs."""
 
