@@ -83,7 +83,8 @@ def _operations(client: Client, prefix: str, kept: list[object]) -> list[Callabl
         finally:
             chunks.close()
 
-    return [lock, lease, campaign, watch, read, snapshot, part_of_a_snapshot]
+    # The snapshots come first, because the other operations make the store larger.
+    return [snapshot, part_of_a_snapshot, lock, lease, campaign, watch, read]
 
 
 def _enters_or_leaves_a_block(frame: FrameType) -> bool:
