@@ -148,7 +148,11 @@ def at_random(endpoint: str, prefix: str, count: int) -> None:
 
 
 def _interrupt_everywhere(
-    operation: Callable[[], object], matters: Callable[[FrameType, str], bool], check: Callable[[], None]
+    operation: Callable[[], object],
+    matters: Callable[[FrameType, str], bool],
+    check: Callable[[], None],
+    *,
+    has_finalizers: bool = False,
 ) -> list[BaseException]:
     """Run an operation once for each function call in it, and raise an exception there as a signal handler could.
 
@@ -158,6 +162,7 @@ def _interrupt_everywhere(
         operation: is repeated until a run finishes without an interrupt.
         matters: selects the places to interrupt, by the frame and the event of `sys.setprofile`.
         check: is called after each interrupted run.
+        has_finalizers: whether an exception may end in a finalizer, which cannot pass it on to the caller.
     """
     raised: list[BaseException] = []
     in_finalizers: list[object] = []
@@ -182,7 +187,8 @@ def _interrupt_everywhere(
             sys.setprofile(None)
         if caught is None and len(raised) == place:
             break
-        assert raised[place] is caught or raised[place] in in_finalizers, "the exception was swallowed"
+        excused = has_finalizers and raised[place] in in_finalizers
+        assert raised[place] is caught or excused, "the exception was swallowed"
         try:
             check()
         except AssertionError as failure:
@@ -216,7 +222,7 @@ def in_client(endpoint: str, prefix: str, path: str) -> None:
 
     for operation in (*_operations(client, prefix, kept), aborted_save):
         operation()
-        kept += _interrupt_everywhere(operation, matters, _wait_until_calls_end)
+        kept += _interrupt_everywhere(operation, matters, _wait_until_calls_end, has_finalizers=True)
     _wait_until_released(client, prefix, earlier_leases)
     client.close()
 
