@@ -8,8 +8,8 @@ are so large that one pass over them, at one line per key or operation, exceeds 
 import asyncio
 import random
 import sys
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +32,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
 from tests.support import virtual
+from tests.support.line_counts import counting_lines
 from tests.support.replica.idle import leading_replica
 from tests.support.store_steps import apply_delete, apply_put
 
@@ -145,22 +146,6 @@ class World:
         for _ in range(rng.choice((0, 20))):
             request = pb.TxnRequest(success=[pb.RequestOp(request_txn=request)], failure=[leaf(size)])
         return request
-
-
-@contextmanager
-def counting_lines() -> Iterator[list[int]]:
-    lines = [0]
-
-    def trace(frame: object, event: str, argument: object) -> Any:
-        lines[0] += 1
-        return trace
-
-    previous = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        yield lines
-    finally:
-        sys.settrace(previous)
 
 
 def run(directory: Path, seed: int, test: Callable[[World], Awaitable[None]], *, filled: bool = True) -> None:

@@ -1,6 +1,5 @@
 """Large groups of watchers. The clients check each response against the guarantees."""
 
-import sys
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -11,6 +10,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc import responses
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch.hub import BACKLOG_BYTES, SMALL_GROUP, WRITE_COST
+from tests.support.line_counts import counting_lines
 from tests.unit.store.watch.world import Client, World, flat, revisions, watching
 
 EVERYTHING = 1 << 30
@@ -26,20 +26,9 @@ def group(world: World, **fields: bool) -> list[Client]:
 
 def lines(action: Callable[[], object]) -> int:
     """Return the number of lines of Python that an action runs."""
-    count = 0
-
-    def trace(*_: object) -> Callable[..., object]:
-        nonlocal count
-        count += 1
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)  # type: ignore[arg-type]
-    try:
+    with counting_lines() as count:
         action()
-    finally:
-        sys.settrace(before)
-    return count
+    return count[0]
 
 
 def work_of_a_change(directory: Path, watchers: int, start: int) -> tuple[int, int]:
