@@ -8,7 +8,7 @@ Sending never blocks, and memory use is limited. A full lane drops the newest me
 contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
 because only the latest heartbeat or vote request matters. A failed attempt to connect empties the bulk lane, including
 forwarded writes, unless the peer has opened its own stream meanwhile. A loss is reported to `on_unreachable` once, and
-again only after messages have flowed.
+again only after messages have flowed, or when the peer's own stream ends after it has delivered more.
 
 A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
 one (answered only if it is rejected) with the new commit index. The next entry carries that index as well, so during
@@ -310,6 +310,8 @@ class PeerTransport:
             del self._incoming[reader]
             self._route_responses()
             reader.cancel()
+            if sender in self._streams:
+                self._streams[sender].peer_has_left()
             self.check_down(sender)
         return b""
 
@@ -358,6 +360,8 @@ class _Stream:
         self._bulk_bytes = 0
         self._call: ClientStream | None = None
         self._reported = False
+        self._received_at_report = 0
+        """The bytes that had arrived from the peer when the last loss was reported."""
         self.refused = False
         """Whether the last attempt to open the stream has failed, and the peer has not called since."""
         self._called = asyncio.Event()
@@ -383,6 +387,15 @@ class _Stream:
         """Reconnect now, because the peer has opened its own stream. An election should not wait for the backoff."""
         self.refused = False
         self._called.set()
+
+    def peer_has_left(self) -> None:
+        """Repeat the report of a loss if the peer's own stream, which has ended, delivered messages after it.
+
+        The last messages of a dead process can arrive after the report, and would pass for signs of life.
+        """
+        if self._reported and self._transport.received_bytes[self.peer] > self._received_at_report:
+            self._reported = False
+            self._report()
 
     def delay(self, message: Message) -> bool:
         """Keep a silent append that the next append is likely to replace. Return False if the message must be sent."""
@@ -460,7 +473,7 @@ class _Stream:
 
     def _report(self) -> None:
         if not self._reported:
-            self._reported = True
+            self._reported, self._received_at_report = True, self._transport.received_bytes[self.peer]
             # Defer the callback, because the caller of `send` may be in the middle of producing messages.
             asyncio.get_running_loop().call_soon(self._transport.on_unreachable, self.peer)
 

@@ -64,3 +64,23 @@ def test_a_peer_behind_a_proxy_is_down_only_when_its_own_stream_has_ended_too() 
             await asyncio.gather(a.stop(), b.stop())
 
     run(scenario())
+
+
+def test_a_loss_is_reported_again_after_the_last_messages_of_a_peer() -> None:
+    """Otherwise the leader would go on believing what a dead learner last said about its free space."""
+
+    async def scenario() -> None:
+        async with hosts(1, 2) as (a, b):
+            await connect(a, b)
+            await connect(b, a)
+            a.unreachable.clear()
+            assert b._server is not None
+            await asyncio.gather(b._server.stop(), a.until(lambda: bool(a.unreachable)))
+            await connect(b, a)
+            a.unreachable.clear()
+            a.down.clear()
+            await b.stop()
+            await a.until(lambda: 2 in a.down)
+            assert a.unreachable == [2]
+
+    run(scenario())
