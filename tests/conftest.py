@@ -51,6 +51,16 @@ def _measure_killed_members() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _collect_garbage() -> Iterator[None]:
+    """Keep the garbage of one file from the next, which differs between runs.
+
+    The coroutines of a killed simulated member log errors when they are freed, and many tests expect an empty log.
+    """
+    yield
+    gc.collect()
+
+
 @pytest.fixture(scope="session")
 def pure_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The wheel in plain Python, for `tests.support.installation.install`."""
