@@ -15,6 +15,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from raftkv.system.build_info import COMPILED
+from raftkv.system.resources import raise_file_limit
 from tests.support import measuring, secrets, skips
 
 # Hypothesis would fail an example that takes 200 ms, and try other examples in each run. To search with new examples,
@@ -25,12 +26,14 @@ settings.load_profile("repeat")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Restore the default handling of signals, let Python cache bytecode, and run doctests only on plain Python.
+    """Undo the settings of the calling shell that would disturb the tests, and run doctests only on plain Python.
 
     Background jobs ignore SIGINT and SIGQUIT, and nohup SIGHUP. The commands under test would inherit this. Where
     the environment forbids Python to cache bytecode, the thousand members and commands that the suite starts would
-    spend a quarter of their processor time compiling the same modules again.
+    spend a quarter of their processor time compiling the same modules again. Some tests open thousands of connections,
+    and most shells allow 1,024 files.
     """
+    raise_file_limit()
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     for number in (signal.SIGHUP, signal.SIGQUIT):

@@ -16,7 +16,6 @@ import pytest
 from google.protobuf import json_format
 
 from raftkv.pb.kv_pb2 import KeyValue
-from raftkv.system.resources import raise_file_limit
 from raftkv.testing import until
 from raftkv.transport.http import frames
 from raftkv.transport.http.server import HAND_OVER_PER_SECOND
@@ -117,7 +116,6 @@ def test_leadership_is_not_transferred_to_a_killed_member(tmp_path: Path) -> Non
 
 
 def test_a_member_that_becomes_the_leader_while_it_stops_transfers_leadership(tmp_path: Path) -> None:
-    raise_file_limit()
     with cluster(tmp_path, 3, *STABLE_LEADER) as three, contextlib.ExitStack() as connections:
         leader = three.leader()
         stopping = three.serving_members(leader)[0]
