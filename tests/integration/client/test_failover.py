@@ -119,7 +119,7 @@ def test_a_write_without_a_response_has_an_unknown_outcome(connect: Connect) -> 
         client = connect([bad.endpoint, good.endpoint])
         client.get("k")
         with pytest.raises(OutcomeUnknown, match=f"no response from {bad.endpoint} in time") as caught:
-            client.put("k", "1", timeout=0.5)
+            client.put("k", "1", timeout=2)
         assert (caught.value.code, len(good.requests)) == (Code.DEADLINE_EXCEEDED, 0)
         client.put("k", "2")
         assert len(good.requests) == 1

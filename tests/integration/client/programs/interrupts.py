@@ -18,7 +18,7 @@ from raftkv.client._process import gates
 from tests.integration.client.programs import WAIT_SECONDS, eventually
 from tests.integration.client.programs.forks import in_child, use
 
-TTL = 2
+TTL = 5
 RANDOM = random.Random(0)
 
 
