@@ -56,7 +56,7 @@ def _measure_killed_members() -> Iterator[None]:
 
 @pytest.fixture(scope="module", autouse=True)
 def _collect_garbage() -> Iterator[None]:
-    """Keep the garbage of one file from the next, which differs between runs.
+    """Free the garbage of each file before the next one starts. The order of files differs between runs.
 
     The coroutines of a killed simulated member log errors when they are freed, and many tests expect an empty log.
     """

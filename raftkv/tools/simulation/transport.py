@@ -1,7 +1,7 @@
 """The peer transport of one simulated process: its Raft messages, and its calls and snapshots to other members.
 
 It replaces `raftkv.transport.peer.transport`, and reports the same events: unreachable peers, peers that are down,
-and the member's own removal.
+and the member's own removal. Unlike the real one, it does not repeat the report of a loss after a peer's late messages.
 """
 
 import asyncio

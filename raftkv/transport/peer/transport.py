@@ -8,7 +8,8 @@ Sending never blocks, and memory use is limited. A full lane drops the newest me
 contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
 because only the latest heartbeat or vote request matters. A failed attempt to connect empties the bulk lane, including
 forwarded writes, unless the peer has opened its own stream meanwhile. A loss is reported to `on_unreachable` once, and
-again only after messages have flowed, or when the peer's own stream ends after it has delivered more.
+again only after messages have flowed. If messages of the peer arrive after the report, it is repeated when the peer's
+stream ends or ours reconnects.
 
 A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
 one (answered only if it is rejected) with the new commit index. The next entry carries that index as well, so during
@@ -311,7 +312,7 @@ class PeerTransport:
             self._route_responses()
             reader.cancel()
             if sender in self._streams:
-                self._streams[sender].peer_has_left()
+                self._streams[sender].repeat_report()
             self.check_down(sender)
         return b""
 
@@ -361,7 +362,7 @@ class _Stream:
         self._call: ClientStream | None = None
         self._reported = False
         self._received_at_report = 0
-        """The bytes that had arrived from the peer when the last loss was reported."""
+        """Number of bytes received from the peer when the last loss was reported."""
         self.refused = False
         """Whether the last attempt to open the stream has failed, and the peer has not called since."""
         self._called = asyncio.Event()
@@ -388,8 +389,8 @@ class _Stream:
         self.refused = False
         self._called.set()
 
-    def peer_has_left(self) -> None:
-        """Repeat the report of a loss if the peer's own stream, which has ended, delivered messages after it.
+    def repeat_report(self) -> None:
+        """Repeat the report of a loss if messages of the peer have arrived since.
 
         The last messages of a dead process can arrive after the report, and would pass for signs of life.
         """
@@ -542,6 +543,7 @@ class _Stream:
         try:
             await transport.dial.connect(url, call)
             if not call.ended.done():
+                self.repeat_report()
                 self._call = call
                 self.refused = False
                 self.flush()

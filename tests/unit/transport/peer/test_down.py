@@ -1,6 +1,7 @@
 """When a transport reports a peer as down, over real sockets. The backoff is an hour, so nothing may wait for it."""
 
 import asyncio
+import contextlib
 import itertools
 from types import SimpleNamespace
 
@@ -66,11 +67,12 @@ def test_a_peer_behind_a_proxy_is_down_only_when_its_own_stream_has_ended_too() 
     run(scenario())
 
 
-def test_a_loss_is_reported_again_after_the_last_messages_of_a_peer() -> None:
+@pytest.mark.parametrize("event", ["its stream ends", "a new process answers"])
+def test_a_loss_is_reported_again_after_the_last_messages_of_a_peer(event: str) -> None:
     """Otherwise the leader would go on believing what a dead learner last said about its free space."""
 
     async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
+        async with hosts(1, 2) as (a, b), contextlib.AsyncExitStack() as stack:
             await connect(a, b)
             await connect(b, a)
             a.unreachable.clear()
@@ -78,9 +80,15 @@ def test_a_loss_is_reported_again_after_the_last_messages_of_a_peer() -> None:
             await asyncio.gather(b._server.stop(), a.until(lambda: bool(a.unreachable)))
             await connect(b, a)
             a.unreachable.clear()
-            a.down.clear()
-            await b.stop()
-            await a.until(lambda: 2 in a.down)
+            if event == "its stream ends":
+                a.down.clear()
+                await b.stop()
+                await a.until(lambda: 2 in a.down)
+            else:
+                again = Host(2, port=b.port)
+                stack.push_async_callback(again.stop)
+                await again.start({1: [a.url]})
+                await connect(a, again)
             assert a.unreachable == [2]
 
     run(scenario())
