@@ -26,7 +26,7 @@ from raftkv.pb.log_pb2 import Ancestry
 from raftkv.server.config import Config
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.restore.source import RestoreSource
-from raftkv.store.engine import AUTH, LEASES, MANIFEST
+from raftkv.store.engine import AUTH, LEASES, MANIFEST, META
 from raftkv.testing import Program, until
 from tests.integration.backup import operating
 from tests.integration.cluster.archives import put, wait_archived, writing
@@ -447,7 +447,9 @@ def test_one_of_two_timelines_is_chosen(tmp_path: Path, problem: str) -> None:
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize(("table", "key"), [(LEASES, bytes(8)), (AUTH, b"user/ann")], ids=["lease", "user"])
+@pytest.mark.parametrize(
+    ("table", "key"), [(LEASES, bytes(8)), (AUTH, b"user/ann"), (META, b"members")], ids=["lease", "user", "members"]
+)
 def test_a_point_before_foreign_metadata_is_restored(archive: Path, tmp_path: Path, table: bytes, key: bytes) -> None:
     url, bucket = f"file://{archive}", open_bucket(f"file://{archive}")
     (timeline,) = Catalog.read(bucket).timelines.values()
