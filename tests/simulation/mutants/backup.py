@@ -22,7 +22,7 @@ from tests.simulation.mutants.registry import replaces, searched
 def followers_trim_too_much(original: Any) -> Any:
     """At a timeline marker, a follower forgets its whole backlog, including what is not archived yet."""
 
-    def follow(self: Any, marker: log_pb2.TimelineMarker) -> None:
+    def follow(self: Archiver, marker: log_pb2.TimelineMarker) -> None:
         original(self, marker)
         if not self._source.leads(self._term):
             self._backlog.trim(self._source.index)
@@ -42,7 +42,7 @@ def followers_do_not_help(original: Any) -> Any:
 def takes_one_base_backup(original: Any) -> Any:
     """No base backup follows a gap."""
 
-    async def take(self: Any, timeline: str) -> None:
+    async def take(self: BaseBackups, timeline: str) -> None:
         if not self._context.bucket.list(f"{timeline}-base-"):
             await original(self, timeline)
 
@@ -54,7 +54,7 @@ def takes_one_base_backup(original: Any) -> Any:
 def cuts_take_all_table_changes(original: Any) -> Any:
     """A restore that ends inside an entry takes all of its changes of leases and users."""
 
-    def repeat(self: Any, entry: archive_pb2.ArchivedEntry, target: Target) -> bool:
+    def repeat(self: Replay, entry: archive_pb2.ArchivedEntry, target: Target) -> bool:
         whole: bool = original(self, entry, target)
         if not whole and self.point.index == entry.index:
             for item in entry.items:
@@ -89,7 +89,7 @@ def expires_base_backups_by_age(original: Any) -> Any:
 def merges_delete_first(original: Any) -> Any:
     """Objects are deleted before the one that replaces them is stored."""
 
-    def concatenate(self: Any, timeline: Timeline, run: list[ArchiveSegment]) -> Any:
+    def concatenate(self: ArchiveMaintenance, timeline: Timeline, run: list[ArchiveSegment]) -> Any:
         self._context.bucket.delete([one.name for one in run])
         return original(self, timeline, run)
 
@@ -166,7 +166,7 @@ def gives_way_to_a_copy(original: Any) -> Any:
 def verifies_without_comparing(original: Any) -> Any:
     """A replay counts as verified when it reaches a recorded hash, even if its own hash differs."""
 
-    def check_hash(self: Any, recorded: archive_pb2.ArchivedHash) -> None:
+    def check_hash(self: Replay, recorded: archive_pb2.ArchivedHash) -> None:
         if recorded.index in self._own_hashes:
             recorded.digest = self._own_hashes[recorded.index][1].digest
         original(self, recorded)

@@ -33,7 +33,7 @@ GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partiti
 def commits_old_terms_by_counting(original: Any) -> Any:
     """A leader commits an entry of an earlier term because a majority stores it (dissertation figure 3.7)."""
 
-    def maybe_commit(self: Any) -> bool:
+    def maybe_commit(self: Leader) -> bool:
         log = self._log
         index = self._members.current.committed_index(lambda voter: self._progress[voter].match)
         if index <= log.commit:
@@ -51,7 +51,7 @@ def commits_old_terms_by_counting(original: Any) -> Any:
 def leaks_uncommitted_bytes(original: Any) -> Any:
     """Committed entries still count as uncommitted, until the leader accepts no proposals (raft a370b6f)."""
 
-    def maybe_commit(self: Any) -> bool:
+    def maybe_commit(self: Leader) -> bool:
         before = self._uncommitted_bytes
         committed: bool = original(self)
         self._uncommitted_bytes = before
@@ -65,7 +65,7 @@ def leaks_uncommitted_bytes(original: Any) -> Any:
 def leaks_inflight_bytes(original: Any) -> Any:
     """Acknowledged appends still count as in flight, until the leader sends no more (raft e419ba5)."""
 
-    def accepted(self: Any, index: int) -> None:
+    def accepted(self: Progress, index: int) -> None:
         before = self._inflight_bytes
         original(self, index)
         self._inflight_bytes = before
@@ -85,7 +85,7 @@ def votes_for_outdated_logs(original: Any) -> Any:
 def truncates_matching_suffix(original: Any) -> Any:
     """A reordered append truncates the log after its own last entry, although the rest matches."""
 
-    def merge(self: Any, entries: Sequence[Entry]) -> None:
+    def merge(self: RaftLog, entries: Sequence[Entry]) -> None:
         original(self, entries)
         if entries and self.commit <= entries[-1].index < self.last_index:
             self._truncate(entries[-1].index + 1)
@@ -98,7 +98,7 @@ def truncates_matching_suffix(original: Any) -> Any:
 def accepts_mismatched_appends(original: Any) -> Any:
     """A follower does not compare the entry that precedes an append (raft 76f1249)."""
 
-    def handle(self: Any, message: Any) -> None:
+    def handle(self: RaftNode, message: Any) -> None:
         if message.entries and message.prev_log_index <= self.log.last_index:
             known = self.log.term(message.prev_log_index)
             if known is not None:
@@ -113,7 +113,7 @@ def accepts_mismatched_appends(original: Any) -> Any:
 def heartbeats_commit_too_much(original: Any) -> Any:
     """A heartbeat makes a follower commit entries that may not match the leader's."""
 
-    def handle(self: Any, message: Any) -> None:
+    def handle(self: RaftNode, message: Any) -> None:
         message.commit = min(max(message.commit, self.log.commit + 1), self.log.last_index)
         message.commit_term = self.log.term(message.commit) or 0
         original(self, message)
@@ -140,7 +140,7 @@ def ignores_stale_messages(original: Any) -> Any:
 def skips_between_pages(original: Any) -> Any:
     """Committed entries that do not fit into a page are never applied (raft 8ecce32)."""
 
-    def take(self: Any, max_bytes: int) -> list[Entry]:
+    def take(self: RaftLog, max_bytes: int) -> list[Entry]:
         entries: list[Entry] = original(self, max_bytes)
         self.applying = max(self.applying, min(self.commit, self.durable))
         return entries
@@ -156,7 +156,7 @@ def skips_between_pages(original: Any) -> Any:
 def trusts_dead_leaders(original: Any) -> Any:
     """Only the follower with the lowest ID forgets a dead leader, so the others ignore its campaign."""
 
-    def report_down(self: Any, peer: int) -> None:
+    def report_down(self: RaftNode, peer: int) -> None:
         if self.id == min(set(self.conf_state.voters) - {peer}, default=None):
             original(self, peer)
 
@@ -168,7 +168,7 @@ def trusts_dead_leaders(original: Any) -> Any:
 def skips_pre_vote_after_death(original: Any) -> Any:
     """A follower that takes the leader for dead raises the term without asking the others."""
 
-    def report_down(self: Any, peer: int) -> None:
+    def report_down(self: RaftNode, peer: int) -> None:
         original(self, peer)
         if self._succession is not None:
             self._become_candidate(transfer=False)
@@ -205,7 +205,7 @@ def stalled_leaders_keep_leading(original: Any) -> Any:
 def transfers_to_slow_disks(original: Any) -> Any:
     """A stalled leader transfers leadership without comparing the disks."""
 
-    def tick(self: Any, blocked_ticks: int) -> None:
+    def tick(self: StalledLeaderPolicy, blocked_ticks: int) -> None:
         followers = self._node.followers()
         if followers and blocked_ticks and blocked_ticks % self._election_ticks == 0:
             self._node.transfer_leader(max(followers, key=lambda peer: followers[peer].match))
@@ -218,7 +218,7 @@ def transfers_to_slow_disks(original: Any) -> Any:
 def transfers_without_quorum(original: Any) -> Any:
     """A stalled leader transfers leadership although its successor needs its vote."""
 
-    def tick(self: Any, blocked_ticks: int) -> None:
+    def tick(self: StalledLeaderPolicy, blocked_ticks: int) -> None:
         with patch.object(ConfState, "has_quorum", lambda _, voters: bool(voters)):
             original(self, blocked_ticks)
 
@@ -233,9 +233,9 @@ def transfers_without_quorum(original: Any) -> Any:
 def concurrent_member_changes(original: Any) -> Any:
     """A leader proposes a change before an earlier one is committed (dissertation section 4.1 and its erratum)."""
 
-    def init(self: Any, *args: Any, **options: Any) -> None:
+    def init(self: MemberChanges, *args: Any, **options: Any) -> None:
         original(self, *args, **options)
-        self._lock = nullcontext()
+        self._lock = nullcontext()  # type: ignore[assignment]
 
     Leader.may_change_conf = property(lambda self: True)  # type: ignore[assignment]
     return init
@@ -253,7 +253,7 @@ def promotes_unstarted_learners(original: Any) -> Any:
 def snapshots_keep_old_members(original: Any) -> Any:
     """A member that installs a snapshot keeps the members it had before."""
 
-    def load(self: Any) -> None:
+    def load(self: Membership) -> None:
         if not self._members:
             original(self)
 
@@ -272,7 +272,7 @@ def campaigns_with_unapplied_members(original: Any) -> Any:
 def campaigns_before_installing_snapshot(original: Any) -> Any:
     """A member campaigns although the snapshot it received is not durable (raft f1f74e0)."""
 
-    def promotable(self: Any) -> bool:
+    def promotable(self: RaftNode) -> bool:
         return (self.installing and self.id in self.conf_state.voters) or bool(original(self))
 
     return promotable
@@ -283,7 +283,7 @@ def campaigns_before_installing_snapshot(original: Any) -> Any:
 def promoted_learners_do_not_vote(original: Any) -> Any:
     """A member that has not applied its own promotion does not vote (raft abb533c)."""
 
-    def handle(self: Any, message: Any) -> None:
+    def handle(self: RaftNode, message: Any) -> None:
         if self.id in self.conf_state.voters:
             original(self, message)
 
@@ -322,7 +322,7 @@ def reads_without_quorum(original: Any) -> Any:
 def late_responses_confirm_reads(original: Any) -> Any:
     """A response to an earlier heartbeat round confirms a later read (etcd #20418)."""
 
-    def add(self: Any, read: Read, leader: int) -> Any:
+    def add(self: ReadRounds, read: Read, leader: int) -> Any:
         self._number = 0
         return original(self, read, leader)
 
@@ -334,7 +334,7 @@ def late_responses_confirm_reads(original: Any) -> Any:
 def reads_before_first_commit(original: Any) -> Any:
     """A new leader serves reads before it has committed an entry of its term (raft 3189a66)."""
 
-    def read(self: Any, context: bytes, requester: int) -> None:
+    def read(self: Leader, context: bytes, requester: int) -> None:
         name = self._reads.add(Read(context, requester, self._log.commit), self._id)
         if name is not None:
             self._send_heartbeats(self._peers(), name)
@@ -347,7 +347,7 @@ def reads_before_first_commit(original: Any) -> Any:
 def reads_join_sent_rounds(original: Any) -> Any:
     """A read joins a round that was sent before it arrived."""
 
-    def start_round(self: Any) -> None:
+    def start_round(self: LinearizableReads) -> None:
         if self._rounds:
             self._rounds[-1].waiters += self._waiting
             self._waiting = []
@@ -361,7 +361,7 @@ def reads_join_sent_rounds(original: Any) -> Any:
 def responses_confirm_later_rounds(original: Any) -> Any:
     """The response for one round confirms all rounds in flight."""
 
-    def confirmed(self: Any, states: Any, applied: int) -> None:
+    def confirmed(self: LinearizableReads, states: Any, applied: int) -> None:
         for one in self._rounds:
             one.number = self._rounds[0].number
         original(self, states, applied)

@@ -26,7 +26,7 @@ from tests.simulation.mutants.registry import replaces, searched
 def acknowledges_before_fsync(original: Any) -> Any:
     """Entries count as durable as soon as they are handed to the disk (etcd #14370)."""
 
-    def sync(self: Any) -> bool:
+    def sync(self: LogWriter) -> bool:
         batch, self._unsynced = self._unsynced, []
         groups = [group for _, group in batch if group is not None]
         if groups:
@@ -43,7 +43,7 @@ def acknowledges_before_fsync(original: Any) -> Any:
 def sends_votes_before_fsync(original: Any) -> Any:
     """A vote is sent before it is durable (raft e9e525d)."""
 
-    def handle(self: Any, message: Any) -> None:
+    def handle(self: RaftNode, message: Any) -> None:
         original(self, message)
         out = self._out
         votes = [m for m in out.messages_after_persist if isinstance(m, RequestVoteResponse)]
@@ -58,7 +58,7 @@ def sends_votes_before_fsync(original: Any) -> Any:
 def does_not_persist_votes(original: Any) -> Any:
     """The vote is missing from the hard state that is written."""
 
-    def without_vote(self: Any, ready: Any) -> Any:
+    def without_vote(self: LogWriter, ready: Any) -> Any:
         state = ready.hard_state
         return original(self, ready if state is None else replace(ready, hard_state=replace(state, voted_for=0)))
 
@@ -70,7 +70,7 @@ def does_not_persist_votes(original: Any) -> Any:
 def keeps_one_copy_of_votes(original: Any) -> Any:
     """A new term or vote is written to only one of its two files."""
 
-    def save(self: Any, term: int, voted_for: int) -> None:
+    def save(self: VoteFiles, term: int, voted_for: int) -> None:
         self._found = self._found[:1]
         original(self, term, voted_for)
 
@@ -82,10 +82,11 @@ def keeps_one_copy_of_votes(original: Any) -> Any:
 def retries_failed_fsync(original: Any) -> Any:
     """A failed fsync is retried and succeeds, although the data may be lost (PostgreSQL's fsyncgate)."""
 
-    def write(self: Any, groups: Sequence[Any]) -> None:
+    def write(self: Wal, groups: Sequence[Any]) -> None:
         try:
             original(self, groups)
         except OSError:
+            assert self._file is not None
             self._file.sync()
             records = sum(len(group.records) for group in groups)
             self._position += records + wal_format.MARKER_BYTES
@@ -99,7 +100,7 @@ def retries_failed_fsync(original: Any) -> Any:
 def truncates_damaged_records(original: Any) -> Any:
     """An acknowledged record that is damaged is taken for the end of the log (NATS 2.12.1)."""
 
-    def load(self: Any) -> Any:
+    def load(self: Wal) -> Any:
         with patch.object(wal_log, "end_of_log", lambda *_: None), patch.object(Wal, "_compare", lambda *_: None):
             return original(self)
 
@@ -168,7 +169,7 @@ def elects_without_added_voters(original: Any) -> Any:
 def keeps_match_index(original: Any) -> Any:
     """The leader still relies on the acknowledgements of a follower that has reported a loss."""
 
-    def lost_entries(self: Any, losses: int, last_index: int) -> None:
+    def lost_entries(self: Progress, losses: int, last_index: int) -> None:
         self.losses, self.recovery_index = losses, last_index
 
     return lost_entries
@@ -209,10 +210,11 @@ def never_recovers(original: Any) -> Any:
 def erases_tail_before_marking(original: Any) -> Any:
     """The tail is erased before the member is durably marked as recovering."""
 
-    def repair(self: Any) -> None:
+    def repair(self: Wal) -> None:
         lost, self._lost_end = self._lost_end, False
         original(self)
         if lost:
+            assert self._votes is not None
             self._votes.begin_recovery()
 
     return repair

@@ -64,7 +64,7 @@ def concurrent_rejoins(original: Any) -> Any:
 def forgets_to_promote(original: Any) -> Any:
     """A member that loses its data again before its promotion stays a learner."""
 
-    def replace_member(self: Any, change: Any) -> Any:
+    def replace_member(self: Membership, change: Any) -> Any:
         self.lineage(change.old).promote = False
         return original(self, change)
 
@@ -76,7 +76,7 @@ def forgets_to_promote(original: Any) -> Any:
 def rejoins_with_the_old_id(original: Any) -> Any:
     """A member that has lost its data gets its ID back."""
 
-    async def keep(self: Any, request: Any) -> int:
+    async def keep(self: MemberChanges, request: Any) -> int:
         await self._wait_for_earlier_changes()
         return replacement.choose(self._node, self._membership, request)
 
@@ -98,12 +98,13 @@ def forgets_rollbacks(original: Any) -> Any:
 def repairs_without_majority(original: Any) -> Any:
     """A member offers its store for a repair although no majority confirms its hash."""
 
-    async def send_store(self: Any, to: int, *, only_as_leader: bool) -> Any:
+    async def send_store(self: Repairs, to: int, *, only_as_leader: bool) -> Any:
         try:
             return await original(self, to, only_as_leader=only_as_leader)
         except StatusError as error:
             if "no majority" not in error.message:
                 raise
+            assert self._flushed_at is not None
             index = self._flushed_at.index
             return peer_pb2.ConfirmedStore(index=index, hash=await self._checker.answer(index))
 
@@ -115,7 +116,7 @@ def repairs_without_majority(original: Any) -> Any:
 def repairs_with_older_store(original: Any) -> Any:
     """A repair installs the last flush of another member, which may be older than the damaged store."""
 
-    async def send_store(self: Any, to: int, *, only_as_leader: bool) -> Any:
+    async def send_store(self: Repairs, to: int, *, only_as_leader: bool) -> Any:
         metadata = StoreCopy(self._state.store.backend).metadata()
         self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
         return peer_pb2.ConfirmedStore(index=metadata.index)
@@ -129,7 +130,7 @@ def repairs_with_older_store(original: Any) -> Any:
 def repairs_forget_votes(original: Any) -> Any:
     """A repair takes the term of the new store, without a vote."""
 
-    def without_vote(self: Any, metadata: Any, loaded: Any) -> None:
+    def without_vote(self: StoreRepair, metadata: Any, loaded: Any) -> None:
         self._voter._hard_state = (0, 0, 0)
         original(self, metadata, loaded)
 
@@ -196,7 +197,7 @@ def members_in_repair_forget_votes(original: Any) -> Any:
 def does_not_fetch_values(original: Any) -> Any:
     """The transfer of a snapshot ends at a damaged value."""
 
-    async def fetch_value(self: Any, wanted: Any) -> bytes:
+    async def fetch_value(self: ValueFetcher, wanted: Any) -> bytes:
         raise wanted.damage
 
     return fetch_value

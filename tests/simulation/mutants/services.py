@@ -33,7 +33,7 @@ def future_watches_start_early(original: Any) -> Any:
 def watches_skip_snapshot(original: Any) -> Any:
     """Watchers do not receive the changes that a snapshot contains (etcd #15271)."""
 
-    def store_replaced(self: Any) -> None:
+    def store_replaced(self: WatchHub) -> None:
         self.revision, self._position = self._store.revision, self._store.position
 
     return store_replaced
@@ -44,7 +44,7 @@ def watches_skip_snapshot(original: Any) -> Any:
 def silent_gaps_after_compaction(original: Any) -> Any:
     """A slow watcher continues after the compacted revision instead of being cancelled (etcd #17529)."""
 
-    def cancel_compacted(self: Any, stream: Any) -> None:
+    def cancel_compacted(self: WatchHub, stream: Any) -> None:
         for watcher in stream.unsynced:
             watcher.next_revision = max(watcher.next_revision, self._store.compacted_revision)
 
@@ -56,7 +56,7 @@ def silent_gaps_after_compaction(original: Any) -> Any:
 def compaction_drops_deletions(original: Any) -> Any:
     """A deletion at the compacted revision is missing for watchers that start there (etcd #18089, #19179)."""
 
-    def init(self: Any, store: Any, first: int, *arguments: Any) -> None:
+    def init(self: HistoryBatch, store: Any, first: int, *arguments: Any) -> None:
         if first == store.compacted_revision < store.revision:
             first += any(deleted for _, _, deleted in store.backend.view().changes(first, first + 1))
         original(self, store, first, *arguments)
@@ -72,7 +72,7 @@ def compaction_drops_deletions(original: Any) -> Any:
 def renews_without_quorum(original: Any) -> Any:
     """A leader renews leases without confirming that it still leads."""
 
-    async def renew_here(self: Any, lease_ids: Sequence[int]) -> list[int]:
+    async def renew_here(self: LeaseManager, lease_ids: Sequence[int]) -> list[int]:
         await self._primary_term()
         for lease_id in lease_ids:
             self._lessor.renew(lease_id)
@@ -87,7 +87,7 @@ def renews_without_quorum(original: Any) -> Any:
 def renews_expired_leases(original: Any) -> Any:
     """The renewal of an expired lease succeeds (etcd PR 20615)."""
 
-    async def renew_here(self: Any, lease_ids: Sequence[int]) -> list[int]:
+    async def renew_here(self: LeaseManager, lease_ids: Sequence[int]) -> list[int]:
         return [ttl or 2 for ttl in await original(self, lease_ids)]
 
     return renew_here
@@ -98,9 +98,9 @@ def renews_expired_leases(original: Any) -> Any:
 def new_leaders_do_not_extend_leases(original: Any) -> Any:
     """A new leader ignores renewals that the previous one granted."""
 
-    def take_up(self: Any, lease: Any) -> None:
+    def take_up(self: Lessor, lease: Any) -> None:
         if lease.id not in self._expiry:
-            self._set_expiry(lease.id, self._now() + lease.last_known_ttl / 3)
+            self._set_expiry(lease.id, self.now() + lease.last_known_ttl / 3)
 
     return take_up
 
@@ -125,7 +125,7 @@ def accepts_old_lease_expiries(original: Any) -> Any:
 def locks_for_expired_leases(original: Any) -> Any:
     """A waiting client acquires a lock although its lease has expired (etcd #11456)."""
 
-    async def wait(self: Any) -> bool:
+    async def wait(self: QueuePlace) -> bool:
         await original(self)
         self.revision = self._replica.state.store.revision
         return True

@@ -42,7 +42,7 @@ def stale_shared_range(original: Any) -> Any:
 def applied_index_ahead(original: Any) -> Any:
     """The stored applied index is one entry ahead of the stored data (etcd 3.5.0, #13766)."""
 
-    def run_steps(self: Any) -> Any:
+    def run_steps(self: Applier) -> Any:
         state = self._state
         if not state.applying and len(self._committed) > 1:
             entry = self._committed[0]
@@ -51,7 +51,7 @@ def applied_index_ahead(original: Any) -> Any:
                 flushers[state].begin()
         return original(self)
 
-    def remember(self: Any, state: Any, **options: Any) -> None:
+    def remember(self: Flusher, state: Any, **options: Any) -> None:
         create(self, state, **options)
         flushers[state] = self
 
@@ -73,7 +73,7 @@ def revision_not_persisted(original: Any) -> Any:
 def proposes_twice(original: Any) -> Any:
     """Proposals that an earlier leader has received are also sent to the next one (etcd #14890, in the server)."""
 
-    def handle(self: Any, ready: Any) -> None:
+    def handle(self: ReadyLoop, ready: Any) -> None:
         original(self, ready)
         if ready.leader:
             self._proposals._queued += [call for call in self._proposals._waiting.values() if call.term]
@@ -86,7 +86,7 @@ def proposes_twice(original: Any) -> Any:
 def unchecked_txn_ranges(original: Any) -> Any:
     """A transaction writes before it finds that a revision it reads is compacted (etcd #18667)."""
 
-    def decide(self: Any, view: Any, request: Any) -> Any:
+    def decide(self: TxnExecutor, view: Any, request: Any) -> Any:
         limits = view._compacted, view.revision
         view._compacted, view.revision = 0, 1 << 62
         branch = yield from original(self, view, request)
@@ -101,10 +101,10 @@ def unchecked_txn_ranges(original: Any) -> Any:
 def inconsistent_range_batches(original: Any) -> Any:
     """A range that is read in batches includes writes made after its first batch."""
 
-    def newest(self: Any, span: Any, position: int, *arguments: Any) -> Any:
+    def newest(self: Store, span: Any, position: int, *arguments: Any) -> Any:
         return Keyspace.batch_at(self, span, self.position, *arguments)
 
-    def read_range(self: Any, request: Any, response: Any) -> Any:
+    def read_range(self: Store, request: Any, response: Any) -> Any:
         task = original(self, request, response)
         while True:
             with nullcontext() if request.revision else patch.object(Store, "batch_at", newest):
@@ -121,7 +121,7 @@ def inconsistent_range_batches(original: Any) -> Any:
 def reads_see_part_of_a_revision(original: Any) -> Any:
     """A read includes the records of a write that is still in progress."""
 
-    def init(self: Any, keyspace: Any, *arguments: Any) -> None:
+    def init(self: ReadView, keyspace: Any, *arguments: Any) -> None:
         original(self, keyspace, *arguments)
         self.now = keyspace.history.end
 
@@ -133,7 +133,7 @@ def reads_see_part_of_a_revision(original: Any) -> Any:
 def flushes_part_of_a_revision(original: Any) -> Any:
     """A flush does not wait for the end of the entry in progress."""
 
-    def begin(self: Any) -> None:
+    def begin(self: Flusher) -> None:
         state = self._state
         with patch.object(state, "_applying", None), patch.object(state.store, "position", state.store.history.end):
             original(self)
@@ -149,7 +149,7 @@ def flushes_part_of_a_revision(original: Any) -> Any:
 def does_not_sync_segments(original: Any) -> Any:
     """A manifest names a segment that is not synced."""
 
-    def write(self: Any) -> None:
+    def write(self: Rewrite) -> None:
         with patch.object(FaultyFile, "sync", lambda _: None):
             original(self)
 
@@ -185,7 +185,7 @@ def no_directory_sync_after_rename(original: Any) -> Any:
 def removes_segments_early(original: Any) -> Any:
     """Segments are removed before the manifest without them is durable."""
 
-    def write(self: Any) -> None:
+    def write(self: Flush) -> None:
         for path in self.obsolete:
             self._files.remove(path)
         original(self)
@@ -212,7 +212,7 @@ def does_not_verify_values(original: Any) -> Any:
 def damage_becomes_a_result(original: Any) -> Any:
     """A write that needs a damaged value fails on that member, which continues with the next entry."""
 
-    def apply_batch(self: Any, proposals: Sequence[Any], term: int) -> Any:
+    def apply_batch(self: ReplicatedState, proposals: Sequence[Any], term: int) -> Any:
         for proposal in proposals:
             try:
                 yield from original(self, [proposal], term)
@@ -230,7 +230,7 @@ def damage_becomes_a_result(original: Any) -> Any:
 def flushes_over_snapshot(original: Any) -> Any:
     """A flush of the previous store replaces the manifest of one that was received in the meantime."""
 
-    def supersede(self: Any) -> None:
+    def supersede(self: Files) -> None:
         original(self)
         self._replaced = False
 
@@ -242,7 +242,7 @@ def flushes_over_snapshot(original: Any) -> Any:
 def defragments_over_snapshot(original: Any) -> Any:
     """A defragmented store replaces the one that a snapshot installed in the meantime (etcd #20271)."""
 
-    async def defragment(self: Any) -> Any:
+    async def defragment(self: Reclaimer) -> Any:
         backend = self._store.backend
         manifest, _ = backend.durable
         sizes = await original(self)
@@ -258,7 +258,7 @@ def defragments_over_snapshot(original: Any) -> Any:
 def defragments_without_applied_index(original: Any) -> Any:
     """The flush that commits rewritten segments lacks the applied index (etcd PR 14685)."""
 
-    def begin_flush(self: Any) -> Any:
+    def begin_flush(self: Backend) -> Any:
         flush = original(self)
         if flush.obsolete:
             flush.tables[META] = {key: value for key, value in self.scan(META) if key != _APPLIED}
@@ -278,7 +278,7 @@ def role_changes_keep_applied_index(original: Any) -> Any:
         proposals = log_pb2.Batch.FromString(entry.data).proposals
         return all(proposal.WhichOneof("operation") in ("role_add", "role_delete") for proposal in proposals)
 
-    def apply(self: Any, entry: Entry) -> Any:
+    def apply(self: ReplicatedState, entry: Entry) -> Any:
         stored = applied_position(self.store.backend)
         yield from original(self, entry)
         if changes_only_roles(entry):
@@ -292,7 +292,7 @@ def role_changes_keep_applied_index(original: Any) -> Any:
 def snapshots_keep_old_users(original: Any) -> Any:
     """A member that installs a snapshot keeps the users and roles it had before (etcd #14571)."""
 
-    def load(self: Any) -> None:
+    def load(self: ReplicatedState) -> None:
         if not hasattr(self, "index"):
             original(self)
         self.index, self.term = applied_position(self.store.backend)
@@ -306,8 +306,8 @@ def snapshots_keep_old_users(original: Any) -> Any:
 def accepts_concurrent_snapshots(original: Any) -> Any:
     """A member accepts a snapshot while it receives another one (etcd #18055)."""
 
-    def begin(self: Any, message: Any) -> Any:
-        self._receiving = False
+    def begin(self: IncomingSnapshots, message: Any) -> Any:
+        self._idle.set()
         return original(self, message)
 
     return begin
@@ -318,7 +318,7 @@ def accepts_concurrent_snapshots(original: Any) -> Any:
 def stale_applied_index_after_snapshot(original: Any) -> Any:
     """The applied index in memory survives the installation of a snapshot (etcd PR 13933)."""
 
-    def load(self: Any) -> None:
+    def load(self: ReplicatedState) -> None:
         if not hasattr(self, "index"):
             original(self)
 
