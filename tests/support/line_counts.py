@@ -9,7 +9,7 @@ from typing import Any
 
 @contextmanager
 def counting_lines() -> Iterator[list[int]]:
-    """Yield a list whose only item counts the lines, calls and returns of this thread. The caller may reset it.
+    """Yield a list whose only item counts the lines, calls and returns that this thread executes. It can be reset.
 
     The garbage collector is off meanwhile. It would add the lines of its callbacks (Hypothesis installs one) and of the
     finalizers of earlier tests, at a moment that depends on everything that the process has done before.

@@ -8,8 +8,8 @@ Sending never blocks, and memory use is limited. A full lane drops the newest me
 contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
 because only the latest heartbeat or vote request matters. A failed attempt to connect empties the bulk lane, including
 forwarded writes, unless the peer has opened its own stream meanwhile. A loss is reported to `on_unreachable` once, and
-again only after messages have flowed. If messages of the peer arrive after the report, it is repeated when the peer's
-stream ends or ours reconnects.
+again only after messages have flowed. If messages from the peer arrive during the outage, the report is repeated when
+the peer's stream ends or ours reconnects.
 
 A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
 one (answered only if it is rejected) with the new commit index. The next entry carries that index as well, so during
@@ -390,7 +390,7 @@ class _Stream:
         self._called.set()
 
     def repeat_report(self) -> None:
-        """Repeat the report of a loss if messages of the peer have arrived since.
+        """Repeat the report of a loss if messages from the peer have arrived since.
 
         The last messages of a dead process can arrive after the report, and would pass for signs of life.
         """

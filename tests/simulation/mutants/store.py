@@ -157,9 +157,9 @@ def does_not_sync_segments(original: Any) -> Any:
 
 
 def _skips_directory_sync(original: Any, skipped: int) -> Any:
-    def commit(self: Any, *arguments: Any) -> None:
+    def commit(self: Files, *arguments: Any) -> None:
         syncs = [self.disk.sync_directory] * 2
-        syncs[skipped] = lambda _: None
+        syncs[skipped] = lambda path: None
         with patch.object(self.disk, "sync_directory", lambda path: syncs.pop(0)(path)):
             original(self, *arguments)
 
