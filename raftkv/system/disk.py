@@ -63,7 +63,7 @@ class Disk(Protocol):
         """Durably create a directory and its parents, if they are missing."""
 
     def remove_directory(self, path: str) -> None:
-        """Remove an empty directory."""
+        """Remove a directory and all that it contains, if it exists. A crash may leave any part of it."""
 
     def sync_directory(self, path: str) -> None: ...
 
@@ -203,7 +203,8 @@ class OsDisk:
         self.sync_directory(parent)
 
     def remove_directory(self, path: str) -> None:
-        os.rmdir(path)
+        if os.path.lexists(path):
+            shutil.rmtree(path)
 
     def sync_directory(self, path: str) -> None:
         fsync(path)

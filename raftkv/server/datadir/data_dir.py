@@ -68,8 +68,6 @@ class DataDir:
         self._created: list[str] = []
         self.was_empty = False
         """Whether `path` was empty when it was locked."""
-        self.was_restoring = False
-        """Whether `path` held `PREPARED` when it was locked."""
         self._beside: set[str] = set()
         """Entries of `root` other than `member`, when it was locked."""
 
@@ -174,7 +172,7 @@ class DataDir:
     def _check_contents(self) -> None:
         names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART, VERIFICATION}
         self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
-        self.was_empty, self.was_restoring = not names, PREPARED in names
+        self.was_empty = not names
         if MEMBER in names:
             raise StartError(
                 f"{self.path} contains another directory `{MEMBER}`, whose data would be ignored: move the data that "

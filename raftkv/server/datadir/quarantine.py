@@ -113,6 +113,4 @@ class Quarantine:
 
     def _remove_old(self) -> None:
         for path in [path for _, kind, path in self._found() if kind != DIFFERED][:-LIMIT]:
-            for name in self._disk.list(path):
-                self._disk.remove(os.path.join(path, name))
             self._disk.remove_directory(path)

@@ -27,6 +27,7 @@ from raftkv.replica.state.membership import Membership, encode_conf_state
 from raftkv.replica.state.state_machine import end_timeline, set_applied_position
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.flags import parse
+from raftkv.server.config.settings import check_first_start
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.host_names import with_listed_urls
 from raftkv.server.datadir.identity import Identity, first_members
@@ -37,7 +38,7 @@ from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, write_bump
 from raftkv.store.wal import Wal, WalError
 from raftkv.system import resources
-from raftkv.system.disk import OsDisk
+from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.failpoints import failpoint
 
 RESTORING = "restoring"
@@ -79,7 +80,7 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
     with contextlib.ExitStack() as stack:
         try:
             config = asyncio.run(with_listed_urls(parse(plan.flags, {})))
-            identity, members = first_members(config)
+            check_first_start(config)
             source = None
             if not _is_store(plan.path):
                 _check_is_snapshot(plan.path)
@@ -97,12 +98,9 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
             )
         if not data_dir.was_empty:
             raise OfflineError(f"data-dir {config.data_dir!r} exists and is not empty: choose another --data-dir")
-        scratch = os.path.join(data_dir.path, RESTORING)
-        stack.callback(shutil.rmtree, scratch, ignore_errors=True)
+        stack.callback(shutil.rmtree, os.path.join(data_dir.path, RESTORING), ignore_errors=True)
         try:
-            for directory in (scratch, os.path.join(scratch, "store")):
-                os.mkdir(directory, 0o700)
-            return _write(plan, config, identity, members, scratch, source, writing)
+            return write_member(OsDisk(), plan, config, source, writing)
         except OSError as error:
             raise OfflineError(f"cannot write {data_dir.path}: {(error.strerror or str(error)).lower()}") from error
         except StoreDamaged as error:
@@ -128,19 +126,25 @@ def _check_is_snapshot(path: str) -> None:
         )
 
 
-def _write(
-    plan: Plan,
-    config: Config,
-    identity: Identity,
-    members: Sequence[rpc_pb2.Member],
-    scratch: str,
-    source: EtcdFile | None,
-    writing: Progress,
-) -> Restored:
-    """Write store, known peers and log to `scratch`, and move them into place. Without `source`, copy a store."""
+def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile | None, writing: Progress) -> Restored:
+    """Fill an empty data directory.
+
+    Args:
+        disk: holds the directory.
+        plan: the source and the options.
+        config: the settings of the member's first start.
+        source: the open snapshot file; None if `plan.path` is a store.
+        writing: receives the progress.
+
+    Raises:
+        OfflineError, OSError, StoreDamaged, UnsupportedFormat, WalError: the source is unusable, or the disk fails.
+    """
+    identity, members = first_members(config)
     restored = Restored(config.data_dir, identity.cluster_id, identity.member_id)
+    scratch = os.path.join(DataDir(config.data_dir).path, RESTORING)
     directory = os.path.join(scratch, "store")
-    backend = _copy(plan.path, directory, writing) if source is None else Backend(directory)
+    disk.make_directory(directory)
+    backend = _copy(disk, plan.path, directory, writing) if source is None else Backend(directory, disk)
     try:
         if source is not None:
             convert(source, backend, progress=writing)
@@ -154,17 +158,23 @@ def _write(
         take_over(store, members, plan.bump_revision, restored)
     finally:
         backend.close()
-    install(scratch, identity, members)
+    install(disk, scratch, identity, members)
     return restored
 
 
-def install(scratch: str, identity: Identity, members: Sequence[rpc_pb2.Member]) -> None:
+def install(disk: Disk, scratch: str, identity: Identity, members: Sequence[rpc_pb2.Member]) -> None:
     """Add a log and the known peers to the store in `scratch`, and move all three to its parent, the log last.
+
+    Args:
+        disk: holds the data directory.
+        scratch: a subdirectory of `member`.
+        identity: the identity of the new member.
+        members: the initial members of the new cluster.
 
     Raises:
         OSError, WalError: the disk fails.
     """
-    disk, conf_state = OsDisk(), ConfState(voters=tuple(sorted(member.ID for member in members)))
+    conf_state = ConfState(voters=tuple(sorted(member.ID for member in members)))
     disk.sync_directory(os.path.join(scratch, "store"))
     wal = Wal.create(disk, os.path.join(scratch, "wal"), identity.encode())
     try:
@@ -181,10 +191,10 @@ def install(scratch: str, identity: Identity, members: Sequence[rpc_pb2.Member])
     disk.sync_directory(os.path.dirname(data_dir))
 
 
-def _copy(path: str, directory: str, writing: Progress) -> Backend:
+def _copy(disk: Disk, path: str, directory: str, writing: Progress) -> Backend:
     """Copy the store in `path`, verifying every value, and return the open copy."""
-    unpacker = Unpacker(OsDisk("store"), directory, 1)
-    with contextlib.closing(Backend(path)) as original, contextlib.ExitStack() as failing:
+    unpacker = Unpacker(disk, directory, 1)
+    with contextlib.closing(Backend(path, disk)) as original, contextlib.ExitStack() as failing:
         failing.callback(unpacker.discard)
         packer, done = Packer(original), 0
         while data := packer.read(READ_BYTES):

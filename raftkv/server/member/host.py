@@ -5,9 +5,11 @@ virtual time. The lifecycle cannot tell the difference, so every simulated run s
 member does.
 """
 
+import random
 from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeVar
 
+from raftkv.backup.archive import Bucket
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
@@ -88,6 +90,8 @@ class Host(Protocol):
     """Number of keys that the store handles in one step."""
     version: str
     """The version of raftkv that the member publishes."""
+    rng: random.Random
+    """The source of nonces and IDs."""
     peer_port: Listening
 
     async def blocking(self, work: Callable[[], T]) -> T:
@@ -101,6 +105,9 @@ class Host(Protocol):
 
     def caller(self) -> CallUrl:
         """Return a function that calls other members by their URL."""
+
+    def open_bucket(self, url: str) -> Bucket:
+        """Return the archive at a URL, without accessing it. Raise ArchiveError if the URL is invalid."""
 
     async def look_up(self, name: str) -> list[str]:
         """Return the addresses of a host name. Raise OSError if it has none."""

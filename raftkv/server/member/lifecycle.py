@@ -193,7 +193,7 @@ class MemberLifecycle:
         if not force:
             await self._host.blocking(partial(markers.check_no_conflict, disk, data_dir))
         await self._host.blocking(partial(rejoin.check_not_interrupted, disk, data_dir))
-        if self._current.state is State.STARTING and (self._config.restore_from or data_dir.was_restoring):
+        if self._current.state is State.STARTING:
             await self._restore()
         if self._config.initial_cluster_state == "new":
             await self._host.blocking(partial(markers.check_may_bootstrap, disk, data_dir))
@@ -207,7 +207,7 @@ class MemberLifecycle:
 
     async def _restore(self) -> None:
         """Carry out --restore-from, unless this member has data. The errors are those of `Restorer.run`."""
-        host, data_dir, prepared = self._host, self._data_dir, PreparedRestore(self._data_dir)
+        host, data_dir, prepared = self._host, self._data_dir, PreparedRestore(self._host.disk, self._data_dir)
         offer = await host.blocking(prepared.recover)
         if not self._config.restore_from:
             if offer is not None:

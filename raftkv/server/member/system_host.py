@@ -11,6 +11,7 @@ from functools import partial
 from typing import TypeVar
 
 from raftkv import __version__
+from raftkv.backup.archive import Bucket, open_bucket
 from raftkv.replica.environment import Environment
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking, WorkerThread, in_thread
@@ -117,6 +118,7 @@ class SystemHost:
         self.volume: Volume | None = DataVolume(self.disk, member_directory(os.path.abspath(config.data_dir)))
         self.segment_bytes = SEGMENT_BYTES
         self.batch_keys = BATCH_ITEMS
+        self.rng: random.Random = random.SystemRandom()
         self.version = __version__
         self.peer_port: Listening = _ClaimsPort(peer_port, routes) if config.peer_address_claims else peer_port
 
@@ -134,6 +136,9 @@ class SystemHost:
         connections = ConnectionPool(self._dial)
         self._scope.closing.callback(connections.close)
         return connections.call
+
+    def open_bucket(self, url: str) -> Bucket:
+        return open_bucket(url)
 
     async def look_up(self, name: str) -> list[str]:
         return await look_up(name)

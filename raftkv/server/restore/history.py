@@ -6,9 +6,10 @@ proves that an operator has read the refusal, and is not a secret.
 
 import logging
 import os
+from collections.abc import Callable
 from dataclasses import dataclass
 
-from raftkv.backup.archive import ArchiveError, BlockEncoder, Bucket, Catalog, open_bucket
+from raftkv.backup.archive import ArchiveError, BlockEncoder, Bucket, Catalog
 from raftkv.backup.archive.catalog import Timeline
 from raftkv.backup.archive.directory import DirectoryBucket
 from raftkv.backup.archive.manifests import read_manifests, stopped_after_seconds, write_label
@@ -43,7 +44,7 @@ class Survey:
 class RestoreHistory:
     """The records and timelines that concern one source."""
 
-    def __init__(self, config: Config, source: RestoreSource) -> None:
+    def __init__(self, config: Config, source: RestoreSource, open_bucket: Callable[[str], Bucket]) -> None:
         self._config = config
         self._source = source
         self._buckets: list[Bucket] = [

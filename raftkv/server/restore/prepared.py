@@ -8,9 +8,7 @@ The offer is deleted before the member's first vote. A member that still has it 
 
 import contextlib
 import os
-import shutil
 from collections.abc import Sequence
-from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
@@ -21,65 +19,63 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.restore import Restored, install, take_over
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.system import files
+from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 
 
 class PreparedRestore:
     """The directory `member/prepared` of a locked data directory."""
 
-    def __init__(self, data_dir: DataDir) -> None:
+    def __init__(self, disk: Disk, data_dir: DataDir) -> None:
+        self._disk = disk
         self._data_dir = data_dir
-        self.path = Path(data_dir.path, PREPARED)
-        self.store = str(self.path / "store")
-        self._offer = self.path / "offer"
+        self.path = os.path.join(data_dir.path, PREPARED)
+        self.store = os.path.join(self.path, "store")
+        self._offer = os.path.join(self.path, "offer")
 
     def recover(self) -> RestoreOffer | None:
         """Return the offer of an earlier process, with its store in place. Without a usable one, delete the rest."""
         with contextlib.suppress(FileNotFoundError, DecodeError):
-            if not self._data_dir.has_log():
-                offer = RestoreOffer.FromString(self._offer.read_bytes())
-                if not os.path.exists(self.store):
+            if "offer" in self._disk.list(self.path) and not self._data_dir.has_log(self._disk):
+                offer = RestoreOffer.FromString(self._disk.read(self._offer))
+                if not self._disk.list(self.store):
                     # A crash has interrupted `install`, which begins again.
-                    os.replace(self._data_dir.store, self.store)
+                    self._disk.rename(self._data_dir.store, self.store)
                 return offer
         self.discard()
         return None
 
     def discard(self) -> None:
         """Delete the directory if it exists, beginning with the offer."""
-        if self.path.exists():
-            self._offer.unlink(missing_ok=True)
-            files.sync_name(self._offer)
-            shutil.rmtree(self.path)
+        if PREPARED in self._disk.list(self._data_dir.path):
+            with contextlib.suppress(FileNotFoundError):
+                self._disk.remove(self._offer)
+            self._disk.sync_directory(self.path)
+            self._disk.remove_directory(self.path)
 
     def create(self) -> None:
         """Replace the directory with one that has an empty `store`."""
         self.discard()
-        for directory in (self.path, Path(self.store)):
-            directory.mkdir(0o700)
-            files.sync_name(directory)
+        self._disk.make_directory(self.store)
 
     def save(self, offer: RestoreOffer) -> None:
         """Replace the offer, atomically and durably."""
-        unfinished = self._offer.with_suffix(".tmp")
-        with unfinished.open("wb") as file:
-            file.write(offer.SerializeToString())
-            file.flush()
-            files.sync(file.fileno())
-        unfinished.replace(self._offer)
-        files.sync_name(self._offer)
+        with contextlib.closing(self._disk.create(f"{self._offer}.tmp", 0)) as file:
+            file.write(0, offer.SerializeToString())
+            file.sync()
+        self._disk.rename(f"{self._offer}.tmp", self._offer)
+        self._disk.sync_directory(self.path)
 
     def install(self, identity: Identity, members: Sequence[Member], start_revision: int) -> Restored:
         """Make the store the data of a member of a new cluster. After a crash, `recover` allows another attempt."""
         restored = Restored(self._data_dir.root, identity.cluster_id, identity.member_id)
-        for unused in (str(self.path / "wal"), self._data_dir.store):
-            shutil.rmtree(unused, ignore_errors=True)
-        with contextlib.closing(Backend(self.store)) as backend:
+        for unused in (os.path.join(self.path, "wal"), self._data_dir.store):
+            self._disk.remove_directory(unused)
+        with contextlib.closing(Backend(self.store, self._disk)) as backend:
             backend.tidy()
             store = Store(backend)
             take_over(store, members, start_revision - store.revision, restored)
-        install(str(self.path), identity, members)
+        install(self._disk, self.path, identity, members)
         failpoint("restore-installed")
         self.discard()
         return restored

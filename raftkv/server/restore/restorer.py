@@ -10,17 +10,16 @@
 import asyncio
 import contextlib
 import logging
+import random
 import re
-import secrets
 import threading
-import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Protocol, TypeVar
 
 from raftkv import errors
-from raftkv.backup.archive import ArchiveError, Target, format_time
+from raftkv.backup.archive import ArchiveError, Bucket, Target, format_time
 from raftkv.backup.snapshot import OfflineError
 from raftkv.pb.peer_pb2 import Acquaintance, Introduction, KnownMembers, RestoreOffer
 from raftkv.replica.requests.replacement import listed_at
@@ -38,6 +37,7 @@ from raftkv.server.restore.prepared import PreparedRestore
 from raftkv.server.restore.source import RestoreSource
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.wal import WalError
+from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.grpc.framing import decode
@@ -60,6 +60,12 @@ _CLUSTER_EXISTS = (
 
 class RestoreHost(Protocol):
     """The part of `raftkv.server.member.host.Host` that a restore needs."""
+
+    store_disk: Disk
+    rng: random.Random
+
+    def open_bucket(self, url: str) -> Bucket:
+        """Return the archive at a URL."""
 
     async def blocking(self, work: Callable[[], T]) -> T:
         """Run work that even a stopping member waits for."""
@@ -105,9 +111,10 @@ class Restorer:
         self._config = config
         self._prepared = prepared
         with self._explained():
-            self._source = RestoreSource(config)
-            self._history = RestoreHistory(config, self._source)
+            self._source = RestoreSource(config, host.open_bucket)
+            self._history = RestoreHistory(config, self._source, host.open_bucket)
         self._host = host
+        self._clock = asyncio.get_running_loop().time
         self._announced = announced
         self._call, self._thread = host.caller(), host.repair_thread()
         self._coordinator = min(name for name, _ in config.initial_cluster)
@@ -119,7 +126,7 @@ class Restorer:
         self._shown = self._without_offer(RestoreOffer.DECIDING if decided else RestoreOffer.WAITING)
         """What the other members see."""
         self._log = LogThrottle(LOG_SECONDS)
-        self._progress_at = time.monotonic()
+        self._progress_at = self._clock()
         self._ended = threading.Event()
         self.methods = {OFFER_RESTORE: Method.unary(self._answer), INTRODUCE: Method.unary(_answer_introduction)}
 
@@ -214,15 +221,15 @@ class Restorer:
         history, prepared = self._history, self._prepared
         await self._host.blocking(prepared.create)
         survey = await in_thread(self._thread, history.survey)
-        silent_at = time.monotonic() + survey.silence_seconds
+        silent_at = self._clock() + survey.silence_seconds
         history.check_not_repeated(survey)
-        rebuild = partial(self._source.rebuild, self._target, prepared.store, self._progress)
+        rebuild = partial(self._source.rebuild, self._target, self._host.store_disk, prepared.store, self._progress)
         self._target = self._source.target
         state = await in_thread(self._thread, rebuild)
         history.check_not_repeated(survey, state)
         offer = self._without_offer(RestoreOffer.PREPARING)
         offer.state.CopyFrom(state)
-        offer.nonce, offer.start_revision = secrets.token_hex(8), history.start_revision(survey, state)
+        offer.nonce, offer.start_revision = self._host.rng.randbytes(8).hex(), history.start_revision(survey, state)
         if survey.ends and not history.allows_growth(survey):
             await self._watch(survey, silent_at)
         await self._host.blocking(partial(prepared.save, offer))
@@ -234,17 +241,17 @@ class Restorer:
         failpoint("restore-rebuilding")
         if self._ended.is_set():
             raise errors.Stopped
-        if time.monotonic() - self._progress_at >= LOG_SECONDS:
-            self._progress_at = time.monotonic()
+        if self._clock() - self._progress_at >= LOG_SECONDS:
+            self._progress_at = self._clock()
             logger.info("restoring: %s, %d of %d bytes", stage, done, whole)
 
     def _survey_again(self, first: Survey) -> Awaitable[Survey]:
         return in_thread(self._thread, partial(self._history.survey, first.timeline))
 
     async def _watch(self, first: Survey, silent_at: float) -> None:
-        """Raise StartError unless a listing that begins after `silent_at` (monotonic seconds) shows no growth."""
+        """Raise StartError unless a listing that begins after `silent_at` (the loop's clock) shows no growth."""
         while True:
-            seconds = silent_at - time.monotonic()
+            seconds = silent_at - self._clock()
             self._history.check_not_growing(first, await self._survey_again(first))
             if seconds <= 0:
                 return
@@ -261,17 +268,17 @@ class Restorer:
 
     async def _agree(self, offer: RestoreOffer, survey: Survey) -> str:
         """Show an offer. Return the token of the new cluster, or an empty one to withdraw the offer."""
-        self._shown, surveyed_at = offer, time.monotonic()
+        self._shown, surveyed_at = offer, self._clock()
         while True:
             answers = await self._ask()
             if answers.clusters:
                 return self._decision(offer, answers.clusters)
             reasons = answers.disagreements(offer.state)
             decides = not reasons and self._config.name == self._coordinator
-            if decides or time.monotonic() - surveyed_at >= SURVEY_SECONDS:
+            if decides or self._clock() - surveyed_at >= SURVEY_SECONDS:
                 if not await self._still_holds(offer, survey):
                     return ""
-                surveyed_at = time.monotonic()
+                surveyed_at = self._clock()
             if decides and (token := await self._decide(offer)):
                 return token
             leading = answers.offers.get(self._coordinator, offer)

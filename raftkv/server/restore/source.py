@@ -5,9 +5,10 @@ import hashlib
 import json
 import logging
 import os
+from collections.abc import Callable
 from functools import partial
 
-from raftkv.backup.archive import BlockDecoder, Target, format_time, open_bucket, read_identities, replay
+from raftkv.backup.archive import BlockDecoder, Bucket, Target, format_time, read_identities, replay
 from raftkv.backup.archive.exporting import decoding_metadata
 from raftkv.backup.archive.revisions import REVISION_LIMIT, REVISION_MARGIN
 from raftkv.backup.snapshot.conversion import convert
@@ -21,7 +22,7 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
-from raftkv.system.disk import OsDisk
+from raftkv.system.disk import Disk
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +39,7 @@ def digest(*parts: object) -> str:
 class RestoreSource:
     """An archive with a target, or a snapshot file."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, open_bucket: Callable[[str], Bucket]) -> None:
         """Read the flags, without accessing the source.
 
         Raises:
@@ -85,19 +86,25 @@ class RestoreSource:
             return digest("file", os.path.basename(self.location))
         return digest(self.target.revision, self.target.time_us, self.target.timeline)
 
-    def rebuild(self, target: Target, directory: str, progress: replay.Progress) -> RestoredState:
+    def rebuild(self, target: Target, disk: Disk, directory: str, progress: replay.Progress) -> RestoredState:
         """Write the store of a target to an empty directory, durably. Blocks.
+
+        Args:
+            target: the restore point in an archive.
+            disk: holds the directory.
+            directory: receives the store.
+            progress: called after each step, and may raise to end the work.
 
         Raises:
             OfflineError: the source cannot be read, or lacks the target.
             OSError: the disk fails.
         """
         if self.archive is None:
-            return self._convert(directory, progress)
+            return self._convert(disk, directory, progress)
         decoder = BlockDecoder(read_identities(self._identity) if self._identity else ())
         with (
             decoding_metadata(),
-            contextlib.closing(replay.restore(self.archive, decoder, target, OsDisk(), directory, progress)) as done,
+            contextlib.closing(replay.restore(self.archive, decoder, target, disk, directory, progress)) as done,
         ):
             for note in done.notes:
                 logger.warning("%s", note)
@@ -108,10 +115,10 @@ class RestoreSource:
         logger.info("rebuilt %s of timeline %s", done.point, done.timeline)
         return state
 
-    def _convert(self, directory: str, progress: replay.Progress) -> RestoredState:
+    def _convert(self, disk: Disk, directory: str, progress: replay.Progress) -> RestoredState:
         with (
             EtcdFile(self.location, progress=partial(progress, "checking the file")) as file,
-            contextlib.closing(Backend(directory)) as backend,
+            contextlib.closing(Backend(directory, disk)) as backend,
         ):
             convert(file, backend, progress=partial(progress, "reading the file"))
             store = Store(backend)

@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
+from raftkv.backup.archive import ArchiveError, Bucket
 from raftkv.pb import peer_pb2
 from raftkv.raft import ConfState, Message, NodeId, RaftNode, Role
 from raftkv.replica.runtime.failures import StateDiffers
@@ -257,6 +258,10 @@ class SimulatedCluster:
         if machine.process is not None:
             self.invariants.died(machine.process.replica.node.id)
         machine.kill(power=power)
+
+    def open_bucket(self, url: str) -> Bucket:
+        """Raise ArchiveError: this cluster has a single history, so its members never restore."""
+        raise ArchiveError(f"there is no archive at {url}")
 
     def kill_and_restart(self, number: int, seconds: float) -> None:
         """Cut the power of a machine, and start it again after a delay."""

@@ -12,7 +12,7 @@ import errno
 import hashlib
 import os
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -178,7 +178,13 @@ class FaultyDisk:
 
     def rename(self, source: str, target: str) -> None:
         self.perform("rename", source)
-        self._change({target: self._inode(source), source: None})
+        change: dict[str, Inode | None] = {target: None, source: None}
+        for path in self._below(source) or [source]:
+            change |= {target + path.removeprefix(source): self._inode(path), path: None}
+        if source not in self._cached:
+            # Files are known by their paths, so earlier changes must not reach the disk after the directory has moved.
+            self._write_back(lambda path: path.startswith((f"{source}/", f"{target}/")))
+        self._change(change)
 
     def remove(self, path: str) -> None:
         self.perform("remove", path)
@@ -193,13 +199,23 @@ class FaultyDisk:
         """Do nothing: directories exist as soon as they contain files."""
 
     def remove_directory(self, path: str) -> None:
-        """Do nothing: a directory ends with its last file."""
+        for file in self._below(path):
+            self.perform("remove", file)
+            # With the directory in the change, a sync of its parent makes the removal durable.
+            self._change({file: None, path: None})
 
     def sync_directory(self, path: str) -> None:
         self.perform("sync_directory", path)
+        self._write_back(lambda changed: os.path.dirname(changed) == path)
+
+    def _below(self, directory: str) -> Sequence[str]:
+        return sorted(path for path in self._cached if path.startswith(f"{directory}/"))
+
+    def _write_back(self, selects: Callable[[str], bool]) -> None:
+        """Make the directory changes durable that involve a selected path."""
         changes, self._changes = self._changes, []
         for change in changes:
-            if any(os.path.dirname(changed) == path for changed in change):
+            if any(map(selects, change)):
                 _apply(change, self._durable)
             else:
                 self._changes.append(change)

@@ -16,6 +16,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol, TypeVar
 
+from raftkv.backup.archive import Bucket
 from raftkv.pb import peer_pb2
 from raftkv.raft import LostEntries, Message, NodeId, RaftConfig
 from raftkv.replica.environment import Environment
@@ -92,6 +93,9 @@ class MachineOwner(Peers, Protocol):
 
     def caller(self, endpoint: int, loop: ProcessLoop) -> SimulatedCaller:
         """Return access to the network for calls from `loop`."""
+
+    def open_bucket(self, url: str) -> Bucket:
+        """Return the archive at a URL."""
 
     def kill_and_restart(self, number: int, seconds: float) -> None:
         """Cut the power of a machine, and start it again after a delay."""
@@ -309,7 +313,7 @@ class Process(SimulatedHost):
         self.machine = machine
         self.number = machine.number
         self._owner = owner
-        self._rng = random.Random(f"{machine.rng.getrandbits(64)}")
+        self.rng = random.Random(f"{machine.rng.getrandbits(64)}")
         loop = ProcessLoop(
             machine.scheduler,
             self.number,
@@ -442,6 +446,9 @@ class Process(SimulatedHost):
         self._repairing = self._repairs.repairs, Wal.open(self.machine.disk.copy(wal), wal)[1]
         return self._threads[-1].run
 
+    def open_bucket(self, url: str) -> Bucket:
+        return self._owner.open_bucket(url)
+
     def caller(self) -> CallUrl:
         return self.machine.call_url(self._caller)
 
@@ -474,7 +481,7 @@ class Process(SimulatedHost):
         )
         raft_config = RaftConfig(
             id=identity.member_id,
-            random=self._rng,
+            random=self.rng,
             election_ticks=options.election_ticks,
             max_message_bytes=drawn.message_bytes,
             max_inflight_messages=drawn.inflight_messages,
@@ -507,7 +514,7 @@ class Process(SimulatedHost):
             reclaim_thread=reclaim_thread,
             read_threads=read_thread,
             auth_threads=auth_thread,
-            rng=self._rng,
+            rng=self.rng,
             clock=self.loop.time,
             volume=self.volume,
             is_connected=self.transport.is_connected,

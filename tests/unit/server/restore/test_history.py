@@ -38,7 +38,7 @@ def bucket(tmp_path: Path) -> Bucket:
 
 def history(bucket: Bucket, **flags: Any) -> RestoreHistory:
     config = Config(restore_from=bucket.url, restore_timeline=PARENT, **flags)
-    return RestoreHistory(config, RestoreSource(config))
+    return RestoreHistory(config, RestoreSource(config, open_bucket), open_bucket)
 
 
 def first_revision(bucket: Bucket, state: RestoredState = STATE, **flags: Any) -> int:
@@ -119,7 +119,7 @@ def test_an_old_copy_of_the_archive_is_not_taken_for_the_newest_point(bucket: Bu
 )
 def test_invalid_flags(flags: dict[str, Any], problem: str) -> None:
     with pytest.raises(StartError, match=problem):
-        RestoreSource(Config(**{"restore_from": "file:///archive"} | flags))
+        RestoreSource(Config(**{"restore_from": "file:///archive"} | flags), open_bucket)
 
 
 def test_a_restore_point_without_a_source_founds_no_empty_cluster() -> None:
