@@ -32,7 +32,7 @@ MODULES = (
     "replica/persistence/quota",
     "replica/requests/key_reader replica/requests/shared_ranges replica/requests/status",
     "replica/runtime/background replica/runtime/disk_monitor replica/runtime/fail_stop replica/runtime/timings",
-    "replica/runtime/wakeup",
+    "replica/runtime/conditions replica/runtime/wakeup",
     "replica/state/alarms replica/state/entries replica/state/results replica/state/state_machine",
     "server/api/call_checks server/api/kv server/api/messages",
     "server/api/watch_progress server/api/watch_sender",

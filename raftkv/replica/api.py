@@ -17,6 +17,7 @@ from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.requests.reconciler import Reconciler
 from raftkv.replica.requests.status import MemberStatus
+from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.alarms import Alarms
 from raftkv.replica.state.membership import Membership
@@ -89,3 +90,5 @@ class ReplicaApi:
     """Takes the members towards a list."""
     maintenance: Maintenance
     """Hashes, backs up and defragments the store."""
+    until: Until
+    """Waits until a condition holds."""

@@ -49,6 +49,8 @@ class Replica:
         """The interface for the network."""
         self.fail_stop = components.fail_stop
         """Whether this member has failed or was removed."""
+        self.until = components.conditions.until
+        """Waits until a condition holds."""
         self.node = node
         self.state = components.state
         self.fail_stop.subscribe(self._abort)
@@ -99,4 +101,5 @@ class Replica:
         self.api.reader.shared.close()
         self.api.scheduler.fail_all(errors.Stopped)
         self.api.leases.close()
+        self.components.conditions.tick()
         self.components.low_space.close()

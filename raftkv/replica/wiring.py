@@ -58,6 +58,7 @@ from raftkv.replica.requests.password_checker import PasswordChecker
 from raftkv.replica.requests.reconciler import Reconciler
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
+from raftkv.replica.runtime.conditions import Conditions
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import RunJob
@@ -92,6 +93,7 @@ class Components:
     state: ReplicatedState
     fail_stop: FailStop
     wakeup: Wakeup
+    conditions: Conditions
     jobs: BackgroundJobs
     timings: Timings
     slow_requests: SlowRequestLog
@@ -162,6 +164,7 @@ def connect(
         member_changes=requests.member_changes,
         reconciler=requests.reconciler,
         maintenance=persistence.maintenance,
+        until=runtime.conditions.until,
     )
     return Components(
         api=api,
@@ -180,6 +183,7 @@ def connect(
         state=core.state,
         fail_stop=runtime.fail_stop,
         wakeup=runtime.wakeup,
+        conditions=runtime.conditions,
         jobs=runtime.jobs,
         timings=runtime.timings,
         slow_requests=runtime.slow_requests,
@@ -201,7 +205,7 @@ def connect(
         scrubber=requests.scrubber,
         consistency_checker=integrity.consistency_checker,
         repairs=integrity.repairs,
-        votes=VoteExchange(node, runtime.fail_stop, runtime.wakeup),
+        votes=VoteExchange(node, runtime.fail_stop, runtime.wakeup, runtime.conditions.until),
         ticker=ticker,
         is_connected=environment.is_connected,
     )
@@ -214,6 +218,7 @@ class _Runtime:
     options: ReplicaOptions
     fail_stop: FailStop
     wakeup: Wakeup
+    conditions: Conditions
     jobs: BackgroundJobs
     read_job: RunJob
     timings: Timings
@@ -236,7 +241,18 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
     )
     scheduler = ReadScheduler(options.read_budget, read_job)
     return _Runtime(
-        node, environment, options, fail_stop, wakeup, jobs, read_job, timings, slow_requests, disk, scheduler
+        node,
+        environment,
+        options,
+        fail_stop,
+        wakeup,
+        Conditions(),
+        jobs,
+        read_job,
+        timings,
+        slow_requests,
+        disk,
+        scheduler,
     )
 
 
@@ -253,7 +269,11 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
     """Build the components of `driver/` that hold the inputs of Raft, and the calls that wait for their results."""
     node, environment, options = runtime.node, runtime.environment, runtime.options
     leadership = Leadership(
-        node, runtime.wakeup.set, timeout_seconds=options.request_seconds, election_ticks=options.election_ticks
+        node,
+        runtime.wakeup.set,
+        runtime.conditions.until,
+        timeout_seconds=options.request_seconds,
+        election_ticks=options.election_ticks,
     )
     proposals = Proposals(
         asyncio.get_running_loop(),
@@ -365,6 +385,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         linearizable=core.consensus.linearizable,
         transfer_leadership=inputs.leadership.transfer_leadership,
         wake=runtime.wakeup.set,
+        until=runtime.conditions.until,
         call_peer=environment.call_peer,
         is_connected=environment.is_connected,
         is_damaged=lambda: state.store.backend.damage is not None,
@@ -379,6 +400,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         node,
         state.membership,
         member_changes,
+        until=runtime.conditions.until,
         linearizable=core.consensus.linearizable,
         transfer_leadership=inputs.leadership.transfer_leadership,
         call_peer=environment.call_peer,
@@ -578,7 +600,7 @@ def _build_integrity(
 ) -> _Integrity:
     """Build `integrity/`, which compares the state with other members and starts repairs."""
     node, state, environment = runtime.node, core.state, runtime.environment
-    hashes = StateHashes(state, persistence.maintenance, core.consensus.propose)
+    hashes = StateHashes(state, persistence.maintenance, core.consensus.propose, runtime.conditions.until)
     consistency_checker = ConsistencyChecker(
         node,
         state.alarms,
@@ -594,11 +616,17 @@ def _build_integrity(
         state,
         hashes,
         consistency_checker,
+        until=runtime.conditions.until,
         lasting_damage=requests.scrubber.lasting_damage,
         flusher=persistence.flusher,
         outgoing=persistence.outgoing,
         space_check=persistence.low_space.for_repair,
-        prepare_to_leave=partial(requests.availability.leave, inputs.leadership.transfer_leadership, inputs.proposals),
+        prepare_to_leave=partial(
+            requests.availability.leave,
+            inputs.leadership.transfer_leadership,
+            inputs.proposals,
+            runtime.conditions.until,
+        ),
         stay=requests.availability.stay,
         transfer_leadership=inputs.leadership.transfer_leadership,
         in_thread=persistence.maintenance.in_thread,
@@ -630,6 +658,7 @@ def _build_loops(
             persistence.flusher,
             persistence.reclaimer,
             RecoveryLog(node),
+            runtime.conditions,
         ),
         stalled_leader=StalledLeaderPolicy(node),
         tick_seconds=options.tick_seconds,
@@ -653,4 +682,5 @@ def _build_loops(
         on_not_leading=persistence.outgoing.stop,
     )
     runtime.wakeup.subscribe(ready_loop.run)
+    runtime.wakeup.subscribe(runtime.conditions.check)
     return ticker

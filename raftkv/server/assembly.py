@@ -32,9 +32,9 @@ logger = logging.getLogger(__name__)
 
 REQUEST_OVERHEAD_BYTES = 512 << 10
 """etcd accepts this much more than --max-request-bytes on the wire, so that it can respond with its own error."""
-PUBLISH_RETRY_SECONDS = 1.0
 CONFIRM_SECONDS = 0.5
-"""Interval at which a member checks whether an upgrade of the cluster version awaits its confirmation."""
+"""Shortest time between two proposals that confirm a cluster version."""
+PUBLISH_RETRY_SECONDS = 1.0
 REJOIN = "/raftkvpb.Peer/Rejoin"
 
 
@@ -228,15 +228,24 @@ async def confirm_cluster_versions(replica: Replica) -> None:
     """
     member, state = replica.node.id, replica.state
     versions = state.membership.versions
-    while versions.in_force < cluster_version.SUPPORTED_VERSION:
+
+    def is_done() -> bool:
+        return versions.in_force >= cluster_version.SUPPORTED_VERSION
+
+    def is_awaited() -> bool:
         # Never confirm a version that this release lacks. After a downgrade, the log may still apply a higher version
         # that this member published before it restarted.
-        if versions.awaits(member, state.term) and versions.offered <= cluster_version.SUPPORTED_VERSION:
-            confirmation = log_pb2.ClusterVersionConfirmation(member_id=member, cluster_version=versions.offered)
-            try:
-                await replica.api.consensus.propose(
-                    "cluster_version_confirmation", confirmation.SerializeToString(), MEMBER
-                )
-            except StatusError as error:
-                logger.info("could not confirm cluster version %d yet: %s", confirmation.cluster_version, error.message)
+        return versions.awaits(member, state.term) and versions.offered <= cluster_version.SUPPORTED_VERSION
+
+    while True:
+        await replica.until(lambda: is_done() or is_awaited(), lazy=True)
+        if is_done():
+            return
+        confirmation = log_pb2.ClusterVersionConfirmation(member_id=member, cluster_version=versions.offered)
+        try:
+            await replica.api.consensus.propose(
+                "cluster_version_confirmation", confirmation.SerializeToString(), MEMBER
+            )
+        except StatusError as error:
+            logger.info("could not confirm cluster version %d yet: %s", confirmation.cluster_version, error.message)
         await asyncio.sleep(CONFIRM_SECONDS)

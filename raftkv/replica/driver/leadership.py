@@ -7,10 +7,10 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.raft import NodeId, RaftNode, Role
+from raftkv.replica.runtime.protocols import Until
 
 logger = logging.getLogger(__name__)
 
-POLL_SECONDS = 0.01
 TRANSFER_TIMEOUT_SECONDS = 1.0
 """Longest wait for a successor before this member stops."""
 
@@ -19,19 +19,21 @@ class Leadership:
     """Tracks the current leader."""
 
     def __init__(
-        self, node: RaftNode, wake: Callable[[], None], *, timeout_seconds: float, election_ticks: int
+        self, node: RaftNode, wake: Callable[[], None], until: Until, *, timeout_seconds: float, election_ticks: int
     ) -> None:
         """Start without a known leader.
 
         Args:
             node: the Raft node, which is read and asked to transfer leadership.
             wake: wakes the Ready loop.
+            until: waits for a condition.
             timeout_seconds: the timeout of a request.
             election_ticks: the election timeout in ticks.
         """
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._wake = wake
+        self._until = until
         self._timeout_seconds = timeout_seconds
         # etcd ends streams that require a leader after three election timeouts without one.
         self._max_leaderless_ticks = 3 * election_ticks
@@ -160,9 +162,4 @@ class Leadership:
         """Transfer leadership, and wait until `done` accepts the current leader. Return False if the time is up."""
         self._node.transfer_leader(target)
         self._wake()
-        deadline = self._loop.time() + seconds
-        while not done(self._node.leader):
-            if self._loop.time() >= deadline:
-                return False
-            await asyncio.sleep(POLL_SECONDS)
-        return True
+        return await self._until(lambda: done(self._node.leader), seconds)

@@ -18,7 +18,7 @@ from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM, OutgoingSnapshots
 from raftkv.replica.persistence.space_check import SpaceCheck
-from raftkv.replica.runtime.protocols import RaftView
+from raftkv.replica.runtime.protocols import RaftView, Until
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.engine.files import OVERWRITE_REMEDY, SALVAGE_REMEDY
@@ -28,8 +28,8 @@ from raftkv.transport.peer.authentication import REMOVED
 logger = logging.getLogger(__name__)
 
 PEER_SEND_STORE = "/raftkvpb.Peer/SendStore"
-POLL_SECONDS = 0.25
-"""Interval at which a member checks whether a read has found damage."""
+SETTLE_SECONDS = 0.1
+"""Pause before damaged files are read again, so that an error that comes and goes does not keep the disk busy."""
 RETRY_SECONDS = (1.0, 30.0)
 """Shortest and longest pause before a damaged member asks again whether the others can do without it."""
 FLUSH_ATTEMPTS = 3
@@ -55,6 +55,7 @@ class Repairs:
         hashes: StateHashes,
         checker: ConsistencyChecker,
         *,
+        until: Until,
         lasting_damage: Callable[[], Awaitable[StoreDamaged | None]],
         flusher: Flusher,
         outgoing: OutgoingSnapshots,
@@ -72,6 +73,7 @@ class Repairs:
             state: the replicated state, which is only read.
             hashes: proposes state checks, and hashes the state at each.
             checker: compares hashes with the other members.
+            until: waits for a condition.
             lasting_damage: reads damaged files again, and returns the error if it persists.
             flusher: flushes the store at a state check, so that other members can confirm the hash of the copy sent.
             outgoing: sends the store to a member that is repairing its own.
@@ -86,6 +88,7 @@ class Repairs:
         self._state = state
         self._hashes = hashes
         self._checker = checker
+        self._until = until
         self._lasting_damage = lasting_damage
         self._flusher = flusher
         self._outgoing = outgoing
@@ -111,9 +114,11 @@ class Repairs:
         earliest = clock() + after_seconds
         backoff = Backoff(*RETRY_SECONDS)
         while True:
-            await asyncio.sleep(POLL_SECONDS)
-            if (damage := await self._lasting_damage()) is None:
+            if self._state.store.backend.damage is None:
                 backoff.reset()
+                await self._until(lambda: self._state.store.backend.damage, lazy=True)
+            await asyncio.sleep(SETTLE_SECONDS)
+            if (damage := await self._lasting_damage()) is None:
                 continue
             if clock() < earliest:
                 await asyncio.sleep(min(earliest - clock(), backoff.max_seconds))

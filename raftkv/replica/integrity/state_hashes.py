@@ -9,7 +9,7 @@ from contextlib import closing
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.persistence.maintenance import Maintenance
-from raftkv.replica.runtime.protocols import Proposer
+from raftkv.replica.runtime.protocols import Proposer, Until
 from raftkv.replica.state.changes import StateHash, hash_state
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import MEMBER
@@ -19,17 +19,24 @@ from raftkv.store.mvcc.records import stored_compaction
 KEPT_CHECKS = 8
 BEHIND_SECONDS = 5.0
 """How long a member waits for an entry that it has not applied yet, when it is asked for its hash."""
-BEHIND_POLL_SECONDS = 0.02
 
 
 class StateHashes:
     """Proposes state checks, and hashes on demand the state at the last `KEPT_CHECKS` that were applied here."""
 
-    def __init__(self, state: ReplicatedState, maintenance: Maintenance, propose: Proposer) -> None:
-        """Subscribe to the checks of `state`, which is only read."""
+    def __init__(self, state: ReplicatedState, maintenance: Maintenance, propose: Proposer, until: Until) -> None:
+        """Subscribe to the checks of `state`.
+
+        Args:
+            state: the replicated state, which is only read.
+            maintenance: provides a view of the store, and the thread that hashes it.
+            propose: replicates an operation through the log.
+            until: waits for a condition.
+        """
         self._state = state
         self._maintenance = maintenance
         self._propose = propose
+        self._until = until
         self._checks: dict[int, Tables | asyncio.Task[StateHash | None]] = {}
         """By index: the tables until the hash is first needed, and then its computation."""
         self._applied = asyncio.Event()
@@ -74,10 +81,7 @@ class StateHashes:
         return found
 
     async def _wait_for(self, index: int) -> None:
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + BEHIND_SECONDS
-        while self._state.index < index and clock() < deadline:
-            await asyncio.sleep(BEHIND_POLL_SECONDS)
+        await self._until(lambda: self._state.index >= index, BEHIND_SECONDS)
 
     async def _hash(self, tables: Tables, index: int) -> StateHash | None:
         try:

@@ -4,7 +4,6 @@ That member has no streams for Raft messages, so it polls this one. Each call ca
 next vote request. `raftkv.server.recovery.log_voter` implements the voter's side.
 """
 
-import asyncio
 from collections.abc import AsyncIterable
 
 from google.protobuf.message import DecodeError
@@ -13,22 +12,31 @@ from raftkv import errors
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, Message, NodeId, RaftNode, RequestVoteResponse, Role
 from raftkv.replica.runtime.fail_stop import FailStop
+from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.transport.peer import codec
 
 PEER_VOTE = "/raftkvpb.Peer/Vote"
 DURABLE_SECONDS = 5.0
 """Longest wait for a candidate's own vote to become durable. It may not ask for other votes before."""
-POLL_SECONDS = 0.01
 
 
 class VoteExchange:
     """Exchanges vote requests and responses with members whose replica is stopped for a repair."""
 
-    def __init__(self, node: RaftNode, fail_stop: FailStop, wakeup: Wakeup) -> None:
+    def __init__(self, node: RaftNode, fail_stop: FailStop, wakeup: Wakeup, until: Until) -> None:
+        """Create the candidate's side.
+
+        Args:
+            node: the Raft node.
+            fail_stop: stops the member after an unexpected error.
+            wakeup: wakes the Ready loop.
+            until: waits for a condition.
+        """
         self._node = node
         self._fail_stop = fail_stop
         self._wakeup = wakeup
+        self._until = until
 
     async def exchange(self, voter: NodeId, batches: AsyncIterable[bytes]) -> bytes:
         """Process the messages of a voter, and return the `MessageBatch` with the request that it should answer next.
@@ -46,10 +54,8 @@ class VoteExchange:
             for message in messages:
                 if (message.sender, message.to) == (voter, self._node.id):
                     self._fail_stop.run(self._step, message)
-        node, clock = self._node, asyncio.get_running_loop().time
-        deadline = clock() + DURABLE_SECONDS
-        while node.role is Role.CANDIDATE and not node.vote_is_durable and clock() < deadline:
-            await asyncio.sleep(POLL_SECONDS)
+        node = self._node
+        await self._until(lambda: node.role is not Role.CANDIDATE or node.vote_is_durable, DURABLE_SECONDS)
         if self._fail_stop.stopped:
             raise errors.Stopped
         request = node.vote_request(voter)

@@ -4,17 +4,17 @@ Time is counted in ticks, so a member that was suspended does not conclude that 
 the reasons for each rule.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sized
 from enum import Enum
 
 from raftkv.raft import RaftNode
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
+from raftkv.replica.runtime.protocols import Until
 
 OUTAGE_ELECTIONS = 3
 """Election timeouts after which being cut off, or left behind by a stalled disk, is an outage."""
-LEAVE_SECONDS, POLL_SECONDS = 1.0, 0.01
-"""Longest wait for the writes in progress before a repair, and the interval at which they are counted."""
+LEAVE_SECONDS = 1.0
+"""Longest wait for the writes in progress before a repair."""
 
 
 class Outage(Enum):
@@ -51,14 +51,11 @@ class Availability:
         """Call `listener` whenever `outage` changes."""
         self._listeners.append(listener)
 
-    async def leave(self, transfer_leadership: Callable[[], Awaitable[None]], proposals: Sized) -> None:
+    async def leave(self, transfer_leadership: Callable[[], Awaitable[None]], proposals: Sized, until: Until) -> None:
         """Prepare for a repair: drain clients, transfer leadership, and wait briefly for the `proposals`."""
         self._set(Outage.DAMAGED)
         await transfer_leadership()
-        for _ in range(round(LEAVE_SECONDS / POLL_SECONDS)):
-            await asyncio.sleep(POLL_SECONDS)
-            if not len(proposals):
-                return
+        await until(lambda: not len(proposals), LEAVE_SECONDS)
 
     def stay(self) -> None:
         """End the outage that `leave` has begun."""

@@ -21,7 +21,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NOBODY, NodeId, ProposalDropped, RaftNode, Role
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.requests import replacement
-from raftkv.replica.runtime.protocols import CallPeer, Linearizable
+from raftkv.replica.runtime.protocols import CallPeer, Linearizable, Until
 from raftkv.replica.state.membership import Membership
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.peer.addresses import url_problem
@@ -32,7 +32,6 @@ PEER_CHANGE = "/raftkvpb.Peer/ChangeMembers"
 PEER_MEMBERS = "/raftkvpb.Peer/Members"
 
 RETRY_SECONDS = 0.05
-POLL_SECONDS = 0.01
 READY_SHARE = 0.9
 """A learner may be promoted once its log is at least this fraction of the leader's, as in etcd."""
 PROMOTE_SECONDS = 1.0
@@ -64,6 +63,7 @@ class MemberChanges:
         linearizable: Linearizable,
         transfer_leadership: Callable[[], Awaitable[None]],
         wake: Callable[[], None],
+        until: Until,
         call_peer: CallPeer,
         is_connected: Callable[[NodeId], bool],
         is_damaged: Callable[[], bool],
@@ -83,6 +83,7 @@ class MemberChanges:
             linearizable: waits until a read of the local state is linearizable.
             transfer_leadership: transfers leadership before this member is removed or moved.
             wake: wakes the Ready loop.
+            until: waits for a condition.
             call_peer: calls a unary method of another member.
             is_connected: returns whether messages reach a member.
             is_damaged: returns whether this member's store has known damage.
@@ -99,6 +100,7 @@ class MemberChanges:
         self._linearizable = linearizable
         self._transfer_leadership = transfer_leadership
         self._wake = wake
+        self._until = until
         self._call_peer = call_peer
         self._is_connected = is_connected
         self._is_damaged = is_damaged
@@ -251,10 +253,9 @@ class MemberChanges:
         return self._decide(wanted)
 
     async def _wait_for_earlier_changes(self) -> None:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._timeout_seconds
-        while self._node.role is Role.LEADER and not self._node.may_change_conf and loop.time() < deadline:
-            await asyncio.sleep(POLL_SECONDS)
+        await self._until(
+            lambda: self._node.role is not Role.LEADER or self._node.may_change_conf, self._timeout_seconds
+        )
         if self._node.role is not Role.LEADER:
             raise errors.NotLeader
         if not self._node.may_change_conf:

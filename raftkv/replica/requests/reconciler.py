@@ -13,8 +13,8 @@ from raftkv.pb.members_pb2 import ReconcileRequest, ReconcileResponse, Reconcile
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.requests import reconcile_plan as plan
-from raftkv.replica.requests.member_changes import POLL_SECONDS, MemberChanges
-from raftkv.replica.runtime.protocols import CallPeer, Linearizable, ProbePeer
+from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.runtime.protocols import CallPeer, Linearizable, ProbePeer, Until
 from raftkv.replica.state.membership import Membership
 
 PEER_RECONCILE = "/raftkvpb.Peer/Reconcile"
@@ -31,6 +31,7 @@ class Reconciler:
         membership: Membership,
         changes: MemberChanges,
         *,
+        until: Until,
         linearizable: Linearizable,
         transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
         call_peer: CallPeer,
@@ -44,6 +45,7 @@ class Reconciler:
             node: the Raft node, which is only read.
             membership: the applied members, which are only read.
             changes: checks and proposes a change.
+            until: waits for a condition.
             linearizable: waits until a read of the local state is linearizable.
             transfer_leadership: transfers leadership to one of the given voters.
             call_peer: calls a unary method of another member.
@@ -54,6 +56,7 @@ class Reconciler:
         self._node = node
         self._membership = membership
         self._changes = changes
+        self._until = until
         self._linearizable = linearizable
         self._transfer_leadership = transfer_leadership
         self._call_peer = call_peer
@@ -140,13 +143,15 @@ class Reconciler:
         silences = await asyncio.gather(*map(self._silence, (*members, *moving)))
         problems = {one.ID: silence for one, silence in zip(members, silences, strict=False) if silence}
         not_moved = {one.ID: silence for one, silence in zip(moving, silences[len(members) :], strict=True) if silence}
-        while True:
-            if node.role is not Role.LEADER:
-                raise errors.NotLeader
-            found = {one.ID: problem for one in members if (problem := self._problem(one.ID, commit))}
-            if found.keys() <= problems.keys() or clock() >= deadline:
-                break
-            await asyncio.sleep(POLL_SECONDS)
+        answering = [one.ID for one in members if one.ID not in problems]
+
+        def settled() -> bool:
+            return node.role is not Role.LEADER or not any(self._problem(one, commit) for one in answering)
+
+        await self._until(settled, deadline - clock())
+        if node.role is not Role.LEADER:
+            raise errors.NotLeader
+        found = {one.ID: problem for one in members if (problem := self._problem(one.ID, commit))}
         return plan.Observation(
             members=members,
             leader=node.id,

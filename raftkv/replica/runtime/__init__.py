@@ -2,6 +2,7 @@
 
 Scheduling:
     wakeup              merges the requests to run the Ready loop, or another callback
+    conditions          lets tasks wait until a condition holds
     background          runs blocking jobs in threads
     read_scheduler      spreads large reads over event loop iterations
     read_memory         lets reads wait for the memory of their responses

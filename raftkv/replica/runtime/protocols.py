@@ -25,6 +25,13 @@ class Proposer(Protocol):
         """Replicate an operation. The future returns the chunks of its response once it is applied here."""
 
 
+class Until(Protocol):
+    """The signature of `Conditions.until`."""
+
+    def __call__(self, condition: Callable[[], object], seconds: float = ..., *, lazy: bool = ...) -> Awaitable[bool]:
+        """Wait until `condition` holds, for at most `seconds`. Return whether it holds now."""
+
+
 class RaftView(Protocol):
     """A `RaftNode` for components that only look at it."""
 

@@ -4,6 +4,7 @@ import inspect
 import re
 import time
 from collections.abc import Callable
+from functools import partial
 
 from raftkv.pb.descriptors import POOL
 from raftkv.replica.api import ReplicaApi
@@ -64,7 +65,7 @@ def client_methods(
         "raftkvpb.Members": MembersService(replica),
     }
     methods = {path: one for name, service in services.items() for path, one in _methods(name, service).items()}
-    public = health.methods(lambda: not replica.status.failed and not absence())
+    public = health.methods(lambda: not replica.status.failed and not absence(), partial(replica.until, lazy=True))
     public |= reflection.methods({path.split("/")[1] for path in (*methods, *public)})
     check_access_rules((*methods, *public))
     if config.rate_limit:

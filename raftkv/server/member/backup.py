@@ -17,6 +17,7 @@ from raftkv.backup.archiver.verifier_process import VerifierProcess
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
+from raftkv.replica.runtime.protocols import Until
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.memory import memory_budget
 from raftkv.server.datadir.data_dir import VERIFICATION, member_directory
@@ -27,8 +28,6 @@ logger = logging.getLogger(__name__)
 
 CHILD_EXIT_SECONDS = 1.0
 """Longest wait for a cancelled verification when the member stops. A hung mount can keep its process from dying."""
-MARKER_SECONDS = 2.0
-"""Pause between two looks for a timeline marker, on a member without --backup-url."""
 
 
 class Backup:
@@ -70,7 +69,7 @@ class Backup:
         if self._bucket is None:
             if not self._config.backup_url:
                 self._metrics = partial(stopped_metrics, source)
-                self._scope.task(_warn_if_stopped(source))
+                self._scope.task(_warn_if_stopped(source, replica.until))
             return
         verifies = self._config.backup_verify and not self._encoder.recipients
         environment = ArchiveEnvironment(
@@ -114,15 +113,14 @@ class Backup:
         return verifier
 
 
-async def _warn_if_stopped(source: ArchiveSource) -> None:
+async def _warn_if_stopped(source: ArchiveSource, until: Until) -> None:
     """Warn once the state shows that the cluster has had an archive."""
-    # Poll, because a subscription would make every write of a cluster without a backup record its changes.
-    while not (url := source.marker.url):
-        await asyncio.sleep(MARKER_SECONDS)
+    # A subscription would make every write of a cluster without a backup record its changes.
+    await until(lambda: source.marker.url, lazy=True)
     logger.warning(
         "this cluster's data has been archived to %s, but this member has no --backup-url, so it archives nothing. Set "
         "that flag, or confirm that no backup is wanted with --backup-url none",
-        url,
+        source.marker.url,
     )
 
 

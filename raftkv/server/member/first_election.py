@@ -4,22 +4,33 @@ Only the voter with the lowest ID campaigns early, so the votes are not split. I
 wait for their election timeout as usual. A campaign begins with PreVote, and so cannot disturb an existing leader.
 """
 
-import asyncio
 from collections.abc import Callable
 
 from raftkv.raft import NodeId, RaftNode
+from raftkv.replica.runtime.protocols import Until
 
-CHECK_SECONDS = 0.05
-"""Time between two campaigns, or between two checks for a quorum."""
+RETRY_SECONDS = 0.05
+"""Time between two campaigns."""
 
 
-async def hold_first_election(node: RaftNode, is_connected: Callable[[NodeId], bool], wake: Callable[[], None]) -> None:
-    """Campaign until the node has its first term. `wake` sends the messages of a campaign."""
+async def hold_first_election(
+    node: RaftNode, is_connected: Callable[[NodeId], bool], wake: Callable[[], None], until: Until
+) -> None:
+    """Campaign until the node has its first term.
+
+    Args:
+        node: the Raft node.
+        is_connected: returns whether messages reach a member.
+        wake: sends the messages of a campaign.
+        until: waits for a condition.
+    """
     conf_state = node.conf_state
     if node.id != min(conf_state.voters, default=None):
         return
-    while node.term == 0:
-        if conf_state.has_quorum({node.id, *filter(is_connected, conf_state.voters)}):
-            node.campaign()
-            wake()
-        await asyncio.sleep(CHECK_SECONDS)
+    while True:
+        await until(lambda: node.term or conf_state.has_quorum({node.id, *filter(is_connected, conf_state.voters)}))
+        if node.term:
+            return
+        node.campaign()
+        wake()
+        await until(lambda: node.term, RETRY_SECONDS)

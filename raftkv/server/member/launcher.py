@@ -164,7 +164,9 @@ class Launcher:
             admission.open()
         network.start()
         replica.start()
-        self._scope.task(hold_first_election(replica.node, network.is_connected, replica.components.wakeup.set))
+        self._scope.task(
+            hold_first_election(replica.node, network.is_connected, replica.components.wakeup.set, replica.until)
+        )
         return replica
 
     def open_log(self) -> tuple[Wal, WalContents]:

@@ -1,7 +1,6 @@
 """The standard health service grpc.health.v1, for the whole server (the empty service name)."""
 
-import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from raftkv.pb import health_pb2
 from raftkv.protocol.status import Code, StatusError
@@ -9,11 +8,13 @@ from raftkv.transport.grpc.framing import decode
 from raftkv.transport.grpc.method import Context, Method
 
 _Response = health_pb2.HealthCheckResponse
-POLL_SECONDS = 1.0
 
 
-def methods(serving: Callable[[], bool]) -> dict[str, Method]:
-    """Return the methods of the service; `serving` returns whether the server can handle calls now."""
+def methods(serving: Callable[[], bool], until: Callable[[Callable[[], bool]], Awaitable[object]]) -> dict[str, Method]:
+    """Return the methods of the service.
+
+    `serving` returns whether the server can handle calls now, and `until` waits until a condition on that holds.
+    """
 
     def state() -> _Response.ServingStatus:
         return _Response.SERVING if serving() else _Response.NOT_SERVING
@@ -28,13 +29,14 @@ def methods(serving: Callable[[], bool]) -> dict[str, Method]:
 
     async def watch(request: bytes, context: Context) -> AsyncIterator[bytes]:
         known = not decode(health_pb2.HealthCheckRequest, request).service
-        last = None
+
+        def has_changed() -> bool:
+            return known and state() != sent
+
         while True:
-            current = state() if known else _Response.SERVICE_UNKNOWN
-            if current != last:
-                last = current
-                yield _Response(status=current).SerializeToString()
-            await asyncio.sleep(POLL_SECONDS)
+            sent: _Response.ServingStatus = state() if known else _Response.SERVICE_UNKNOWN
+            yield _Response(status=sent).SerializeToString()
+            await until(has_changed)
 
     prefix = "/grpc.health.v1.Health/"
     return {

@@ -42,6 +42,7 @@ from raftkv.store.wal import Wal
 from raftkv.store.watch import WatchHub
 from raftkv.system.disk import OsDisk
 from tests.support.replica.alone import new_node, new_state
+from tests.support.replica.conditions import poll_until
 from tests.support.replica.threads import Thread
 
 HEARTBEAT = Heartbeat(2, 1, 1, 0, b"")
@@ -62,7 +63,9 @@ class Follower:
         self.slow = SlowRequestLog(float, 1.0)
         self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS)
         self.reads = LinearizableReads(self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS, self.wakeup.set)
-        self.leadership = Leadership(self.node, self.wakeup.set, timeout_seconds=TIMEOUT_SECONDS, election_ticks=10)
+        self.leadership = Leadership(
+            self.node, self.wakeup.set, poll_until, timeout_seconds=TIMEOUT_SECONDS, election_ticks=10
+        )
 
     def start_round(self) -> list[bytes]:
         """Start a round of reads under member 2, and return the contexts that are sent to it."""

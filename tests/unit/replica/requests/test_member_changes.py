@@ -16,6 +16,7 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from tests.support.replica.alone import in_virtual_time, new_node
+from tests.support.replica.conditions import poll_until
 
 
 def learner(url: str) -> peer_pb2.MemberChange:
@@ -41,6 +42,7 @@ def sole_leader() -> tuple[RaftNode, Membership, MemberChanges]:
         node,
         membership,
         conf_changes,
+        until=poll_until,
         linearizable=pytest.fail,
         transfer_leadership=pytest.fail,
         wake=drive,

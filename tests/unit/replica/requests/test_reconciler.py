@@ -11,6 +11,7 @@ from raftkv.raft import Role
 from raftkv.raft.config import DiskStatus
 from raftkv.replica.requests.reconciler import Reconciler
 from tests.support.replica.alone import in_virtual_time
+from tests.support.replica.conditions import poll_until
 
 HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": False, "match": 7}
 
@@ -46,6 +47,7 @@ async def test_no_voter_is_removed_while_a_listed_one_is_unhealthy(
             lacks_memory=lambda _: follower.get("lacks_memory", False),
             change_here=lambda *_, **__: pytest.fail("a voter is removed"),
         ),
+        until=poll_until,
         linearizable=AsyncMock(),
         transfer_leadership=pytest.fail,
         call_peer=pytest.fail,

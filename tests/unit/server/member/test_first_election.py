@@ -9,6 +9,7 @@ import pytest
 from raftkv.raft import Role
 from raftkv.server.member.first_election import hold_first_election
 from tests.support import virtual
+from tests.support.replica.conditions import poll_until
 from tests.unit.raft.group import Group
 
 
@@ -24,7 +25,7 @@ def start(group: Group, node: int, is_connected: Callable[[int], bool] = lambda 
 
     async def scenario() -> None:
         with suppress(TimeoutError):
-            await asyncio.wait_for(hold_first_election(group.nodes[node], is_connected, wake), 1.0)
+            await asyncio.wait_for(hold_first_election(group.nodes[node], is_connected, wake, poll_until), 1.0)
 
     virtual.run(scenario())
     return campaigns

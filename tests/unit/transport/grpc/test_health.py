@@ -10,6 +10,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from raftkv.transport.grpc import App, health
+from tests.support.replica.conditions import poll_until
 from tests.unit.transport.grpc.hosting import hosted
 
 SERVING = health_pb2.HealthCheckResponse.SERVING
@@ -25,7 +26,7 @@ class State:
 @contextlib.asynccontextmanager
 async def channel() -> AsyncIterator[tuple[State, grpc.aio.Channel]]:
     state = State()
-    app = App(health.methods(lambda: state.serving))
+    app = App(health.methods(lambda: state.serving, poll_until))
     async with hosted(app) as address, grpc.aio.insecure_channel(address) as opened:
         yield state, opened
 
@@ -60,8 +61,7 @@ def test_list_contains_only_the_server() -> None:
     asyncio.run(scenario())
 
 
-def test_watch_reports_each_change_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(health, "POLL_SECONDS", 0.01)
+def test_watch_reports_each_change_once() -> None:
 
     async def scenario() -> None:
         async with channel() as (state, opened):
