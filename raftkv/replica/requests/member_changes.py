@@ -383,17 +383,14 @@ class MemberChanges:
 
     # Automatic promotion
 
-    async def promote_learners(self, *, every: bool) -> None:
-        """Promote learners that have caught up, whenever this member leads. Runs until cancelled.
-
-        Unless `every` is set, only learners that have replaced a voter are promoted.
-        """
+    async def promote_learners(self) -> None:
+        """As the leader, promote each learner that has replaced a voter once it has caught up. Runs until cancelled."""
         while True:
             await asyncio.sleep(PROMOTE_SECONDS)
             if self._node.role is not Role.LEADER:
                 continue
             for learner in self._node.conf_state.learners:
-                if not every and not self._membership.lineage(learner).promote:
+                if not self._membership.lineage(learner).promote:
                     continue
                 if self._reached(learner) and self._matched(learner) + PROMOTE_LAG >= self._node.log.last_index:
                     wanted = peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=learner))

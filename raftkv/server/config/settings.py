@@ -122,7 +122,6 @@ class Config:
     peer_address_claims: bool = _setting(
         False, "Find a member's new IP address before DNS has it. Safe only if no two machines can get one host name."
     )
-    auto_promote_learners: bool = _setting(False, "Promote learners automatically when they lack at most 100 entries.")
     force_new_cluster: bool = _setting(
         False, "Recover from the permanent loss of the majority: remove all other members."
     )

@@ -313,7 +313,7 @@ class MemberLifecycle:
         task(compactor.run(config.auto_compaction_mode, config.auto_compaction_retention))
         for work in watch_for_damage(config, replica, stay_seconds=stay_seconds):
             task(work)
-        task(api.member_changes.promote_learners(every=config.auto_promote_learners))
+        task(api.member_changes.promote_learners())
 
     async def _publish(self, replica: Replica) -> None:
         await publish(self._config, replica, self._host.version)

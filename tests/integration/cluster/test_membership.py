@@ -255,13 +255,18 @@ def test_a_learner_is_added_while_a_member_is_down(three: Cluster) -> None:
 
 
 def test_a_single_member_can_grow_but_not_lose_its_last_voter(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1, *FAST, "--auto-promote-learners") as running, running.client() as client:
+    with cluster(tmp_path, 1, *FAST) as running, running.client() as client:
         own = ids(client)["m0"]
         with pytest.raises(ClientError, match="not enough started members"):
             client.admin.remove_member(own)
         client.put("key-0", "v")
         learner, _ = add(running, client, "m1", learner=True)
-        until(lambda: not any(m.is_learner for m in client.admin.members()), "the learner is promoted")
+
+        def promote() -> bool:
+            client.admin.promote_member(ids(client)["m1"])
+            return True
+
+        until(lambda: "m1" in ids(client) and promote(), "the learner is promoted")
         running.wait_ready(learner)
         promoted = ids(client)
         client.admin.remove_member(promoted["m1"])
