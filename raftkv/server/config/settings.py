@@ -119,9 +119,6 @@ class Config:
     wait_to_join: bool = _setting(
         False, "While the cluster does not list this member, wait until it is added, instead of exiting."
     )
-    peer_address_claims: bool = _setting(
-        False, "Find a member's new IP address before DNS has it. Safe only if no two machines can get one host name."
-    )
     force_new_cluster: bool = _setting(
         False, "Recover from the permanent loss of the majority: remove all other members."
     )

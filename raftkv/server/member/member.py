@@ -28,8 +28,6 @@ from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
 from raftkv.server.recovery.repair_status import RepairStatus
-from raftkv.transport.peer.claims import own_claims
-from raftkv.transport.peer.routes import Routes
 
 logger = logging.getLogger(__name__)
 
@@ -158,9 +156,6 @@ class MemberServer:
         self._listeners = {"client": clients, "peer": peers}
         audit = self._open_audit_log()
         client_port = ClientPort(config, clients, scope, current, repairs, backup, audit=audit, clock=self._clock)
-        claimed_urls = config.initial_advertise_peer_urls if config.peer_address_claims else ()
-        routes = Routes(own_claims(claimed_urls, config.listen_peer_urls))
-        self._exit.push_async_callback(routes.close)
         self._exit.push_async_callback(scope.end)
         self._exit.push_async_callback(client_port.stop_refusing)
         self._exit.push_async_callback(monitors.stop)
@@ -169,14 +164,7 @@ class MemberServer:
             self._exit.callback(listeners.unbind)
         await client_port.start(monitors)
         host = SystemHost(
-            config,
-            scope,
-            peers,
-            client_port,
-            backup,
-            routes=routes,
-            clock=self._clock,
-            collect_garbage=self._collect_garbage,
+            config, scope, peers, client_port, backup, clock=self._clock, collect_garbage=self._collect_garbage
         )
         return MemberLifecycle(config, data_dir, host, scope, current, repairs)
 

@@ -38,11 +38,8 @@ from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import usable_cores
-from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.resolver import look_up
-from raftkv.transport.peer.routes import NotingClaims, Routes
 from raftkv.transport.peer.unary import ConnectionPool
 
 T = TypeVar("T")
@@ -61,20 +58,6 @@ def make_tokens(config: Config) -> SimpleTokens | JwtTokens:
     return parse_auth_token(config.auth_token, ttl_seconds=config.auth_token_ttl_seconds, clock=clock, now=time.time)
 
 
-class _ClaimsPort:
-    """A peer port that passes the claims of all callers to `Routes`."""
-
-    def __init__(self, port: Listening, routes: Routes) -> None:
-        self._port = port
-        self._routes = routes
-
-    async def serve(self, app: ASGIApp, load: ServerLoad | None = None) -> None:
-        await self._port.serve(NotingClaims(app, self._routes), load)
-
-    async def stop(self) -> None:
-        await self._port.stop()
-
-
 class SystemHost:
     """Implements `Host`, which documents the attributes and methods."""
 
@@ -86,7 +69,6 @@ class SystemHost:
         client_port: ClientPort,
         backup: Backup,
         *,
-        routes: Routes,
         clock: Callable[[], float],
         collect_garbage: Callable[[], None],
     ) -> None:
@@ -98,7 +80,6 @@ class SystemHost:
             peer_port: the bound sockets of --listen-peer-urls.
             client_port: serves or refuses the clients.
             backup: attached to each new replica.
-            routes: chooses the addresses of other members.
             clock: returns monotonic seconds, for the replica.
             collect_garbage: called when a replica or a repair has ended.
         """
@@ -108,7 +89,7 @@ class SystemHost:
         self._backup = backup
         self._clock = clock
         self._collect_garbage = collect_garbage
-        self._dial = Dialer(dial_tls(config), routes)
+        self._dial = Dialer(dial_tls(config))
         self._rng = random.Random()
         self._flush_seconds = Histogram()
         self._log_disk = OsDisk()
@@ -120,7 +101,7 @@ class SystemHost:
         self.batch_keys = BATCH_ITEMS
         self.rng: random.Random = random.SystemRandom()
         self.version = __version__
-        self.peer_port: Listening = _ClaimsPort(peer_port, routes) if config.peer_address_claims else peer_port
+        self.peer_port = peer_port
 
     async def blocking(self, work: Callable[[], T]) -> T:
         worker = WorkerThread("open")

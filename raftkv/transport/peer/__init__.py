@@ -8,7 +8,6 @@ In reading order:
     snapshot              the transfer of a whole store
     unary                 calls that are not part of consensus
     connection, resolver  the gRPC client that all of these use, and its name lookups
-    claims, routes        how a member with a new IP address is reached before DNS has it
 """
 
 from raftkv.transport.peer.authentication import PeerAuthenticator

@@ -20,7 +20,7 @@ from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.http.http2 import Http2Connection, SendQueue, unpadded
 from raftkv.transport.http.requests import MAX_HEADER_BYTES
 from raftkv.transport.http.tls import DialTls, untrusted
-from raftkv.transport.peer.routes import Routes
+from raftkv.transport.peer.resolver import Resolver
 
 CONNECT_SECONDS = 5.0
 """Time to connect to one address, and then to receive the settings of the server. It excludes the name lookup."""
@@ -80,10 +80,7 @@ class PeerConnection(Http2Connection[PeerStream]):
         self.ready: asyncio.Future[str] = self._loop.create_future()
         """Completes when the flow-control windows of the server are known. If the connection ends first, the result is
         the reason."""
-        self.over: asyncio.Future[None] = self._loop.create_future()
-        """Completes when the connection has been closed."""
         self._authority = authority
-        self._introduction: Metadata = ()
         self._on_round_trip = on_round_trip
         self._decoder = Decoder(MAX_HEADER_BYTES)
         self._timer: asyncio.TimerHandle | None = None
@@ -94,14 +91,6 @@ class PeerConnection(Http2Connection[PeerStream]):
     def close(self) -> None:
         """End all calls, discard data that is still to be sent, and close the connection."""
         self._end("closed here")
-
-    def abort(self, reason: str) -> None:
-        """Close the connection as `close` does, and end its calls with this reason."""
-        self._end(reason)
-
-    def introduce(self, metadata: Metadata) -> None:
-        """Add headers to the first call."""
-        self._introduction = metadata
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # The transports of uvloop do not inherit from asyncio's.
@@ -201,9 +190,7 @@ class PeerConnection(Http2Connection[PeerStream]):
             ("content-type", "application/grpc"),
             ("te", "trailers"),
             *metadata,
-            *self._introduction,
         )
-        self._introduction = ()
         block = frames.header_block(tuple((name.encode(), value.encode()) for name, value in headers))
         self.write_frames(frames.header_frames(self.header_prefix() + block, self._last_stream, 0))
 
@@ -238,7 +225,6 @@ class PeerConnection(Http2Connection[PeerStream]):
         elif transport is not None:
             transport.abort()
         self.closed = True
-        self.over.set_result(None)
         if not self.ready.done():
             self.ready.set_result(problem)
         while self._streams:
@@ -342,11 +328,10 @@ class Dialer:
     """Connects to other members, with TLS for https URLs. Certificates are read for every connection, so replaced files
     take effect with the next one."""
 
-    def __init__(self, tls: DialTls | None = None, routes: Routes | None = None) -> None:
-        """Without `tls`, servers are verified with the system's certificate authorities. Without `routes`, only DNS
-        gives their addresses. A certificate must be valid for the host of the URL, whichever address is used."""
+    def __init__(self, tls: DialTls | None = None) -> None:
+        """Without `tls`, servers are verified with the system's certificate authorities."""
         self._tls = tls or DialTls()
-        self._routes = routes or Routes()
+        self._resolver = Resolver()
 
     async def connect(self, url: str, connection: PeerConnection) -> None:
         """Connect to a URL, and wait until requests can be sent.
@@ -386,17 +371,13 @@ class Dialer:
         """Connect to the first address of a host that accepts. Raise the error of the last one if none does."""
         create = asyncio.get_running_loop().create_connection
         name = None if context is None else host
-        addresses = await self._routes.addresses(host, port)
-        connection.introduce(self._routes.metadata())
+        addresses = await self._resolver.addresses(host)
         for number, address in enumerate(addresses, 1):
             try:
                 opening = create(lambda: connection, address, port, ssl=context, server_hostname=name)
-                await self._routes.attempt(connection, (host, port), address, opening, CONNECT_SECONDS)
+                await within(CONNECT_SECONDS, opening)
                 return
             except OSError as error:
-                if connection.closed and isinstance(error, TimeoutError):
-                    # The attempt was aborted, and `ready` has the reason.
-                    return
                 if isinstance(error, ssl.SSLError) or address == host:
                     raise
                 if number == len(addresses):

@@ -260,13 +260,8 @@ def test_a_single_member_can_grow_but_not_lose_its_last_voter(tmp_path: Path) ->
         with pytest.raises(ClientError, match="not enough started members"):
             client.admin.remove_member(own)
         client.put("key-0", "v")
-        learner, _ = add(running, client, "m1", learner=True)
-
-        def promote() -> bool:
-            client.admin.promote_member(ids(client)["m1"])
-            return True
-
-        until(lambda: "m1" in ids(client) and promote(), "the learner is promoted")
+        learner, learner_id = add(running, client, "m1", learner=True)
+        promote(client, learner_id)
         running.wait_ready(learner)
         promoted = ids(client)
         client.admin.remove_member(promoted["m1"])

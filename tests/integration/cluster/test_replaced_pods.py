@@ -7,7 +7,6 @@ and the others stand for a DNS cache. Addresses that were given up drop all pack
 import contextlib
 import itertools
 import shutil
-import statistics
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -49,7 +48,7 @@ class Pods:
         self._scheme = "https" if tls else "http"
         self.authority = Authority(directory / "certificates") if tls else None
 
-    def create(self, name: str, *, claims: bool = True, data: Path | None = None) -> Process:
+    def create(self, name: str, *, data: Path | None = None) -> Process:
         """Return a process at a new address, whose own machine gives it the member's host name."""
         label = f"{name}-{len(self.all)}"
 
@@ -66,8 +65,6 @@ class Pods:
             "--listen-peer-urls": f"{self._scheme}://0.0.0.0:2380",
             "--initial-advertise-peer-urls": urls[name],
             "--initial-cluster": ",".join(map("=".join, urls.items())),
-            "--snapshot-count": "10",
-            "--snapshot-catchup-entries": "1",
         }
         if self.authority:
             certificate, key = self.authority.issue(label, [host(name)])
@@ -75,8 +72,6 @@ class Pods:
             flags["--peer-trusted-ca-file"] = str(self.authority.file)
             pod.arguments.append("--peer-client-cert-auth")
         pod.arguments.append("--auto-rejoin")
-        if claims:
-            pod.arguments.append("--peer-address-claims")
         for flag, value in flags.items():
             pod.set_flag(flag, value)
         self.all.append(pod)
@@ -84,11 +79,9 @@ class Pods:
         self._write_hosts(pod)
         return pod
 
-    def publish(self, name: str, pod: Process | None) -> None:
-        """Let DNS give the address of a pod for a name, or no address."""
-        self._dns.pop(name, None)
-        if pod is not None:
-            self._dns[name] = address(pod)
+    def publish(self, name: str, pod: Process) -> None:
+        """Let DNS give the address of a pod for a name."""
+        self._dns[name] = address(pod)
         for one in self.all:
             self._write_hosts(one)
 
@@ -115,7 +108,7 @@ class Pods:
 
 
 @contextlib.contextmanager
-def running(directory: Path, *, tls: bool = False, claims: bool = True) -> Iterator[Pods]:
+def running(directory: Path, *, tls: bool = False) -> Iterator[Pods]:
     try:
         network = Namespaces()
     except OSError as error:
@@ -124,7 +117,7 @@ def running(directory: Path, *, tls: bool = False, claims: bool = True) -> Itera
         pods = Pods(directory, network, tls=tls)
         try:
             for name in NAMES:
-                pods.current[name] = pods.create(name, claims=claims)
+                pods.current[name] = pods.create(name)
                 pods.publish(name, pods.current[name])
             for pod in pods.current.values():
                 pod.start()
@@ -136,10 +129,9 @@ def running(directory: Path, *, tls: bool = False, claims: bool = True) -> Itera
                 pod.kill()
 
 
-def write(pod: Process, keys: int = 1) -> None:
+def write(pod: Process) -> None:
     with pod.client() as client:
-        for number in range(keys):
-            until(partial(client.put, f"{pod.name}/{number}", "v"), f"{pod} accepts writes")
+        until(partial(client.put, pod.name, "v"), f"{pod} accepts writes")
 
 
 def check_connected(pods: Pods) -> None:
@@ -152,103 +144,60 @@ def check_connected(pods: Pods) -> None:
     until(lambda: all(one.connected(other.id) for one, other in pairs), "all members are connected")
 
 
-def test_replaced_members_serve_although_dns_is_out_of_date(tmp_path: Path) -> None:
+def test_a_rollout_stops_at_the_first_replaced_member_until_dns_has_its_address(tmp_path: Path) -> None:
     with running(tmp_path, tls=True) as pods:
-        # The first one needs a snapshot, and DNS gives its old address.
-        pods.delete("m0")
-        write(pods.current["m1"], 30)
-        for name in ("m1", "m2"):
-            wait_log(pods.current[name], "compacted the log")
-        first = pods.start("m0")
-        check_connected(pods)
-        assert "continues from a snapshot" in first.log()
-
-        # As the leader, it must be found by the second one, for which DNS has no address. Only the third knows both.
-        def leads() -> bool:
-            for pod in pods.current.values():
-                if pod is not first and pod.status().leader_id == pod.id:
-                    with pod.client() as client:
-                        client.admin.move_leader(first.id)
-            return first.status().leader_id == first.id
-
-        until(leads, f"{first} leads")
-        pods.delete("m1")
-        pods.publish("m1", None)
-        second = pods.start("m1")
-        check_connected(pods)
-        with second.client() as client:
-            # A follower forwards this to the leader in a unary call.
-            assert client.lease_info(client.lease(600).id) is not None
-        wait_log(second, "compared with")
-
-        # The third one has also lost its volume.
-        pods.publish("m0", first)
-        former = pods.current["m2"].id
+        others = [pods.current["m0"], pods.current["m1"]]
         pods.delete("m2")
-        shutil.rmtree(tmp_path / "m2")
-        third = pods.start("m2")
+        replaced = pods.start("m2")
+        replaced.wait_started()
+        until(lambda: all(replaced.connected(one.id) for one in others), f"{replaced} has called the others")
+        deadline = time.monotonic() + 3 * ELECTION_SECONDS
+        while time.monotonic() < deadline:
+            assert not replaced.responds("/readyz")
+            for pod in others:
+                write(pod)
+
+        pods.publish("m2", replaced)
         check_connected(pods)
-        assert third.id != former
-        assert not any("cluster ID mismatch" in pod.log() for pod in pods.all)
+        # The rollout can continue, because the replaced member is part of a quorum.
+        pods.delete("m1")
+        write(replaced)
 
 
-def check_copy_is_ignored(pods: Pods, *, claims: bool) -> Process:
-    """Start and return a copy of m0. Only m1 runs normally, so the copy's vote would give it a quorum."""
-    original, voter = pods.current["m0"], pods.current["m1"]
-    data = pods.directory / f"copy-{len(pods.all)}"
-    shutil.copytree(original.data, data)
-    copy = pods.create("m0", claims=claims, data=data)
-    called = f"connection with remote peer {original.id:x}"
-    calls = voter.log().count(called)
-    copy.start()
-    copy.wait_started()
-    wait_log(voter, called, calls + 1)
-    until(lambda: voter.status().leader_id == 0, "the voter has no leader")
-    term = voter.status().raft_term
-    time.sleep(3 * ELECTION_SECONDS)
-    assert (voter.status().raft_term, voter.status().leader_id) == (term, 0)
-    assert "connection with remote peer" not in copy.log()
-    return copy
-
-
-def test_by_default_a_copy_with_the_name_of_a_member_that_is_cut_off_gets_nothing(tmp_path: Path) -> None:
-    with running(tmp_path, claims=False) as pods:
-        original, _, third = pods.current.values()
-        original.pause()
-        pods.isolate(original)
-        third.kill()
-        # The copy's own flag must make no difference.
-        check_copy_is_ignored(pods, claims=True)
-
-
-def test_with_claims_a_copy_needs_the_flag_and_a_silent_address(tmp_path: Path) -> None:
+def test_a_copy_with_the_name_of_a_member_that_is_cut_off_gets_nothing(tmp_path: Path) -> None:
     with running(tmp_path) as pods:
         original, voter, third = pods.current.values()
+        called = f"connection with remote peer {original.id:x}"
         original.pause()
-        third.kill()
-        namesake = check_copy_is_ignored(pods, claims=True)
-        assert f"the claimed address {address(namesake)} is not used" in voter.log()
-
         pods.isolate(original)
-        check_copy_is_ignored(pods, claims=False)
-        # A refused claim stays refused.
-        assert "connection with remote peer" not in namesake.log()
+        # Now the copy's vote would give the remaining voter a quorum.
+        third.kill()
+        copy = pods.create("m0", data=shutil.copytree(original.data, tmp_path / "copy"))
+        calls = voter.log().count(called)
+        copy.start()
+        copy.wait_started()
+        wait_log(voter, called, calls + 1)
+        until(lambda: voter.status().leader_id == 0, "the voter has no leader")
+        term = voter.status().raft_term
+        time.sleep(3 * ELECTION_SECONDS)
+        assert (voter.status().raft_term, voter.status().leader_id) == (term, 0)
+        assert "connection with remote peer" not in copy.log()
 
 
 @pytest.mark.soak
-def test_a_replaced_member_is_ready_within_a_second_of_listening(tmp_path: Path) -> None:
-    seconds = []
+@pytest.mark.timeout(600)
+def test_three_rollouts_complete_although_dns_lags(tmp_path: Path) -> None:
+    """Prints the times that docs/decisions/0041 reports."""
     with running(tmp_path) as pods:
-        for name in NAMES * 3:
+        # The lags differ, so that the updates fall at different points of an attempt to connect.
+        for lag_seconds, name in enumerate(NAMES * 3, 1):
             pods.current[name].stop()
             pods.delete(name)
             pod = pods.start(name)
-            began = time.monotonic()
-            pod.wait_listening()
-            listening = time.monotonic()
-            until(partial(pod.responds, "/readyz"), f"{pod} is ready", pause=0.01)
-            seconds.append(time.monotonic() - listening)
-            print(f"{pod}: listens after {listening - began:.2f} s, and is ready {seconds[-1]:.2f} s later")
-            check_connected(pods)
+            pod.wait_started()
+            time.sleep(lag_seconds)
             pods.publish(name, pod)
-    assert statistics.median(seconds) < 1.0
+            published = time.monotonic()
+            until(partial(pod.responds, "/readyz"), f"{pod} is ready", pause=0.05)
+            print(f"{pod} is ready {time.monotonic() - published:.1f} s after the update of its name")
+            check_connected(pods)

@@ -53,14 +53,6 @@ def test_compaction_and_rejoining_are_on_by_default() -> None:
     assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", "1h")
 
 
-def test_pods_claim_their_addresses_unless_that_is_turned_off() -> None:
-    config = settings(render())
-    assert config.peer_address_claims
-    # A claim needs the full name that the kubelet writes to /etc/hosts.
-    assert config.initial_advertise_peer_urls == (f"http://raftkv-0.raftkv-peers.{NAMESPACE}.svc.cluster.local:2380",)
-    assert not settings(render(extraArgs=["--peer-address-claims=false"])).peer_address_claims
-
-
 def test_a_resize_restarts_no_pod() -> None:
     three, five = (the("StatefulSet", render(members=count))["spec"] for count in (3, 5))
     assert five == three | {"replicas": 5}

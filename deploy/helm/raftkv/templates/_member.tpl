@@ -19,8 +19,6 @@
 - --auto-rejoin=true
 # In a resize, pods start before they are added, and stop after they are removed.
 - --wait-to-join=true
-# A replaced pod need not wait for DNS caches. This is safe because a StatefulSet runs one pod per name.
-- --peer-address-claims=true
 - --auto-compaction-mode={{ .Values.compaction.mode }}
 - --auto-compaction-retention={{ ternary $retention (int64 $retention) (kindIs "string" $retention) }}
 - --quota-backend-bytes={{ int64 .Values.quotaBytes }}
