@@ -69,6 +69,8 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/lint-imports --no-cache
 	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|memory|processes|resources|signals|sockets)\.py:' || \
 		{ echo "differences between systems belong in raftkv/system" >&2; exit 1; }
+	@! grep -rnF '/raftkvpb.Peer/' raftkv cli --include='*.py' --exclude-dir=pb | grep -v '^raftkv/transport/peer/paths\.py:' || \
+		{ echo "the paths of the peer port belong in raftkv/transport/peer/paths.py" >&2; exit 1; }
 	@$(BIN)/mypy
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p raftkv -p raftctl
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl

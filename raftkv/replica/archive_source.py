@@ -4,20 +4,18 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from google.protobuf.message import DecodeError
-
 from raftkv.pb import log_pb2, peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId, Role
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
-from raftkv.replica.runtime.protocols import CallPeer, Linearizable, Proposer, RaftView
+from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
 from raftkv.replica.state.changes import EntryChanges, StateHash
 from raftkv.replica.state.state_machine import TIMELINE_MARKER, ReplicatedState
 from raftkv.store.auth import MEMBER
 from raftkv.store.engine import META, Packer
+from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 T = TypeVar("T")
-PEER_DESCRIBE_ARCHIVER = "/raftkvpb.Peer/DescribeArchiver"
 
 
 def is_timeline_marker(table: bytes, key: bytes) -> bool:
@@ -41,7 +39,7 @@ class ArchiveSource:
         linearizable: Linearizable,
         flushed: Callable[[], Awaitable[None]],
         agreed_hash: Callable[[], Awaitable[StateHash | None]],
-        call_peer: CallPeer,
+        peers: PeerClient,
         jobs: BackgroundJobs,
         cluster_id: int,
     ) -> None:
@@ -54,13 +52,13 @@ class ArchiveSource:
             linearizable: waits until a read of the local state is linearizable.
             flushed: waits until the store's files hold everything that has been applied.
             agreed_hash: returns the hash of the state at a new entry; None unless a majority has the same.
-            call_peer: calls a unary method of another member.
+            peers: calls other members.
             jobs: tracks work in threads, so that shutdown can wait for it.
             cluster_id: the ID of the cluster.
         """
         self.cluster_id = cluster_id
         self.agreed_hash = agreed_hash
-        self._call_peer = call_peer
+        self._peers = peers
         self._describe: Callable[[], peer_pb2.ArchiverDescription] | None = None
         self._node = node
         self._state = state
@@ -150,7 +148,6 @@ class ArchiveSource:
     async def ask(self, member: NodeId, seconds: float) -> peer_pb2.ArchiverDescription | None:
         """Return the description of another member's archiver; None if it has none, or does not respond in time."""
         try:
-            response = await self._call_peer(member, PEER_DESCRIBE_ARCHIVER, b"", seconds)
-            return peer_pb2.ArchiverDescription.FromString(response)
-        except (ConnectionError, StatusError, DecodeError):
+            return await self._peers.describe_archiver(member, timeout=seconds)
+        except NoAnswer:
             return None

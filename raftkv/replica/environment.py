@@ -12,12 +12,13 @@ from raftkv.raft import Message, NodeId
 from raftkv.replica.driver.watches import WATCH_BUDGET
 from raftkv.replica.persistence.snapshot_transfer import SendSnapshot
 from raftkv.replica.runtime.background import Blocking
-from raftkv.replica.runtime.protocols import CallPeer, ProbePeer, Volume
+from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.store.auth.passwords import DEFAULT_COST
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.system.resources import UNLIMITED
 from raftkv.transport.peer.addresses import AddressBook
+from raftkv.transport.peer.client import PeerClient
 
 APPLY_BUDGET = 500
 """Small operations applied in one event loop iteration: a few milliseconds. A busy follower may find thousands of small
@@ -30,10 +31,8 @@ class Environment:
 
     send: Callable[[Sequence[Message]], None]
     """Send Raft messages to other members; they may be lost, and are never duplicated."""
-    call_peer: CallPeer
-    """Call a unary method of another member: member ID, path, request, timeout (seconds)."""
-    probe_peer: ProbePeer
-    """Return why a member does not answer at a URL, which need not be its listed one; empty if it does."""
+    peers: PeerClient
+    """Makes unary calls to other members."""
     send_snapshot: SendSnapshot
     """Send a copy of the store with its message, and return when the follower has installed it.
 

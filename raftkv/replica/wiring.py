@@ -51,6 +51,7 @@ from raftkv.replica.persistence.snapshot_files import SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots, receiver_beside
 from raftkv.replica.requests.authentication import Authenticator
 from raftkv.replica.requests.availability import Availability
+from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.replica.requests.key_reader import KeyReader
 from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.requests.member_changes import MemberChanges
@@ -175,7 +176,7 @@ def connect(
             linearizable=core.consensus.linearizable,
             flushed=persistence.flusher.flushed,
             agreed_hash=integrity.consistency_checker.agreed_hash,
-            call_peer=environment.call_peer,
+            peers=environment.peers,
             jobs=runtime.jobs,
             cluster_id=headers.cluster_id,
         ),
@@ -363,19 +364,20 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         linearizable=core.consensus.linearizable,
         passwords=PasswordChecker(environment.auth_threads, environment.auth_thread_count, options.bcrypt_cost),
     )
+    forwarder = Forwarder(node, options.request_seconds)
     leases = LeaseManager(
         node,
         state.leases,
         core.lessor,
         propose=core.consensus.propose,
         linearizable=core.consensus.linearizable,
-        call_peer=environment.call_peer,
+        peers=environment.peers,
+        forwarder=forwarder,
         scheduler=runtime.scheduler,
         between_entries=state.between_entries,
         counts=state.store.counts,
         rng=environment.rng,
         election_seconds=options.election_seconds,
-        timeout_seconds=options.request_seconds,
     )
     scrubber = Scrubber(state.store, jobs=runtime.jobs, thread=environment.background_thread)
     member_changes = MemberChanges(
@@ -386,7 +388,8 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         transfer_leadership=inputs.leadership.transfer_leadership,
         wake=runtime.wakeup.set,
         until=runtime.conditions.until,
-        call_peer=environment.call_peer,
+        peers=environment.peers,
+        forwarder=forwarder,
         is_connected=environment.is_connected,
         is_damaged=lambda: state.store.backend.damage is not None,
         index_bytes=lambda: index_bytes(state.store),
@@ -403,9 +406,8 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         until=runtime.conditions.until,
         linearizable=core.consensus.linearizable,
         transfer_leadership=inputs.leadership.transfer_leadership,
-        call_peer=environment.call_peer,
-        probe_peer=environment.probe_peer,
-        timeout_seconds=options.request_seconds,
+        peers=environment.peers,
+        forwarder=forwarder,
         max_learners=options.max_learners,
     )
     availability = Availability(node, runtime.disk, lambda: state.index)
@@ -457,7 +459,7 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         match_indexes=node.match_indexes,
         send=environment.send_snapshot,
         report=inputs.inbox.snapshot_sent,
-        fetch_value=ValueFetcher(node, environment.call_peer).fetch_value,
+        fetch_value=ValueFetcher(node, environment.peers).fetch_value,
         thread=environment.background_thread,
     )
     retention = LogRetention(
@@ -607,7 +609,7 @@ def _build_integrity(
         hashes,
         is_damaged=lambda: state.store.backend.damage is not None,
         wait_for_leader=inputs.leadership.wait,
-        call_peer=environment.call_peer,
+        peers=environment.peers,
         propose=core.consensus.propose,
         fail=runtime.fail_stop.fail,
     )

@@ -7,6 +7,7 @@ Each part imports only parts that are listed before it. To follow a start from t
 - `gateway`: the JSON gateway, health checks and metrics.
 - `datadir`: locks, creates, checks and restores the data directory.
 - `assembly`: builds a replica from an open log and store.
+- `peer_calls`: the unary calls that a replica answers for other members.
 - `recovery`: gets a member without usable data into the cluster.
 - `restore`: founds a cluster from a backup, with --restore-from.
 - `member`: the ports, and the state machine that runs all of the above.

@@ -35,7 +35,6 @@ REQUEST_OVERHEAD_BYTES = 512 << 10
 CONFIRM_SECONDS = 0.5
 """Shortest time between two proposals that confirm a cluster version."""
 PUBLISH_RETRY_SECONDS = 1.0
-REJOIN = "/raftkvpb.Peer/Rejoin"
 
 
 def replica_options(config: Config) -> ReplicaOptions:

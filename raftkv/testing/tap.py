@@ -17,7 +17,7 @@ from raftkv.testing.process import MemberProcess
 from raftkv.transport.http import frames
 from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.http.requests import MAX_HEADER_BYTES
-from raftkv.transport.peer import MESSAGES, SNAPSHOT
+from raftkv.transport.peer.paths import MESSAGES, SNAPSHOT
 
 _STREAM = 1
 """ID of the stream of messages or of a snapshot. Each has a connection of its own."""

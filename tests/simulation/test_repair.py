@@ -24,7 +24,6 @@ from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.log_voter import LogVoter
-from raftkv.server.recovery.rejoin_check import INTRODUCE
 from raftkv.server.recovery.repair import StoreRepair
 from raftkv.store.engine import MANIFEST, META
 from raftkv.store.wal import Wal
@@ -38,6 +37,7 @@ from raftkv.tools.simulation.repair_checks import MARK
 from raftkv.tools.simulation.run import Simulation
 from raftkv.tools.simulation.threads import THREADS
 from raftkv.transport.peer.authentication import call_metadata
+from raftkv.transport.peer.paths import INTRODUCE
 from tests.simulation.calls import begin, call, get, put
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim

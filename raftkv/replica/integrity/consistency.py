@@ -13,21 +13,19 @@ from collections.abc import Awaitable, Callable, Collection
 from itertools import count
 from typing import NamedTuple
 
-from google.protobuf.message import DecodeError
-
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import NodeId, Role
 from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.runtime.failures import StateDiffers
-from raftkv.replica.runtime.protocols import CallPeer, Proposer, RaftView
+from raftkv.replica.runtime.protocols import Proposer, RaftView
 from raftkv.replica.state.alarms import CORRUPT, Alarms, raise_alarm
 from raftkv.replica.state.changes import StateHash
 from raftkv.system.backoff import Backoff
+from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
 
-PEER_HASH_STATE = "/raftkvpb.Peer/HashState"
 CALL_SECONDS = 30.0
 PAUSE_SECONDS = (0.25, 30.0)
 """Shortest and longest pause between attempts to compare."""
@@ -68,7 +66,7 @@ class ConsistencyChecker:
         *,
         is_damaged: Callable[[], bool],
         wait_for_leader: Callable[[], Awaitable[None]],
-        call_peer: CallPeer,
+        peers: PeerClient,
         propose: Proposer,
         fail: Callable[[StateDiffers], None],
     ) -> None:
@@ -80,7 +78,7 @@ class ConsistencyChecker:
             hashes: proposes state checks, and hashes the state at each.
             is_damaged: returns whether this member's store has known damage.
             wait_for_leader: waits until a leader is known.
-            call_peer: calls a unary method of another member.
+            peers: calls other members.
             propose: replicates an operation through the log.
             fail: stops this member if its state differs from that of a majority.
         """
@@ -89,7 +87,7 @@ class ConsistencyChecker:
         self._hashes = hashes
         self._is_damaged = is_damaged
         self._wait_for_leader = wait_for_leader
-        self._call_peer = call_peer
+        self._peers = peers
         self._propose = propose
         self._fail = fail
 
@@ -105,7 +103,7 @@ class ConsistencyChecker:
             StatusError: this member has no hash there.
         """
         own_id, conf_state = self._node.id, self._node.conf_state
-        request = peer_pb2.StateHashRequest(index=index).SerializeToString()
+        request = peer_pb2.StateHashRequest(index=index)
         others = [member for member in conf_state.members() if member != own_id]
         answers: asyncio.Queue[tuple[NodeId, peer_pb2.StateHash | None]] = asyncio.Queue()
 
@@ -141,10 +139,10 @@ class ConsistencyChecker:
         own = await self._hashes.at(await self._hashes.check())
         return own if (await self.compare(own.applied_index)).majority() == own.digest else None
 
-    async def _ask(self, member: NodeId, request: bytes) -> peer_pb2.StateHash | None:
+    async def _ask(self, member: NodeId, request: peer_pb2.StateHashRequest) -> peer_pb2.StateHash | None:
         try:
-            return peer_pb2.StateHash.FromString(await self._call_peer(member, PEER_HASH_STATE, request, CALL_SECONDS))
-        except (ConnectionError, StatusError, DecodeError) as error:
+            return await self._peers.hash_state(member, request, timeout=CALL_SECONDS)
+        except NoAnswer as error:
             logger.debug("no hash from member %x: %s", member, error)
             return None
 

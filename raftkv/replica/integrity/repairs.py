@@ -27,7 +27,6 @@ from raftkv.transport.peer.authentication import REMOVED
 
 logger = logging.getLogger(__name__)
 
-PEER_SEND_STORE = "/raftkvpb.Peer/SendStore"
 SETTLE_SECONDS = 0.1
 """Pause before damaged files are read again, so that an error that comes and goes does not keep the disk busy."""
 RETRY_SECONDS = (1.0, 30.0)

@@ -7,26 +7,23 @@ checksum. docs/decisions/0026 has the rules.
 
 import logging
 
-from google.protobuf.message import DecodeError
-
 from raftkv.pb import peer_pb2
-from raftkv.protocol.status import StatusError
 from raftkv.raft import NodeId
-from raftkv.replica.runtime.protocols import CallPeer, RaftView
+from raftkv.replica.runtime.protocols import RaftView
 from raftkv.store.engine import DamagedValue
+from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
 
-PEER_READ_VALUE = "/raftkvpb.Peer/ReadValue"
 CALL_SECONDS = 5.0
 
 
 class ValueFetcher:
     """Asks the other members for values that are damaged here."""
 
-    def __init__(self, node: RaftView, call_peer: CallPeer) -> None:
+    def __init__(self, node: RaftView, peers: PeerClient) -> None:
         self._node = node
-        self._call_peer = call_peer
+        self._peers = peers
         self._last_source: NodeId = 0
         """The member that had the last value. It is asked first, so that a silent one delays only one value."""
 
@@ -36,13 +33,12 @@ class ValueFetcher:
         Raises:
             StoreDamaged: no member that responds has an intact copy.
         """
-        request = peer_pb2.ValueRequest(revision=wanted.revision, sub_revision=wanted.sub_revision).SerializeToString()
+        request = peer_pb2.ValueRequest(revision=wanted.revision, sub_revision=wanted.sub_revision)
         others = [member for member in self._node.conf_state.members() if member != self._node.id]
         for member in sorted(others, key=lambda member: member != self._last_source):
             try:
-                answer = await self._call_peer(member, PEER_READ_VALUE, request, CALL_SECONDS)
-                value = peer_pb2.StoredValue.FromString(answer).value
-            except (ConnectionError, StatusError, DecodeError) as error:
+                value = (await self._peers.read_value(member, request, timeout=CALL_SECONDS)).value
+            except NoAnswer as error:
                 logger.debug("no value of revision %d from member %x: %s", wanted.revision, member, error)
                 continue
             if wanted.matches(value):

@@ -16,7 +16,6 @@ from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.transport.peer import codec
 
-PEER_VOTE = "/raftkvpb.Peer/Vote"
 DURABLE_SECONDS = 5.0
 """Longest wait for a candidate's own vote to become durable. It may not ask for other votes before."""
 

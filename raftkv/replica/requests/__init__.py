@@ -5,6 +5,7 @@ Requests:
     shared_ranges       reads a range once for all clients that request it
     authentication      logs users in, and identifies callers by their tokens
     password_checker    runs bcrypt for clients in turn, and remembers successes
+    forwarding          runs a request at the leader
     leases              routes renewals to the leader, and expires leases there
     member_changes      checks and proposes membership changes
     replacement         the leader's rules for replacing a member that has lost its data

@@ -13,8 +13,7 @@ import asyncio
 import logging
 import math
 import random
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -23,19 +22,19 @@ from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.raft import NodeId, Role
-from raftkv.replica.runtime.protocols import CallPeer, Linearizable, Proposer, RaftView
+from raftkv.replica.requests.forwarding import Forwarder
+from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store import cooperative
 from raftkv.store.cooperative import BATCH_ITEMS, Ranking, in_order
 from raftkv.store.lease import LeaseStore, Lessor
 from raftkv.store.mvcc.keyspace import StoreCounters
+from raftkv.transport.peer.client import PeerClient
 
 _TIME_TO_LIVE_KEYS: Final = field_tag(rpc_pb2.LeaseTimeToLiveResponse, "keys")
 
 logger = logging.getLogger(__name__)
 
-PEER_RENEW = "/raftkvpb.Peer/LeaseRenew"
-PEER_TIME_TO_LIVE = "/raftkvpb.Peer/LeaseTimeToLive"
 
 EXPIRY_BATCH_KEYS = 500
 """Number of keys and leases that one entry may expire on a member without writes: a few milliseconds to apply."""
@@ -48,7 +47,6 @@ LEASES_TAKEN_UP = 500
 RENEWALS_PER_BATCH = 1000
 MAX_BATCHES = 8
 """Maximum number of batches of renewals in flight."""
-RETRY_SECONDS = 0.05
 COLLECT_SECONDS = 0.1
 """Maximum time for which a periodic renewal waits for others."""
 MIN_PERIOD_SECONDS = 1.0
@@ -74,13 +72,13 @@ class LeaseManager:
         *,
         propose: Proposer,
         linearizable: Linearizable,
-        call_peer: CallPeer,
+        peers: PeerClient,
+        forwarder: Forwarder,
         scheduler: ReadScheduler,
         between_entries: Callable[[Callable[[], None]], None],
         counts: StoreCounters,
         rng: random.Random,
         election_seconds: float,
-        timeout_seconds: float,
     ) -> None:
         """Create the lease manager of one replica.
 
@@ -90,26 +88,27 @@ class LeaseManager:
             lessor: observes `store`, and tracks the deadlines of its leases.
             propose: replicates an operation through the log.
             linearizable: waits until a read of the local state is linearizable.
-            call_peer: calls a unary method of another member.
+            peers: calls other members.
+            forwarder: finds the leader.
             scheduler: encodes the keys of a large lease over several event loop iterations.
             between_entries: calls a function once no entry is partly applied.
             counts: shows how fast clients write.
             rng: chooses lease IDs.
             election_seconds: the election timeout.
-            timeout_seconds: the timeout of a request.
         """
         self._node = node
         self._store = store
         self._lessor = lessor
         self._propose = propose
         self._linearizable = linearizable
-        self._call_peer = call_peer
+        self._peers = peers
+        self._forwarder = forwarder
         self._scheduler = scheduler
         self._between_entries = between_entries
         self._counts = counts
         self._rng = rng
         self._election_seconds = election_seconds
-        self._timeout_seconds = timeout_seconds
+        self._call_seconds = 2 * election_seconds
         self._loop = asyncio.get_running_loop()
         # etcd's minimum: one and a half election timeouts, rounded up to whole seconds.
         self.min_ttl_seconds = -int(-1.5 * self._election_seconds // 1)
@@ -125,8 +124,6 @@ class LeaseManager:
         self._settled: asyncio.Future[None] = self._loop.create_future()
         """Completes when the outcome of the current expiry is known."""
         self._expiry: asyncio.Task[None] | None = None
-        self._attempts: dict[asyncio.Timeout, NodeId] = {}
-        """Calls in progress, each as the timeout that ends it, and the leader that was called."""
 
     # Called by the applier, the ticker and the replica
 
@@ -136,8 +133,7 @@ class LeaseManager:
         The lessor is primary while this member leads and has applied an entry of its own term.
         """
         node = self._node
-        if self._attempts and node.leader:
-            self._redirect()
+        self._forwarder.redirect()
         leading = node.role is Role.LEADER and applied_term == node.term
         if leading and self._lessor.term != node.term:
             self._lessor.promote(node.term, self._store.leases)
@@ -206,8 +202,10 @@ class LeaseManager:
         Raises:
             NoLeader, Timeout: no leader has answered in time.
         """
-        return await self._at_leader(
-            lambda: self.time_to_live_here(request), PEER_TIME_TO_LIVE, request.SerializeToString()
+        return await self._forwarder.at_leader(
+            lambda: self.time_to_live_here(request),
+            lambda leader, _: self._peers.lease_time_to_live(leader, request, timeout=self._call_seconds),
+            repeatable=True,
         )
 
     # Requests of other members
@@ -304,10 +302,10 @@ class LeaseManager:
 
     async def _renew_batch(self, batch: list[tuple[int, asyncio.Future[int]]]) -> None:
         lease_ids = [lease_id for lease_id, _ in batch]
-        request = peer_pb2.LeaseRenewRequest(ids=lease_ids).SerializeToString()
         try:
-            encoded = await self._at_leader(lambda: self._renew_encoded(lease_ids), PEER_RENEW, request)
-            ttls = peer_pb2.LeaseRenewResponse.FromString(encoded).ttls
+            ttls = await self._forwarder.at_leader(
+                lambda: self.renew_here(lease_ids), lambda leader, _: self._renew_at(leader, lease_ids), repeatable=True
+            )
             if len(ttls) != len(batch):
                 raise ValueError(f"{len(ttls)} answers to {len(batch)} renewals")
         except (Exception, asyncio.CancelledError) as error:
@@ -320,45 +318,9 @@ class LeaseManager:
                 if not future.done():
                     future.set_result(ttl)
 
-    async def _renew_encoded(self, lease_ids: Sequence[int]) -> bytes:
-        return peer_pb2.LeaseRenewResponse(ttls=await self.renew_here(lease_ids)).SerializeToString()
-
-    async def _at_leader(self, here: Callable[[], Awaitable[bytes]], path: str, request: bytes) -> bytes:
-        """Call the current leader, and follow leadership from member to member. Only for requests that may be repeated.
-
-        Raises:
-            NoLeader, Timeout: no leader has answered in time.
-        """
-        try:
-            async with asyncio.timeout(self._timeout_seconds):
-                while True:
-                    if self._node.leader:
-                        with suppress(errors.NotLeader, errors.Timeout, ConnectionError, TimeoutError):
-                            return await self._attempt(self._node.leader, here, path, request)
-                    await asyncio.sleep(RETRY_SECONDS)
-        except TimeoutError as error:
-            raise (errors.Timeout if self._node.leader else errors.NoLeader) from error
-
-    async def _attempt(self, leader: NodeId, here: Callable[[], Awaitable[bytes]], path: str, request: bytes) -> bytes:
-        """Call one leader.
-
-        Raises:
-            TimeoutError: another member leads. This ends the call at once.
-        """
-        async with asyncio.timeout(None) as attempt:
-            self._attempts[attempt] = leader
-            try:
-                if leader == self._node.id:
-                    return await here()
-                return await self._call_peer(leader, path, request, 2 * self._election_seconds)
-            finally:
-                self._attempts.pop(attempt, None)
-
-    def _redirect(self) -> None:
-        """End the calls to previous leaders, so that no lease runs out while waiting for a stalled or dead one."""
-        for attempt in [attempt for attempt, leader in self._attempts.items() if leader != self._node.leader]:
-            del self._attempts[attempt]
-            attempt.reschedule(self._loop.time())
+    async def _renew_at(self, leader: NodeId, lease_ids: Sequence[int]) -> list[int]:
+        request = peer_pb2.LeaseRenewRequest(ids=lease_ids)
+        return list((await self._peers.lease_renew(leader, request, timeout=self._call_seconds)).ttls)
 
     # Expiry and checkpoints
 

@@ -12,8 +12,7 @@ import logging
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-
-from google.protobuf.message import DecodeError
+from functools import partial
 
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
@@ -21,17 +20,16 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NOBODY, NodeId, ProposalDropped, RaftNode, Role
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.requests import replacement
-from raftkv.replica.runtime.protocols import CallPeer, Linearizable, Until
+from raftkv.replica.requests.forwarding import Forwarder
+from raftkv.replica.runtime.protocols import Linearizable, Until
 from raftkv.replica.state.membership import Membership
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.peer.addresses import url_problem
+from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
 
-PEER_CHANGE = "/raftkvpb.Peer/ChangeMembers"
-PEER_MEMBERS = "/raftkvpb.Peer/Members"
 
-RETRY_SECONDS = 0.05
 READY_SHARE = 0.9
 """A learner may be promoted once its log is at least this fraction of the leader's, as in etcd."""
 PROMOTE_SECONDS = 1.0
@@ -64,7 +62,8 @@ class MemberChanges:
         transfer_leadership: Callable[[], Awaitable[None]],
         wake: Callable[[], None],
         until: Until,
-        call_peer: CallPeer,
+        peers: PeerClient,
+        forwarder: Forwarder,
         is_connected: Callable[[NodeId], bool],
         is_damaged: Callable[[], bool],
         index_bytes: Callable[[], int],
@@ -84,7 +83,8 @@ class MemberChanges:
             transfer_leadership: transfers leadership before this member is removed or moved.
             wake: wakes the Ready loop.
             until: waits for a condition.
-            call_peer: calls a unary method of another member.
+            peers: calls other members.
+            forwarder: finds the leader.
             is_connected: returns whether messages reach a member.
             is_damaged: returns whether this member's store has known damage.
             index_bytes: returns the memory of this member's index.
@@ -101,7 +101,8 @@ class MemberChanges:
         self._transfer_leadership = transfer_leadership
         self._wake = wake
         self._until = until
-        self._call_peer = call_peer
+        self._peers = peers
+        self._forwarder = forwarder
         self._is_connected = is_connected
         self._is_damaged = is_damaged
         self._index_bytes = index_bytes
@@ -127,27 +128,13 @@ class MemberChanges:
             EtcdError: the change is refused.
             Timeout, TimeoutDueToConnectionLost: the outcome is unknown, or there was no leader.
         """
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._timeout_seconds
-        while (left := deadline - loop.time()) > 0:
-            leader = self._node.leader
-            try:
-                if leader == self._node.id:
-                    return await self.change_here(wanted)
-                if leader:
-                    return await self._ask(leader, wanted, left)
-            except errors.NotLeader:
-                pass
-            await asyncio.sleep(RETRY_SECONDS)
-        raise errors.Timeout
+        return await self._forwarder.at_leader(
+            partial(self.change_here, wanted), partial(self._ask, wanted), repeatable=False
+        )
 
-    async def _ask(self, leader: NodeId, wanted: peer_pb2.MemberChange, timeout: float) -> peer_pb2.MemberChanged:
+    async def _ask(self, wanted: peer_pb2.MemberChange, leader: NodeId, timeout: float) -> peer_pb2.MemberChanged:
         cut_off = self._cuts_off(wanted)
-        try:
-            answer = await self._call_peer(leader, PEER_CHANGE, wanted.SerializeToString(), timeout)
-        except ConnectionError as error:
-            raise errors.TimeoutDueToConnectionLost from error
-        changed = peer_pb2.MemberChanged.FromString(answer)
+        changed = await self._peers.change_members(leader, wanted, timeout=timeout)
         if changed.code:
             raise StatusError(Code(changed.code), changed.error)
         if not cut_off:
@@ -230,9 +217,8 @@ class MemberChanges:
         if self._node.leader in (NOBODY, self._node.id):
             return replacement.has_healthy_majority(self._node)
         try:
-            answer = await self._call_peer(self._node.leader, PEER_MEMBERS, b"", self._timeout_seconds)
-            return peer_pb2.KnownMembers.FromString(answer).healthy_majority
-        except (ConnectionError, StatusError, DecodeError):
+            return await self._peers.has_healthy_majority(self._node.leader, timeout=self._timeout_seconds)
+        except NoAnswer:
             return False
 
     # Through the log

@@ -6,6 +6,7 @@ has come in between. It keeps nothing between calls, so callers and leaders may 
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 
 from raftkv import errors
 from raftkv.pb import peer_pb2, rpc_pb2
@@ -13,11 +14,12 @@ from raftkv.pb.members_pb2 import ReconcileRequest, ReconcileResponse, Reconcile
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.requests import reconcile_plan as plan
+from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.replica.requests.member_changes import MemberChanges
-from raftkv.replica.runtime.protocols import CallPeer, Linearizable, ProbePeer, Until
+from raftkv.replica.runtime.protocols import Linearizable, Until
 from raftkv.replica.state.membership import Membership
+from raftkv.transport.peer.client import NoAnswer, PeerClient
 
-PEER_RECONCILE = "/raftkvpb.Peer/Reconcile"
 OBSERVE_SECONDS = 1.0
 """Time in which a healthy member answers the leader, and acknowledges the entries that were committed before."""
 
@@ -34,9 +36,8 @@ class Reconciler:
         until: Until,
         linearizable: Linearizable,
         transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
-        call_peer: CallPeer,
-        probe_peer: ProbePeer,
-        timeout_seconds: float,
+        peers: PeerClient,
+        forwarder: Forwarder,
         max_learners: int,
     ) -> None:
         """Create a reconciler.
@@ -48,9 +49,8 @@ class Reconciler:
             until: waits for a condition.
             linearizable: waits until a read of the local state is linearizable.
             transfer_leadership: transfers leadership to one of the given voters.
-            call_peer: calls a unary method of another member.
-            probe_peer: checks that a member answers at a URL.
-            timeout_seconds: the timeout of a request.
+            peers: calls other members.
+            forwarder: finds the leader.
             max_learners: the maximum number of learners.
         """
         self._node = node
@@ -59,9 +59,8 @@ class Reconciler:
         self._until = until
         self._linearizable = linearizable
         self._transfer_leadership = transfer_leadership
-        self._call_peer = call_peer
-        self._probe_peer = probe_peer
-        self._timeout_seconds = timeout_seconds
+        self._peers = peers
+        self._forwarder = forwarder
         self._max_learners = max_learners
 
     async def step(self, request: ReconcileRequest) -> ReconcileResponse:
@@ -72,18 +71,15 @@ class Reconciler:
                 caller should try again.
         """
         plan.check_list(request.members)
-        leader = self._node.leader
-        try:
-            if leader == self._node.id:
-                return await self._step_here(request)
-            if not leader:
-                raise errors.NoLeader
-            answer = await self._call_peer(leader, PEER_RECONCILE, request.SerializeToString(), self._timeout_seconds)
-        except errors.NotLeader as error:
-            raise errors.LeaderChanged from error
-        except ConnectionError as error:
-            raise errors.TimeoutDueToConnectionLost from error
-        reconciled = peer_pb2.Reconciled.FromString(answer)
+        if not self._node.leader:
+            # Do not wait for an election: the caller repeats this call anyway, and shows why.
+            raise errors.NoLeader
+        return await self._forwarder.at_leader(
+            partial(self._step_here, request), partial(self._ask, request), repeatable=False
+        )
+
+    async def _ask(self, request: ReconcileRequest, leader: NodeId, timeout: float) -> ReconcileResponse:
+        reconciled = await self._peers.reconcile(leader, request, timeout=timeout)
         if reconciled.code:
             raise StatusError(Code(reconciled.code), reconciled.error)
         return reconciled.response
@@ -167,8 +163,15 @@ class Reconciler:
         urls = list(member.peerURLs)
         if not member.name:
             return f"has not started yet at {','.join(urls)}"
-        problems = await asyncio.gather(*(self._probe_peer(member.ID, url, OBSERVE_SECONDS) for url in urls))
+        problems = await asyncio.gather(*(self._probe(member.ID, url) for url in urls))
         return f"does not answer at {urls[0]}: {problems[0]}" if all(problems) else ""
+
+    async def _probe(self, member: NodeId, url: str) -> str:
+        try:
+            await self._peers.introduce(member, peer_pb2.Introduction(), timeout=OBSERVE_SECONDS, url=url)
+        except NoAnswer as error:
+            return str(error)
+        return ""
 
     def _problem(self, member: NodeId, commit: int) -> str:
         """Return why Raft could not rely on a member; empty if it could."""

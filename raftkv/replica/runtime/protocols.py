@@ -12,10 +12,6 @@ RunJob = Callable[[Job, Callable[[], None]], None]
 """Runs the job of a step in a thread, and then the second function in the event loop."""
 Linearizable = Callable[[], asyncio.Future[None]]
 """`Consensus.linearizable`: the future completes when a read of the local state is linearizable."""
-CallPeer = Callable[[NodeId, str, bytes, float], Awaitable[bytes]]
-"""Calls a unary method of another member: member ID, path, request, timeout (seconds)."""
-ProbePeer = Callable[[NodeId, str, float], Awaitable[str]]
-"""Takes a member ID, a URL and a timeout (seconds). Returns why that member does not answer there; empty if it does."""
 
 
 class Proposer(Protocol):

@@ -10,5 +10,4 @@
 - `access`: what each RPC requires of its caller.
 - `audit_fields`, `audit_log`: what the audit log records, and its file.
 - `drain`: the calls that a member still serves while it drains its clients.
-- `peer_calls`: the unary calls between members.
 """

@@ -16,13 +16,13 @@ from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.recovery.contacts import CallUrl
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
 from raftkv.system.disk import Disk
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.peer.client import CallUrl
 
 T = TypeVar("T")
 

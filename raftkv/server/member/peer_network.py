@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.persistence.snapshot_files import StoreCopy
@@ -14,6 +15,7 @@ from raftkv.transport.peer import PeerClient, PeerTransport
 from raftkv.transport.peer import snapshot as peer_snapshot
 from raftkv.transport.peer.authentication import call_metadata
 from raftkv.transport.peer.connection import Dialer
+from raftkv.transport.peer.unary import ConnectionPool
 
 
 class PeerNetwork:
@@ -57,7 +59,10 @@ class PeerNetwork:
             on_removed=lambda: self._replica.fail_stop.set_removed(),
             dial=dial,
         )
-        self.client = PeerClient(identity.cluster_id, identity.member_id, self.transport.url, dial)
+        self._connections = ConnectionPool(dial)
+        self.client = PeerClient(
+            self._connections.call, partial(call_metadata, identity.cluster_id, identity.member_id), self.transport.url
+        )
 
     def attach(self, replica: Replica, remember: Remember) -> None:
         """Set the receiver of the messages, as `Network.attach` describes."""
@@ -81,7 +86,7 @@ class PeerNetwork:
 
     async def close(self) -> None:
         await self.transport.close()
-        await self.client.close()
+        self._connections.close()
 
     async def send_snapshot(
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]

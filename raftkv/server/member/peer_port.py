@@ -7,24 +7,22 @@ from raftkv import errors
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
-from raftkv.replica.integrity.vote_exchange import PEER_VOTE
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.member_changes import PEER_MEMBERS
-from raftkv.server.api.peer_calls import backup_methods, peer_methods, repair_methods
-from raftkv.server.assembly import REJOIN, answer_rejoin, known_members
+from raftkv.server.assembly import answer_rejoin, known_members
 from raftkv.server.datadir.identity import Identity, RestoredToken
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.gateway import Router, peer_pages
 from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.resource_scope import ResourceScope
-from raftkv.server.recovery import rejoin_check
+from raftkv.server.peer_calls import peer_methods
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests
 from raftkv.transport.grpc.framing import decode
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.peer import MESSAGES, SNAPSHOT, PeerAuthenticator
+from raftkv.transport.peer import PeerAuthenticator
 from raftkv.transport.peer import snapshot as peer_snapshot
 from raftkv.transport.peer.addresses import AddressBook, Announcement
 from raftkv.transport.peer.authentication import announcement, claimed_cluster, claimed_sender
+from raftkv.transport.peer.paths import INTRODUCE, MEMBERS, MESSAGES, REJOIN, SNAPSHOT, VOTE
 
 PEER_MESSAGE_BYTES = 512 << 20
 """Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
@@ -81,28 +79,22 @@ class PeerPort:
     ) -> None:
         """Serve the calls of other members. The methods in `instead` replace the usual ones, by path.
 
-        Until `attach`, only those methods and `rejoin_check.INTRODUCE` are answered.
+        Until `attach`, only those methods and `INTRODUCE` are answered.
         """
         cluster_id, member_id = identity.cluster_id, identity.member_id
         authenticator = PeerAuthenticator(cluster_id, member_id)
         methods = {
-            rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, known_peers)),
-            PEER_MEMBERS: Method.unary(partial(self._answer_members, identity)),
+            INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, known_peers)),
+            MEMBERS: Method.unary(partial(self._answer_members, identity)),
             REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
             MESSAGES: Method.client_stream(partial(self._receive, cluster_id), PEER_MESSAGE_BYTES, limited=False),
-            PEER_VOTE: Method.client_stream(self._exchange_votes, PEER_MESSAGE_BYTES, limited=False),
+            VOTE: Method.client_stream(self._exchange_votes, PEER_MESSAGE_BYTES, limited=False),
             SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
-            **peer_methods(cluster_id, member_id, lambda: self._replica.api if self._replica else None),
-            **repair_methods(
-                cluster_id, member_id, lambda: self._replica.components.repairs if self._replica else None
-            ),
-            **backup_methods(
-                cluster_id, member_id, lambda: self._replica.components.archive_source if self._replica else None
-            ),
+            **peer_methods(authenticator, lambda: self._replica),
             **(instead or {}),
         }
         if (of_flags := RestoredToken.decode(identity.cluster_token).cluster_id_of_flags) is not None:
-            methods[rejoin_check.INTRODUCE] = _recognising(of_flags, methods[rejoin_check.INTRODUCE])
+            methods[INTRODUCE] = _recognising(of_flags, methods[INTRODUCE])
         pages = peer_pages(cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
         await self._serve(methods, Router(pages))
 

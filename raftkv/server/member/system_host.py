@@ -28,8 +28,6 @@ from raftkv.server.member.client_port import ClientPort
 from raftkv.server.member.host import Listening, Network
 from raftkv.server.member.peer_network import PeerNetwork
 from raftkv.server.member.resource_scope import ResourceScope, completed
-from raftkv.server.recovery.contacts import CallUrl
-from raftkv.server.recovery.rejoin_check import probe
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
 from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.mvcc import Store
@@ -38,6 +36,7 @@ from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import usable_cores
+from raftkv.transport.peer.client import CallUrl
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.resolver import look_up
 from raftkv.transport.peer.unary import ConnectionPool
@@ -147,7 +146,7 @@ class SystemHost:
         )
         self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))
-        replica = assemble(identity, wal, contents, store, membership, self._environment(identity, network), options)
+        replica = assemble(identity, wal, contents, store, membership, self._environment(network), options)
         # Attach the archiver here, so that it is closed after the replica, and its last upload has every applied entry.
         self._backup.attach(replica, self._thread)
         return replica, network
@@ -168,14 +167,13 @@ class SystemHost:
     def _forget_network(self) -> None:
         self._network = None
 
-    def _environment(self, identity: Identity, network: PeerNetwork) -> Environment:
+    def _environment(self, network: PeerNetwork) -> Environment:
         # Leave half of the cores to the event loop and the log. A lower priority would not do: a thread that is
         # preempted while it holds the interpreter's lock stops the event loop, and a busy machine would starve logins.
         password_threads = max(1, min(PASSWORD_THREADS, usable_cores() // 2))
         return Environment(
             send=network.transport.send,
-            call_peer=network.client.call,
-            probe_peer=partial(probe, identity, self.caller()),
+            peers=network.client,
             send_snapshot=network.send_snapshot,
             wal_thread=self._thread("wal"),
             flush_thread=self._timed_thread("flush", self._flush_seconds),

@@ -2,27 +2,19 @@
 
 import asyncio
 from collections.abc import Iterable
-from typing import Protocol
 
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import NodeId
-from raftkv.replica.requests.member_changes import PEER_MEMBERS
 from raftkv.transport.grpc import Context
 from raftkv.transport.peer.authentication import PeerAuthenticator, announcement
-from raftkv.transport.peer.connection import Metadata
+from raftkv.transport.peer.client import CallUrl
+from raftkv.transport.peer.paths import MEMBERS
 
 ASK_SECONDS = 2.0
 """Timeout of one call to another member."""
-
-
-class CallUrl(Protocol):
-    """A function that calls another member by its URL, such as `ConnectionPool.call`."""
-
-    async def __call__(self, url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
-        """Call a unary method at a peer URL. Raise StatusError if it fails, and OSError without a response."""
 
 
 class Contacts:
@@ -71,7 +63,7 @@ class Contacts:
 
     async def _ask(self, url: str) -> peer_pb2.KnownMembers:
         try:
-            known = peer_pb2.KnownMembers.FromString(await self._call(url, PEER_MEMBERS, b"", timeout=ASK_SECONDS))
+            known = peer_pb2.KnownMembers.FromString(await self._call(url, MEMBERS, b"", timeout=ASK_SECONDS))
         except (StatusError, OSError, DecodeError):
             return peer_pb2.KnownMembers()
         return known if known.cluster_id == self._cluster_id else peer_pb2.KnownMembers()

@@ -10,14 +10,14 @@ from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.replica.requests.member_changes import PEER_MEMBERS
 from raftkv.replica.state.membership import Membership
 from raftkv.server.assembly import replica_options
 from raftkv.server.config.settings import Config, StartError, check_first_start
 from raftkv.server.datadir.host_names import RESOLVE_SECONDS, LookUp, with_known_urls
 from raftkv.server.datadir.identity import DataLost, Identity, NotAMember, TookPart
-from raftkv.server.recovery.contacts import CallUrl
 from raftkv.store import cluster_version
+from raftkv.transport.peer.client import CallUrl
+from raftkv.transport.peer.paths import MEMBERS
 
 logger = logging.getLogger(__name__)
 
@@ -123,7 +123,7 @@ async def ask_members(config: Config, call: CallUrl, resolve: LookUp) -> tuple[C
         nonlocal last
         while True:
             try:
-                answer = await call(url, PEER_MEMBERS, request, timeout=options.request_seconds)
+                answer = await call(url, MEMBERS, request, timeout=options.request_seconds)
                 known = last = peer_pb2.KnownMembers.FromString(answer)
             except (StatusError, OSError, DecodeError) as error:
                 problem = str(error) or type(error).__name__

@@ -12,9 +12,6 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
-from google.protobuf.message import DecodeError
-
-from raftkv.protocol.status import StatusError
 from raftkv.raft import (
     AppendEntries,
     ConfState,
@@ -27,13 +24,11 @@ from raftkv.raft import (
     RaftNode,
     RequestVote,
 )
-from raftkv.replica.integrity.vote_exchange import DURABLE_SECONDS, PEER_VOTE
+from raftkv.replica.integrity.vote_exchange import DURABLE_SECONDS
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.recovery.contacts import CallUrl
 from raftkv.store.wal import Log, WalContents
-from raftkv.transport.peer import codec
-from raftkv.transport.peer.authentication import call_metadata
+from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +45,7 @@ class LogVoter:
         wal: Log,
         contents: WalContents,
         *,
-        call: CallUrl,
+        peers: PeerClient,
         remember: Callable[[NodeId], bool],
         thread: Blocking,
     ) -> None:
@@ -59,13 +54,13 @@ class LogVoter:
         Args:
             wal: the log, open for writing. Terms and votes are recorded in it.
             contents: what the log held when it was opened.
-            call: calls another member by its URL.
+            peers: calls other members.
             remember: records a candidate as a known peer, in `thread`. If it returns False, the request is ignored.
             thread: the only thread that writes to `wal`.
         """
         self._wal = wal
         self._contents = contents
-        self._call = call
+        self._peers = peers
         self._remember = remember
         self._thread = thread
         self._identity = Identity.decode(contents.identity)
@@ -90,18 +85,17 @@ class LogVoter:
         Raises:
             OSError, WalError: the disk fails. No request of any member is answered after that.
         """
-        metadata, answers = call_metadata(self._identity.cluster_id, self._identity.member_id, member), b""
+        answers: list[Message] = []
         while True:
             try:
-                requests = codec.decode_batch(await self._call(url, PEER_VOTE, answers, metadata, timeout=CALL_SECONDS))
-            except (StatusError, OSError, DecodeError) as error:
+                requests = await self._peers.vote(member, answers, timeout=CALL_SECONDS, url=url)
+            except NoAnswer as error:
                 logger.debug("no vote request from member %x: %s", member, error)
                 requests = []
-            answers = b""
+            answers = []
             for request in requests:
                 if isinstance(request, RequestVote):
-                    messages = await in_thread(self._thread, partial(self._answer, request))
-                    answers += b"".join(map(codec.encode_framed, messages))
+                    answers += await in_thread(self._thread, partial(self._answer, request))
             if not answers:
                 await asyncio.sleep(POLL_SECONDS)
 

@@ -20,10 +20,9 @@ from google.protobuf.message import DecodeError
 from raftkv.pb.log_pb2 import Lineage
 from raftkv.pb.peer_pb2 import KnownMembers, MembersRequest, RejoinRequest, RejoinResponse
 from raftkv.protocol.status import StatusError
-from raftkv.replica.requests.member_changes import PEER_MEMBERS
 from raftkv.replica.requests.replacement import listed_at
 from raftkv.replica.state.membership import Membership, stored_members
-from raftkv.server.assembly import REJOIN, replica_options
+from raftkv.server.assembly import replica_options
 from raftkv.server.config.settings import DEFAULT_PEER_URLS, Config, StartError
 from raftkv.server.datadir import known_peers
 from raftkv.server.datadir.data_dir import DataDir
@@ -31,7 +30,6 @@ from raftkv.server.datadir.first_start import bootstrap, open_store
 from raftkv.server.datadir.identity import DataLost, Identity, NotAMember, TookPart
 from raftkv.server.datadir.quarantine import DIFFERED, LOST, Quarantine
 from raftkv.server.recovery import markers
-from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import all_members, check_cluster_version, check_never_started
 from raftkv.server.recovery.rejoin_check import check_rejoin
 from raftkv.server.recovery.repair import quarantine_differing_store
@@ -40,6 +38,8 @@ from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.peer.authentication import LogThrottle
+from raftkv.transport.peer.client import CallUrl
+from raftkv.transport.peer.paths import MEMBERS, REJOIN
 
 logger = logging.getLogger(__name__)
 
@@ -321,7 +321,7 @@ class Rejoiner:
         async def ask(url: str) -> None:
             try:
                 known = KnownMembers.FromString(
-                    await self._call(url, PEER_MEMBERS, MembersRequest().SerializeToString(), timeout=timeout)
+                    await self._call(url, MEMBERS, MembersRequest().SerializeToString(), timeout=timeout)
                 )
                 if former is None or former.cluster_id == known.cluster_id:
                     answers[url] = known

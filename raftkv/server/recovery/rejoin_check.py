@@ -26,14 +26,14 @@ from raftkv.raft import NodeId
 from raftkv.server.assembly import replica_options
 from raftkv.server.config import Config
 from raftkv.server.datadir.identity import Identity, TookPart
-from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import FORGOTTEN
 from raftkv.system.backoff import Backoff
 from raftkv.transport.peer.authentication import call_metadata
+from raftkv.transport.peer.client import CallUrl
+from raftkv.transport.peer.paths import INTRODUCE
 
 logger = logging.getLogger(__name__)
 
-INTRODUCE = "/raftkvpb.Peer/Introduce"
 PAUSE_SECONDS = (0.05, 1.0)
 """Shortest and longest pause before the other members are asked again whether this one has taken part."""
 LOG_SECONDS = (3.0, 10.0)
@@ -69,24 +69,6 @@ def may_bootstrap(voters: int, answers: Collection[Acquaintance]) -> bool:
     An empty member may be one of those, so its denial does not count. The cluster is new only if all members are empty.
     """
     return may_join(voters, answers) or (len(answers) == voters - 1 and all(answer.empty for answer in answers))
-
-
-async def probe(identity: Identity, call: CallUrl, peer: NodeId, url: str, timeout: float) -> str:
-    """Return why a member does not answer at a URL; empty if it does. An introduction without data changes nothing.
-
-    Args:
-        identity: the IDs of the caller.
-        call: calls another member by its URL.
-        peer: the member that must answer. Any other one refuses the call.
-        url: where to call it.
-        timeout: the time limit (seconds).
-    """
-    metadata = call_metadata(identity.cluster_id, identity.member_id, peer)
-    try:
-        await call(url, INTRODUCE, Introduction().SerializeToString(), metadata, timeout=timeout)
-    except (StatusError, OSError) as error:
-        return str(error) or type(error).__name__
-    return ""
 
 
 async def check_rejoin(

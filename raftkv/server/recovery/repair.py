@@ -17,14 +17,11 @@ import logging
 import os
 from functools import partial
 
-from google.protobuf.message import DecodeError
-
 from raftkv import errors
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
 from raftkv.replica.integrity.consistency import CALL_SECONDS
-from raftkv.replica.integrity.repairs import PEER_SEND_STORE
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.persistence.space_check import SpaceCheck
@@ -39,9 +36,8 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, Quarantine
-from raftkv.server.recovery.contacts import CallUrl, Contacts
+from raftkv.server.recovery.contacts import Contacts
 from raftkv.server.recovery.log_voter import LogVoter
-from raftkv.server.recovery.rejoin_check import INTRODUCE
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables, unused_generation
 from raftkv.store.wal import Log, WalContents
 from raftkv.system.backoff import Backoff
@@ -49,8 +45,9 @@ from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.grpc.framing import decode
-from raftkv.transport.peer import MESSAGES, SNAPSHOT
 from raftkv.transport.peer.authentication import REMOVED, call_metadata
+from raftkv.transport.peer.client import CallUrl, PeerClient
+from raftkv.transport.peer.paths import INTRODUCE, MESSAGES, SNAPSHOT
 from raftkv.transport.peer.snapshot import SILENCE_SECONDS, receive_snapshot
 
 logger = logging.getLogger(__name__)
@@ -132,13 +129,13 @@ class StoreRepair:
         self._data_dir = data_dir
         self._wal = wal
         self._contents = contents
-        self._call = call
         self._thread = thread
         self._identity = identity = Identity.decode(contents.identity)
+        self._peers = PeerClient(call, partial(call_metadata, identity.cluster_id, identity.member_id))
         self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
         self._quarantine = Quarantine(disk, data_dir.path)
         self._known_peers = known_peers
-        self._voter = LogVoter(wal, contents, call=call, remember=known_peers.remember_now, thread=thread)
+        self._voter = LogVoter(wal, contents, peers=self._peers, remember=known_peers.remember_now, thread=thread)
         self._voting: dict[tuple[str, NodeId], asyncio.Task[None]] = {}
         self._request: _Request | None = None
         self._confirmed = peer_pb2.StateHash()
@@ -227,25 +224,23 @@ class StoreRepair:
 
     async def _fetch(self, url: str, source: NodeId, *, as_leader: bool) -> str | None:
         """Ask one member for its store, and wait for the end of the transfer. Return what went wrong, if anything."""
-        metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, source)
-        encoded = peer_pb2.StoreRequest(only_as_leader=as_leader).SerializeToString()
+        wanted = peer_pb2.StoreRequest(only_as_leader=as_leader)
         request = self._request = _Request(source)
         try:
-            answer = await self._call(url, PEER_SEND_STORE, encoded, metadata, timeout=2 * CALL_SECONDS)
-            request.confirmed = peer_pb2.ConfirmedStore.FromString(answer)
+            request.confirmed = await self._peers.send_store(source, wanted, timeout=2 * CALL_SECONDS, url=url)
             request.answered.set()
             logger.info("repairing the store from member %x, at index %d", source, request.confirmed.index)
             async with asyncio.timeout(SILENCE_SECONDS):
                 await request.began.wait()
             await self._incoming.close()
-        except StatusError as error:
-            if error.message == REMOVED:
+        except errors.NotLeader:
+            return None
+        except OSError as error:
+            if str(error) == REMOVED:
                 # Report lost data, so that --auto-rejoin asks the leader: a member that was replaced, not just removed,
                 # may return.
                 problem = f"{self._damage.problem}, and {REMOVED.removeprefix('raftkv: ')}"
                 raise DataLost(problem, problem, self._identity) from error
-            return None if error.message == errors.NotLeader.TEXT else f"member {source:x}: {error.message}"
-        except (OSError, DecodeError) as error:
             return f"member {source:x}: {str(error) or 'its store has not arrived'}"
         finally:
             self._request = None

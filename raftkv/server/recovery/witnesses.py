@@ -9,18 +9,17 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
-
-from google.protobuf.message import DecodeError
+from functools import partial
 
 from raftkv.pb.peer_pb2 import Acquaintance, Introduction
-from raftkv.protocol.status import StatusError
 from raftkv.raft import NodeId
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.recovery.contacts import ASK_SECONDS, CallUrl
-from raftkv.server.recovery.rejoin_check import INTRODUCE, LOG_SECONDS, PAUSE_SECONDS
+from raftkv.server.recovery.contacts import ASK_SECONDS
+from raftkv.server.recovery.rejoin_check import LOG_SECONDS, PAUSE_SECONDS
 from raftkv.system.backoff import Backoff
 from raftkv.transport.peer.authentication import call_metadata
+from raftkv.transport.peer.client import CallUrl, NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
 
@@ -70,7 +69,7 @@ class Witnesses:
         """
         self._announced = announced
         self._identity = identity
-        self._call = call
+        self._peers = PeerClient(call, partial(call_metadata, identity.cluster_id, identity.member_id))
         self._own_urls = set(membership.peers.get(identity.member_id, ()))
         self._urls = _other_peers(identity.member_id, membership)
         self._others = membership.latest_voters - {identity.member_id}
@@ -128,12 +127,8 @@ class Witnesses:
         self._answered.set()
 
     async def _introduce(self, peer: NodeId) -> Acquaintance | None:
-        metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
-        request = Introduction(has_data=True).SerializeToString()
         # Try announced URLs first, because a copy of a member that has moved may still answer at its old address.
         for url in dict.fromkeys([*self._announced().get(peer, ()), *self._urls.get(peer, ())]):
-            try:
-                return Acquaintance.FromString(await self._call(url, INTRODUCE, request, metadata, timeout=ASK_SECONDS))
-            except (StatusError, OSError, DecodeError):
-                continue
+            with contextlib.suppress(NoAnswer):
+                return await self._peers.introduce(peer, Introduction(has_data=True), timeout=ASK_SECONDS, url=url)
         return None

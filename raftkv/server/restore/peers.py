@@ -9,11 +9,11 @@ from google.protobuf.message import DecodeError
 
 from raftkv.pb.peer_pb2 import KnownMembers, RestoredState, RestoreOffer
 from raftkv.protocol.status import Code, StatusError
-from raftkv.replica.requests.member_changes import PEER_MEMBERS
 from raftkv.server.config import Config
-from raftkv.server.recovery.contacts import ASK_SECONDS, CallUrl
+from raftkv.server.recovery.contacts import ASK_SECONDS
+from raftkv.transport.peer.client import CallUrl
+from raftkv.transport.peer.paths import MEMBERS, OFFER_RESTORE
 
-OFFER_RESTORE = "/raftkvpb.Peer/OfferRestore"
 _CALL_ERRORS = (StatusError, OSError, DecodeError)
 
 
@@ -60,7 +60,7 @@ async def ask_peers(config: Config, call: CallUrl, own: RestoreOffer, announced:
 
     async def has_data(url: str) -> bool:
         with contextlib.suppress(*_CALL_ERRORS):
-            known = KnownMembers.FromString(await call(url, PEER_MEMBERS, b"", timeout=ASK_SECONDS))
+            known = KnownMembers.FromString(await call(url, MEMBERS, b"", timeout=ASK_SECONDS))
             answers.clusters.append(known)
             answers.obstacles.append(f"the member at {url} has data of cluster {known.cluster_id:x}")
             return True

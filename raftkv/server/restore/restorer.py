@@ -27,12 +27,10 @@ from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.settings import check_first_start
 from raftkv.server.datadir.identity import DataLost, RestoredToken, first_members
-from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import all_members
 from raftkv.server.recovery.rejoin import CALLERS_SECONDS, LOG_SECONDS
-from raftkv.server.recovery.rejoin_check import INTRODUCE
 from raftkv.server.restore.history import RestoreHistory, Survey
-from raftkv.server.restore.peers import OFFER_RESTORE, Answers, ask_peers
+from raftkv.server.restore.peers import Answers, ask_peers
 from raftkv.server.restore.prepared import PreparedRestore
 from raftkv.server.restore.source import RestoreSource
 from raftkv.store.engine import StoreDamaged
@@ -42,6 +40,8 @@ from raftkv.system.failpoints import failpoint
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.grpc.framing import decode
 from raftkv.transport.peer.authentication import LogThrottle
+from raftkv.transport.peer.client import CallUrl
+from raftkv.transport.peer.paths import INTRODUCE, OFFER_RESTORE
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")

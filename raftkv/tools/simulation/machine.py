@@ -20,7 +20,6 @@ from raftkv.backup.archive import Bucket
 from raftkv.pb import peer_pb2
 from raftkv.raft import LostEntries, Message, NodeId, RaftConfig
 from raftkv.replica.environment import Environment
-from raftkv.replica.integrity.vote_exchange import PEER_VOTE
 from raftkv.replica.replica import Replica
 from raftkv.replica.requests.availability import Outage
 from raftkv.replica.runtime.background import Blocking
@@ -42,10 +41,8 @@ from raftkv.server.member.host import Network
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
-from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import JoinRefused
 from raftkv.server.recovery.rejoin import Rejoiner, RejoinRefused
-from raftkv.server.recovery.rejoin_check import probe
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Store
@@ -63,7 +60,10 @@ from raftkv.tools.simulation.repair_checks import RepairChecks, is_intact
 from raftkv.tools.simulation.scheduler import ITERATION_NS, ProcessLoop, Scheduler
 from raftkv.tools.simulation.transport import Peers, SimulatedTransport
 from raftkv.tools.simulation.trigger import Trigger
+from raftkv.transport.peer.authentication import call_metadata
+from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Metadata
+from raftkv.transport.peer.paths import VOTE
 
 T = TypeVar("T")
 
@@ -234,7 +234,7 @@ class Machine(Hardware):
             target = self.owner.at(url)
             if target is None:
                 raise ConnectionError(f"no machine is at {url}")
-            if path == PEER_VOTE and (self.rolled_back or self.owner.is_rolled_back(target)):
+            if path == VOTE and (self.rolled_back or self.owner.is_rolled_back(target)):
                 raise ConnectionError("this call carries Raft messages, which are lost during an unnoticed rollback")
             return await caller.call(target, path, [request], timeout, port="peer", metadata=metadata)
 
@@ -505,8 +505,9 @@ class Process(SimulatedHost):
         )
         return Environment(
             send=self._send,
-            call_peer=self.transport.call_peer,
-            probe_peer=partial(probe, identity, self.caller()),
+            peers=PeerClient(
+                self.caller(), partial(call_metadata, identity.cluster_id, identity.member_id), self.transport.url
+            ),
             send_snapshot=self.transport.send_snapshot,
             wal_thread=wal_thread,
             flush_thread=flush_thread,

@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol
 
-from raftkv import errors
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
@@ -20,9 +19,10 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.host import Remember
 from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.transport.grpc import Context, Requests
-from raftkv.transport.peer import MESSAGES, SNAPSHOT, codec
+from raftkv.transport.peer import codec
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.transport.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata, call_metadata
+from raftkv.transport.peer.paths import MESSAGES, SNAPSHOT
 
 SNAPSHOT_CHUNK_BYTES = 16 << 10
 SNAPSHOT_SECONDS = 20.0
@@ -267,25 +267,10 @@ class SimulatedTransport:
 
     # Calls between members
 
-    async def call_peer(self, peer: NodeId, path: str, request: bytes, timeout: float) -> bytes:
-        """Call a method of a peer, as `Environment.call_peer` does, and return the encoded response.
-
-        Args:
-            peer: the ID of the member to call.
-            path: the gRPC method.
-            request: the encoded request.
-            timeout: seconds to wait for the response.
-
-        Raises:
-            NotLeader: the peer refused the call because it is not the leader.
-            ConnectionError: the call failed for any other reason.
-        """
-        try:
-            return await self._call(peer, path, [request], timeout)
-        except StatusError as error:
-            if (error.code, error.message) == (Code.FAILED_PRECONDITION, errors.NotLeader.TEXT):
-                raise errors.NotLeader from error
-            raise ConnectionError(error.message) from error
+    def url(self, peer: NodeId) -> str | None:
+        """Return the URL at which a member listens, if this process has its current address."""
+        urls = self._addresses.urls.get(peer, ())
+        return next((url for url in urls if self._peers.listening(peer, (url,)) is not None), None)
 
     async def _call(self, peer: NodeId, path: str, requests: Sequence[bytes], timeout: float) -> bytes:
         target = self.find(peer)

@@ -6,13 +6,13 @@ In reading order:
     authentication        the check of a call's cluster, sender and recipient
     addresses             where responses go when a member has moved
     snapshot              the transfer of a whole store
-    unary                 calls that are not part of consensus
+    client, unary         calls that are not part of consensus, and their connections
+    paths                 the gRPC paths of all methods
     connection, resolver  the gRPC client that all of these use, and its name lookups
 """
 
 from raftkv.transport.peer.authentication import PeerAuthenticator
-from raftkv.transport.peer.snapshot import SNAPSHOT
-from raftkv.transport.peer.transport import MESSAGES, PeerTransport
-from raftkv.transport.peer.unary import PeerClient
+from raftkv.transport.peer.client import PeerClient
+from raftkv.transport.peer.transport import PeerTransport
 
-__all__ = ["MESSAGES", "SNAPSHOT", "PeerAuthenticator", "PeerClient", "PeerTransport"]
+__all__ = ["PeerAuthenticator", "PeerClient", "PeerTransport"]

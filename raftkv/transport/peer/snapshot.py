@@ -18,8 +18,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.connection import ClientStream, Dialer
-
-SNAPSHOT = "/raftkvpb.Peer/Snapshot"
+from raftkv.transport.peer.paths import SNAPSHOT
 
 CHUNK_BYTES = 256 << 10
 MAX_READ_BYTES = 4 << 20

@@ -54,10 +54,10 @@ from raftkv.transport.peer.authentication import (
     call_metadata,
 )
 from raftkv.transport.peer.connection import ClientStream, Dialer, Metadata
+from raftkv.transport.peer.paths import MESSAGES
 
 logger = logging.getLogger(__name__)
 
-MESSAGES = "/raftkvpb.Peer/Messages"
 
 MAX_BULK_BYTES = 64 << 20
 MAX_URGENT_MESSAGES = 4096

@@ -4,16 +4,9 @@ They use separate connections, because a call may be slow and Raft messages must
 """
 
 import asyncio
-from collections.abc import Callable
 from urllib.parse import urlsplit
 
-from raftkv import errors
-from raftkv.protocol.status import Code, StatusError
-from raftkv.raft import NodeId
-from raftkv.transport.peer.authentication import call_metadata
 from raftkv.transport.peer.connection import Dialer, Metadata, UnaryConnection
-
-_NOT_LEADER = (Code.FAILED_PRECONDITION, errors.NotLeader.TEXT)
 
 
 class ConnectionPool:
@@ -88,58 +81,3 @@ class ConnectionPool:
             attempt.cancel()
         for connection in self._made:
             connection.close()
-
-
-class PeerClient:
-    """Calls methods of other members."""
-
-    def __init__(
-        self,
-        cluster_id: int,
-        member_id: NodeId,
-        url: Callable[[NodeId], str | None],
-        dial: Dialer | None = None,
-    ) -> None:
-        """Create a client, which connects to each member at its first call.
-
-        Args:
-            cluster_id: the ID of this member's cluster.
-            member_id: this member's ID.
-            url: returns where to call a member, or None if it is unknown.
-            dial: opens connections; by default, with the system's certificate authorities.
-        """
-        self._cluster_id = cluster_id
-        self._member_id = member_id
-        self._url = url
-        self._connections = ConnectionPool(dial or Dialer())
-
-    async def call(self, peer: NodeId, path: str, request: bytes, timeout: float) -> bytes:
-        """Call a method of a member, and return its encoded response.
-
-        Args:
-            peer: the member's ID.
-            path: the gRPC method.
-            request: the encoded request message.
-            timeout: the time limit, including the time to connect (seconds).
-
-        Raises:
-            NotLeader: that member does not lead.
-            ConnectionError: there is no valid response, or the call fails with any other status.
-        """
-        url = self._url(peer)
-        if url is None:
-            raise ConnectionError(f"member {peer:x} is not known")
-        metadata = call_metadata(self._cluster_id, self._member_id, peer)
-        try:
-            return await self._connections.call(url, path, request, metadata, timeout=timeout)
-        except StatusError as error:
-            if (error.code, error.message) == _NOT_LEADER:
-                raise errors.NotLeader from error
-            problem = f"{error.code.name}: {error.message}"
-        except OSError as error:
-            problem = str(error)
-        raise ConnectionError(f"member {peer:x} at {url}: {problem}")
-
-    async def close(self) -> None:
-        """Close all connections; calls in progress raise ConnectionError."""
-        self._connections.close()

@@ -16,8 +16,8 @@ import pytest
 
 from raftkv.client import Client, ClientError
 from raftkv.client._core.tls import ClientTls
-from raftkv.replica.requests.leases import PEER_RENEW
 from raftkv.supervision.program import RAFTKV, Program
+from raftkv.transport.peer.paths import LEASE_RENEW
 from tests.support import secrets, zygote
 from tests.support.certificates import Authority, trusting
 from tests.support.processes import START_SECONDS, Cluster, Process, free_ports
@@ -210,7 +210,7 @@ LISTENERS: dict[str, tuple[str, Attempt]] = {
     "health page": ("client", http(METRICS.replace(b"/metrics", b"/health"))),
     "version page": ("client", http(METRICS.replace(b"/metrics", b"/version"))),
     "metrics page": ("metrics", http(METRICS)),
-    "gRPC of peers": ("peer", rpc(PEER_RENEW)),
+    "gRPC of peers": ("peer", rpc(LEASE_RENEW)),
     "page of peers": ("peer", http(METRICS)),
     "list of members": ("peer", http(METRICS.replace(b"/metrics", b"/members"))),
 }

@@ -5,8 +5,13 @@ import random
 from typing import Any
 
 from raftkv.replica.environment import Environment
+from raftkv.transport.peer.client import PeerClient
 
 THREADS = ("wal_thread", "flush_thread", "background_thread", "reclaim_thread", "read_threads", "auth_threads")
+
+
+async def _never_answer(*_: Any, **__: Any) -> bytes:
+    return await asyncio.Future[bytes]()
 
 
 def make_environment(rng: random.Random, **given: Any) -> Environment:
@@ -14,8 +19,7 @@ def make_environment(rng: random.Random, **given: Any) -> Environment:
     return Environment(
         **{
             "send": lambda messages: None,
-            "call_peer": lambda *_: asyncio.Future(),
-            "probe_peer": lambda *_: asyncio.Future(),
+            "peers": PeerClient(_never_answer, url=str),
             "send_snapshot": lambda *_: asyncio.Future(),
             **dict.fromkeys(THREADS, lambda work, done: None),
             "rng": rng,

@@ -75,9 +75,9 @@ def test_damaged_members_leave_a_majority_and_a_source(digests: str, voters: int
 @pytest.mark.parametrize(("own", "differs"), [(b"a", False), (b"b", True)])
 @in_virtual_time
 async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(own: bytes, differs: bool) -> None:
-    async def call_peer(member: int, path: str, request: bytes, seconds: float) -> bytes:
-        await asyncio.sleep(seconds if member == 2 else 0.1)
-        return peer_pb2.StateHash(version=1, digest=b"a").SerializeToString()
+    async def hash_state(member: int, request: peer_pb2.StateHashRequest, *, timeout: float) -> peer_pb2.StateHash:
+        await asyncio.sleep(timeout if member == 2 else 0.1)
+        return peer_pb2.StateHash(version=1, digest=b"a")
 
     failures: list[Exception] = []
     checker = ConsistencyChecker(
@@ -86,7 +86,7 @@ async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(own: byt
         Mock(at=lambda index: asyncio.sleep(0, StateHash(index, 1, own))),
         is_damaged=bool,
         wait_for_leader=Mock(),
-        call_peer=call_peer,
+        peers=Mock(hash_state=hash_state),
         propose=Mock(),
         fail=failures.append,
     )

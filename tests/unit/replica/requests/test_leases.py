@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from google.protobuf.message import DecodeError
 
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
@@ -17,7 +16,8 @@ from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.responder import Responder
 from raftkv.replica.environment import ReplicaOptions
-from raftkv.replica.requests.leases import COLLECT_SECONDS, EXPIRY_BATCH_KEYS, MAX_BATCHES, PEER_RENEW, LeaseManager
+from raftkv.replica.requests.forwarding import Forwarder
+from raftkv.replica.requests.leases import COLLECT_SECONDS, EXPIRY_BATCH_KEYS, MAX_BATCHES, LeaseManager
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -26,6 +26,8 @@ from raftkv.store.engine import Backend
 from raftkv.store.lease import Lessor
 from raftkv.store.lease.lessor import LOOK_LEASES
 from raftkv.store.mvcc import Store
+from raftkv.transport.peer.client import PeerClient
+from raftkv.transport.peer.paths import LEASE_RENEW
 from tests.support import virtual
 
 OPTIONS = ReplicaOptions(tick_seconds=0.1, election_ticks=10)
@@ -66,13 +68,13 @@ class Member:
             self.lessor,
             propose=self.propose,
             linearizable=self.linearizable,
-            call_peer=group.call_peer,
+            peers=PeerClient(group.call, url=str),
+            forwarder=Forwarder(self.node, OPTIONS.request_seconds),
             scheduler=ReadScheduler(),
             between_entries=self.state.between_entries,
             counts=self.store.counts,
             rng=random.Random(1),
             election_seconds=election_seconds,
-            timeout_seconds=OPTIONS.request_seconds,
         )
 
     def propose(self, operation: str, request: bytes) -> "asyncio.Future[list[bytes]]":
@@ -156,7 +158,8 @@ class Group:
                 if not read.done():
                     read.set_result(None)
 
-    async def call_peer(self, peer: int, path: str, request: bytes, timeout: float) -> bytes:
+    async def call(self, url: str, path: str, request: bytes, metadata: object, *, timeout: float) -> bytes:
+        peer = int(url)
         self.calls.append((peer, path))
         if peer in self.cut:
             await asyncio.sleep(timeout)
@@ -164,7 +167,7 @@ class Group:
         if self.garbled:
             return self.garbled
         leases = self.members[peer].leases
-        if path == PEER_RENEW:
+        if path == LEASE_RENEW:
             ids = peer_pb2.LeaseRenewRequest.FromString(request).ids
             return peer_pb2.LeaseRenewResponse(ttls=await leases.renew_here(ids)).SerializeToString()
         return await leases.time_to_live_here(rpc_pb2.LeaseTimeToLiveRequest.FromString(request))
@@ -416,7 +419,7 @@ async def test_idle_leases_are_checkpointed_together(group: Group) -> None:
 async def test_an_invalid_response_ends_a_renewal(group: Group) -> None:
     await group.grant(7, 10)
     for group.garbled in (b"\xff", peer_pb2.LeaseRenewResponse(ttls=[1, 2]).SerializeToString()):
-        with pytest.raises((ValueError, DecodeError)):
+        with pytest.raises((ValueError, errors.Timeout)):
             await asyncio.wait_for(group.members[2].leases.renew(7), 20)
 
 

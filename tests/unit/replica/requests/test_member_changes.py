@@ -9,12 +9,14 @@ from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import AppendEntriesResponse, HeartbeatResponse, RaftNode
 from raftkv.replica.driver.conf_changes import ConfChanges
+from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.transport.peer.client import PeerClient
 from tests.support.replica.alone import in_virtual_time, new_node
 from tests.support.replica.conditions import poll_until
 
@@ -46,7 +48,8 @@ def sole_leader() -> tuple[RaftNode, Membership, MemberChanges]:
         linearizable=pytest.fail,
         transfer_leadership=pytest.fail,
         wake=drive,
-        call_peer=pytest.fail,
+        peers=PeerClient(pytest.fail),
+        forwarder=Forwarder(node, 5.0),
         is_connected=lambda peer: True,
         is_damaged=lambda: False,
         index_bytes=lambda: 1000,

@@ -9,6 +9,7 @@ from raftkv.pb.members_pb2 import ReconcileRequest
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.raft import Role
 from raftkv.raft.config import DiskStatus
+from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.replica.requests.reconciler import Reconciler
 from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.conditions import poll_until
@@ -50,9 +51,8 @@ async def test_no_voter_is_removed_while_a_listed_one_is_unhealthy(
         until=poll_until,
         linearizable=AsyncMock(),
         transfer_leadership=pytest.fail,
-        call_peer=pytest.fail,
-        probe_peer=AsyncMock(return_value=""),
-        timeout_seconds=5.0,
+        peers=AsyncMock(),
+        forwarder=Forwarder(node, 5.0),
         max_learners=1,
     )
     response = await reconciler.step(ReconcileRequest(members=members[:2], allow_removal=True))

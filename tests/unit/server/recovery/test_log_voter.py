@@ -21,7 +21,7 @@ def test_it_votes_although_the_record_of_its_last_compaction_is_lost(
     identity = Identity(cluster_id=1, member_id=2, cluster_token="token").encode()
     contents = WalContents(identity, (2, 0, 9), [(2, 10, 0, b"")], recovering=True)
     with contextlib.closing(Wal.create(OsDisk(), str(tmp_path / "wal"), identity)) as wal:
-        voter = LogVoter(wal, contents, call=None, remember=lambda member: True, thread=None)
+        voter = LogVoter(wal, contents, peers=None, remember=lambda member: True, thread=None)
         answers = voter._answer(RequestVote(1, 2, 3, last_index, 2, False, False))
     assert answers == [RequestVoteResponse(2, 1, 3, granted, False, True)]
 
@@ -36,7 +36,7 @@ def test_it_requires_the_committed_entries_if_all_entries_are_lost_with_that_rec
     identity = Identity(cluster_id=1, member_id=2, cluster_token="token").encode()
     contents = WalContents(identity, (3, 0, 9), snapshot=(5, 2, b""), recovering=True)
     with contextlib.closing(Wal.create(FaultyDisk("log"), "/wal", identity, 4096)) as wal:
-        voter = LogVoter(wal, contents, call=None, remember=lambda member: True, thread=None)
+        voter = LogVoter(wal, contents, peers=None, remember=lambda member: True, thread=None)
         answers = voter._answer(RequestVote(1, 2, 4, last_index, last_term, False, False))
     assert answers == [RequestVoteResponse(2, 1, 4, granted, False, True)]
 
@@ -50,7 +50,7 @@ def test_it_answers_nothing_after_a_vote_could_not_be_written(waiting: RequestVo
     identity, disk = Identity(cluster_id=1, member_id=2, cluster_token="token").encode(), FaultyDisk("log")
     contents = WalContents(identity, (2, 0, 0), [(2, 1, 0, b"")])
     with contextlib.closing(Wal.create(disk, "/wal", identity, 4096)) as wal:
-        voter = LogVoter(wal, contents, call=None, remember=lambda member: True, thread=None)
+        voter = LogVoter(wal, contents, peers=None, remember=lambda member: True, thread=None)
         disk.fail("sync", errno.EIO)
         with pytest.raises(WalError):
             voter._answer(RequestVote(1, 2, 3, 1, 2, False, False))

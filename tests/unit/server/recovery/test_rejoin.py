@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.replica.requests.member_changes import PEER_MEMBERS
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.data_dir import DataDir
@@ -20,6 +19,7 @@ from raftkv.server.recovery.rejoin import Rejoiner, check_not_interrupted, start
 from raftkv.store.engine import MANIFEST
 from raftkv.store.wal import format as wal_format
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
+from raftkv.transport.peer.paths import MEMBERS
 from tests.support.replica.alone import in_virtual_time
 
 DATA = DataDir("/data")
@@ -143,7 +143,7 @@ async def test_a_removed_member_waits_if_its_successor_has_started_but_has_no_na
 
     async def call(url: str, path: str, *_: Any, **__: Any) -> bytes:
         known = peer_pb2.KnownMembers(members=members, leading=True)
-        return (known if path == PEER_MEMBERS else peer_pb2.Acquaintance(took_part=True)).SerializeToString()
+        return (known if path == MEMBERS else peer_pb2.Acquaintance(took_part=True)).SerializeToString()
 
     rejoiner = Rejoiner(Config(name="b", initial_advertise_peer_urls=(own,), initial_cluster=cluster), call)
     with pytest.raises(TimeoutError):

@@ -9,8 +9,9 @@ from typing import Any
 from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Message
 from raftkv.transport.grpc import App, Method
 from raftkv.transport.http import HttpServer, listen
-from raftkv.transport.peer import PeerTransport, transport
+from raftkv.transport.peer import PeerTransport
 from raftkv.transport.peer.addresses import AddressBook
+from raftkv.transport.peer.paths import MESSAGES
 
 CLUSTER = 0xC1
 BOUND_SECONDS = 90.0
@@ -44,7 +45,7 @@ class Host:
             rng=random.Random(self.member_id),
         )
         self.transport.update(AddressBook(peers))
-        methods = {transport.MESSAGES: Method.client_stream(self.transport.receive)}
+        methods = {MESSAGES: Method.client_stream(self.transport.receive)}
         app = App(methods, max_receive_bytes=(1 << 31) - 1)
         self._server = HttpServer(app, self._listener, max_concurrent_streams=100)
         await self._server.start()

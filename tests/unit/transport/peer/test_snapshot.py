@@ -9,7 +9,8 @@ import pytest
 from raftkv.raft import ConfState, InstallSnapshot, SnapshotMetadata
 from raftkv.transport.grpc import App, Context, Method, Requests
 from raftkv.transport.http import HttpServer, listen
-from raftkv.transport.peer import SNAPSHOT, snapshot
+from raftkv.transport.peer import snapshot
+from raftkv.transport.peer.paths import SNAPSHOT
 from raftkv.transport.peer.snapshot import receive_snapshot, send_snapshot
 
 MESSAGE = InstallSnapshot(1, 2, 7, SnapshotMetadata(index=90, term=6, conf_state=ConfState(voters=(1, 2, 3))))

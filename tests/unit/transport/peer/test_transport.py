@@ -14,6 +14,7 @@ from raftkv.raft import AppendEntries, HeartbeatResponse, Message, Propose, Requ
 from raftkv.transport.peer import PeerTransport, transport
 from raftkv.transport.peer.addresses import AddressBook, Announcement
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO
+from raftkv.transport.peer.paths import MESSAGES
 from tests.unit.transport.peer.hosts import CLUSTER, Host, append, connect, heartbeat, hosts, run
 
 
@@ -300,7 +301,7 @@ def test_an_invalid_batch_ends_only_its_call(batch: bytes) -> None:
                 (FROM, "1"),
                 (TO, "2"),
             )
-            call = channel.stream_unary(transport.MESSAGES)(metadata=metadata)
+            call = channel.stream_unary(MESSAGES)(metadata=metadata)
             await call.write(batch)
             assert await call.code() is grpc.StatusCode.INVALID_ARGUMENT
             assert b.transport.malformed == {1: 1}
@@ -316,7 +317,7 @@ def test_an_invalid_batch_ends_only_its_call(batch: bytes) -> None:
 def test_a_caller_without_valid_metadata_is_refused(metadata: tuple[tuple[str, str], ...]) -> None:
     async def scenario() -> None:
         async with hosts(1, 2) as (_, b), grpc.aio.insecure_channel(f"127.0.0.1:{b.port}") as channel:
-            call = channel.stream_unary(transport.MESSAGES)(metadata=metadata)
+            call = channel.stream_unary(MESSAGES)(metadata=metadata)
             assert await call.code() is grpc.StatusCode.FAILED_PRECONDITION
             assert await call.details() == "etcdserver: cluster ID mismatch"
 

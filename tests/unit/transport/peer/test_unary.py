@@ -13,13 +13,12 @@ import h2.events
 import h2.settings
 import pytest
 
-from raftkv import errors
 from raftkv.protocol.status import StatusError
 from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.http import HttpServer, Tls, frames, listen
 from raftkv.transport.http.tls import DialTls
-from raftkv.transport.peer import PeerClient, connection
-from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO
+from raftkv.transport.peer import connection
+from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO, call_metadata
 from raftkv.transport.peer.connection import Dialer, PeerConnection, UnaryConnection
 from raftkv.transport.peer.unary import ConnectionPool
 from tests.support.certificates import Authority
@@ -362,8 +361,6 @@ def world(tmp_path: Path) -> World:
 @contextlib.asynccontextmanager
 async def member(tls: Tls | None) -> AsyncIterator[str]:
     async def answer(request: bytes, context: Context) -> bytes:
-        if request == b"lead":
-            raise errors.NotLeader
         return request + b" " + " ".join(context.metadata[name] for name in (CLUSTER_ID, FROM, TO)).encode()
 
     server = HttpServer(App({METHOD: Method.unary(answer)}), listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls)
@@ -376,13 +373,11 @@ async def member(tls: Tls | None) -> AsyncIterator[str]:
 
 
 async def outcome(url: str, tls: DialTls) -> str:
-    calls = PeerClient(0xC, 1, {2: url}.get, Dialer(tls))
-    try:
-        return (await calls.call(2, METHOD, b"x", WAIT_SECONDS)).decode()
-    except ConnectionError as error:
-        return f"refused: {error}"
-    finally:
-        await calls.close()
+    with contextlib.closing(ConnectionPool(Dialer(tls))) as pool:
+        try:
+            return (await pool.call(url, METHOD, b"x", call_metadata(0xC, 1, 2), timeout=WAIT_SECONDS)).decode()
+        except OSError as error:
+            return f"refused: {error}"
 
 
 async def reached(server_tls: Tls, client_tls: DialTls) -> bool:
@@ -452,28 +447,6 @@ def test_replaced_tls_files_apply_to_the_next_connection(world: World, run: Run,
             assert await outcome(url, client_tls) == "x c 1 2"
             key.write_text("nonsense")
             assert "cannot use the TLS files" in await outcome(url, client_tls)
-
-    run(scenario)
-
-
-def test_each_call_uses_the_current_url(run: Run) -> None:
-    async def scenario() -> None:
-        async with member(None) as url:
-            with contextlib.closing(listen("127.0.0.1", 0)) as taken:
-                unreachable = f"http://127.0.0.1:{taken.getsockname()[1]}"
-            urls = {2: unreachable}
-            calls = PeerClient(0xC, 1, urls.get)
-            with pytest.raises(ConnectionError, match=f"member 2 at {unreachable}"):
-                await calls.call(2, METHOD, b"x", WAIT_SECONDS)
-            urls[2] = url
-            assert await calls.call(2, METHOD, b"x", WAIT_SECONDS) == b"x c 1 2"
-            with pytest.raises(errors.NotLeader):
-                await calls.call(2, METHOD, b"lead", WAIT_SECONDS)
-            with pytest.raises(ConnectionError, match="UNIMPLEMENTED"):
-                await calls.call(2, "/s/Other", b"x", WAIT_SECONDS)
-            with pytest.raises(ConnectionError, match="not known"):
-                await calls.call(3, METHOD, b"x", WAIT_SECONDS)
-            await calls.close()
 
     run(scenario)
 

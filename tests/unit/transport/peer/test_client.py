@@ -1,0 +1,47 @@
+"""The typed client finds a member, identifies its caller, and reports every failure as one of two errors."""
+
+from unittest.mock import AsyncMock
+
+import pytest
+
+from raftkv import errors
+from raftkv.pb import peer_pb2
+from raftkv.pb.peer_pb2 import Acquaintance, Introduction
+from raftkv.protocol.status import StatusError
+from raftkv.transport.peer import paths
+from raftkv.transport.peer.client import NoAnswer, PeerClient
+from tests.support.replica.alone import in_virtual_time
+
+
+def test_every_method_of_the_service_has_a_path() -> None:
+    methods = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods
+    listed = {path for name, path in vars(paths).items() if name.isupper()}
+    assert listed == {f"/raftkvpb.Peer/{method.name}" for method in methods}
+
+
+@in_virtual_time
+async def test_each_call_uses_the_current_url_unless_one_is_given() -> None:
+    urls: dict[int, str] = {}
+    call = AsyncMock(return_value=Acquaintance(changed_at=7).SerializeToString())
+    client = PeerClient(call, lambda peer: [("to", str(peer))], urls.get)
+    with pytest.raises(NoAnswer, match="member 2 is not known"):
+        await client.introduce(2, Introduction(), timeout=1.0)
+    for known, given in [("old", None), ("new", None), ("new", "other")]:
+        urls[2] = known
+        assert (await client.introduce(2, Introduction(), timeout=1.0, url=given)).changed_at == 7
+        call.assert_awaited_with(given or known, paths.INTRODUCE, b"", [("to", "2")], timeout=1.0)
+
+
+@pytest.mark.parametrize("outcome", [b"\xff", ConnectionResetError(), errors.Stopped()])
+@in_virtual_time
+async def test_a_failure_is_no_answer_with_a_reason(outcome: bytes | Exception) -> None:
+    with pytest.raises(NoAnswer, match=r"\w") as caught:
+        await PeerClient(AsyncMock(side_effect=[outcome]), url=str).describe_archiver(2, timeout=1.0)
+    assert caught.value.status is (outcome if isinstance(outcome, StatusError) else None)
+
+
+@in_virtual_time
+async def test_not_leader_is_raised_as_itself() -> None:
+    status = StatusError(errors.NotLeader().code, errors.NotLeader.TEXT)
+    with pytest.raises(errors.NotLeader):
+        await PeerClient(AsyncMock(side_effect=status), url=str).change_members(2, peer_pb2.MemberChange(), timeout=1.0)
