@@ -187,20 +187,22 @@ class Lineage(_message.Message):
     def __init__(self, member: _Optional[int] = ..., predecessors: _Optional[_Iterable[int]] = ..., promote: bool = ..., attempts: _Optional[int] = ...) -> None: ...
 
 class MemberHistory(_message.Message):
-    __slots__ = ("initial_members", "removed", "points", "introduced", "changed_at", "lineages")
+    __slots__ = ("initial_members", "removed", "points", "introduced", "changed_at", "lineages", "history")
     INITIAL_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
     POINTS_FIELD_NUMBER: _ClassVar[int]
     INTRODUCED_FIELD_NUMBER: _ClassVar[int]
     CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
     LINEAGES_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     initial_members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     removed: _containers.RepeatedScalarFieldContainer[int]
     points: _containers.RepeatedCompositeFieldContainer[ConfPoint]
     introduced: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     changed_at: int
     lineages: _containers.RepeatedCompositeFieldContainer[Lineage]
-    def __init__(self, initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., lineages: _Optional[_Iterable[_Union[Lineage, _Mapping]]] = ...) -> None: ...
+    history: str
+    def __init__(self, initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., lineages: _Optional[_Iterable[_Union[Lineage, _Mapping]]] = ..., history: _Optional[str] = ...) -> None: ...
 
 class ConfPoint(_message.Message):
     __slots__ = ("index", "conf_state")
@@ -211,18 +213,20 @@ class ConfPoint(_message.Message):
     def __init__(self, index: _Optional[int] = ..., conf_state: _Optional[_Union[ConfState, _Mapping]] = ...) -> None: ...
 
 class MemberAttributes(_message.Message):
-    __slots__ = ("member_id", "name", "client_urls", "version", "cluster_version")
+    __slots__ = ("member_id", "name", "client_urls", "version", "cluster_version", "history")
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     member_id: int
     name: str
     client_urls: _containers.RepeatedScalarFieldContainer[str]
     version: str
     cluster_version: int
-    def __init__(self, member_id: _Optional[int] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ...) -> None: ...
+    history: str
+    def __init__(self, member_id: _Optional[int] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ..., history: _Optional[str] = ...) -> None: ...
 
 class ClusterVersionConfirmation(_message.Message):
     __slots__ = ("member_id", "cluster_version")
@@ -253,14 +257,16 @@ class MemberVersion(_message.Message):
     def __init__(self, member: _Optional[int] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ...) -> None: ...
 
 class Identity(_message.Message):
-    __slots__ = ("cluster_id", "member_id", "cluster_token")
+    __slots__ = ("cluster_id", "member_id", "cluster_token", "history")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     member_id: int
     cluster_token: str
-    def __init__(self, cluster_id: _Optional[int] = ..., member_id: _Optional[int] = ..., cluster_token: _Optional[str] = ...) -> None: ...
+    history: str
+    def __init__(self, cluster_id: _Optional[int] = ..., member_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., history: _Optional[str] = ...) -> None: ...
 
 class HardState(_message.Message):
     __slots__ = ("term", "voted_for", "commit")

@@ -137,7 +137,7 @@ class MembersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class KnownMembers(_message.Message):
-    __slots__ = ("cluster_id", "cluster_token", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed")
+    __slots__ = ("cluster_id", "cluster_token", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed", "history")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
@@ -148,6 +148,7 @@ class KnownMembers(_message.Message):
     HEALTHY_MAJORITY_FIELD_NUMBER: _ClassVar[int]
     AWAITED_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     cluster_token: str
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
@@ -158,19 +159,22 @@ class KnownMembers(_message.Message):
     healthy_majority: bool
     awaited: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     removed: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., cluster_version: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ...) -> None: ...
+    history: str
+    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., cluster_version: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., history: _Optional[str] = ...) -> None: ...
 
 class RejoinRequest(_message.Message):
-    __slots__ = ("cluster_id", "name", "peer_urls", "former_id")
+    __slots__ = ("cluster_id", "name", "peer_urls", "former_id", "history")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PEER_URLS_FIELD_NUMBER: _ClassVar[int]
     FORMER_ID_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     name: str
     peer_urls: _containers.RepeatedScalarFieldContainer[str]
     former_id: int
-    def __init__(self, cluster_id: _Optional[int] = ..., name: _Optional[str] = ..., peer_urls: _Optional[_Iterable[str]] = ..., former_id: _Optional[int] = ...) -> None: ...
+    history: str
+    def __init__(self, cluster_id: _Optional[int] = ..., name: _Optional[str] = ..., peer_urls: _Optional[_Iterable[str]] = ..., former_id: _Optional[int] = ..., history: _Optional[str] = ...) -> None: ...
 
 class RejoinResponse(_message.Message):
     __slots__ = ("outcome", "reason", "member_id", "known")
@@ -265,10 +269,12 @@ class Acquaintance(_message.Message):
     def __init__(self, empty: bool = ..., took_part: bool = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., unsure: bool = ..., restoring: bool = ...) -> None: ...
 
 class MessageBatch(_message.Message):
-    __slots__ = ("messages",)
+    __slots__ = ("messages", "history")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     messages: _containers.RepeatedCompositeFieldContainer[Message]
-    def __init__(self, messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ...) -> None: ...
+    history: str
+    def __init__(self, messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., history: _Optional[str] = ...) -> None: ...
 
 class MessagesDone(_message.Message):
     __slots__ = ()

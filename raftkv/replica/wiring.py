@@ -19,6 +19,7 @@ from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.driver.applier import Applier
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.driver.consensus import Consensus
+from raftkv.replica.driver.founding import Founding
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.inbox import Inbox
 from raftkv.replica.driver.installer import SnapshotInstaller
@@ -117,6 +118,7 @@ class Components:
     consistency_checker: ConsistencyChecker
     repairs: Repairs
     votes: VoteExchange
+    founding: Founding
     ticker: Ticker
     is_connected: Callable[[NodeId], bool]
     """Returns whether messages reach a member."""
@@ -146,7 +148,8 @@ def connect(
     inputs = _build_inputs(runtime, membership)
     core = _build_core(runtime, inputs, store, membership, headers)
     requests = _build_requests(runtime, inputs, core, headers)
-    persistence = _build_persistence(runtime, inputs, core, requests, wal)
+    founding = Founding(node, core.state, environment.rng, recorded=options.has_history)
+    persistence = _build_persistence(runtime, inputs, core, requests, wal, founding)
     appliers = _build_appliers(runtime, inputs, core, requests, persistence)
     integrity = _build_integrity(runtime, inputs, core, requests, persistence)
     ticker = _build_loops(runtime, inputs, core, requests, persistence, appliers.applier)
@@ -207,6 +210,7 @@ def connect(
         consistency_checker=integrity.consistency_checker,
         repairs=integrity.repairs,
         votes=VoteExchange(node, runtime.fail_stop, runtime.wakeup, runtime.conditions.until),
+        founding=founding,
         ticker=ticker,
         is_connected=environment.is_connected,
     )
@@ -427,7 +431,9 @@ class _Persistence:
     maintenance: Maintenance
 
 
-def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, wal: Log) -> _Persistence:
+def _build_persistence(
+    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, wal: Log, founding: Founding
+) -> _Persistence:
     """Build `persistence/`, and the log writer, which compacts the log after a flush."""
     node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
     alarm_owners = AlarmOwners(node, state.alarms, propose=core.consensus.propose)
@@ -482,6 +488,7 @@ def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests
         clock=environment.clock,
         on_synced=runtime.slow_requests.synced,
         on_compacted=state.membership.compact,
+        take_identity_suffix=founding.take_identity_suffix,
     )
     flusher = Flusher(
         state,

@@ -116,7 +116,7 @@ def assemble(
         membership=membership,
         headers=headers,
         environment=environment,
-        options=options,
+        options=replace(options, has_history=bool(identity.history)),
     )
 
 
@@ -125,6 +125,7 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
     return peer_pb2.KnownMembers(
         cluster_id=identity.cluster_id,
         cluster_token=identity.cluster_token,
+        history=identity.authenticator(replica.state.membership).history,
         members=replica.state.membership.members,
         initial_members=replica.state.membership.initial_members,
         lineages=replica.state.membership.lineages.values(),
@@ -162,12 +163,12 @@ async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) ->
     """Handle `REJOIN`: give a new ID to a caller that has lost its data, or respond with the reason for refusing.
 
     Raises:
-        ClusterIDMismatch: the caller belongs to another cluster.
+        ClusterIDMismatch: the caller belongs to another cluster or history.
         NotLeader: this member does not lead.
         Timeout: the outcome is unknown.
     """
     wanted = decode(peer_pb2.RejoinRequest, request)
-    if wanted.cluster_id != identity.cluster_id:
+    if not identity.authenticator(replica.state.membership).is_own(wanted.cluster_id, wanted.history):
         raise errors.ClusterIDMismatch
     try:
         member = await replica.api.member_changes.replace(wanted)
@@ -205,6 +206,7 @@ async def publish(config: Config, replica: Replica, version: str = "") -> None:
         name=config.name,
         client_urls=config.advertise_client_urls,
         version=version,
+        history=replica.components.founding.candidate(),
         cluster_version=_above_base(cluster_version.SUPPORTED_VERSION),
     )
     while True:

@@ -36,7 +36,6 @@ from raftkv.tools.simulation.options import REJOINS, REPAIRS, Options
 from raftkv.tools.simulation.repair_checks import MARK
 from raftkv.tools.simulation.run import Simulation
 from raftkv.tools.simulation.threads import THREADS
-from raftkv.transport.peer.authentication import call_metadata
 from raftkv.transport.peer.paths import INTRODUCE
 from tests.simulation.calls import begin, call, get, put
 from tests.simulation.mutants import MUTANTS
@@ -309,7 +308,7 @@ def test_a_new_voter_starts_while_a_repair_needs_it(quiet: SimulatedCluster, unr
 
 def introduce(cluster: SimulatedCluster, sender: Identity, receiver: Identity) -> asyncio.Task[bytes]:
     """Ask member 0, the `receiver`, whether `sender` has taken part. Return the finished call."""
-    machine, metadata = cluster.machines[0], call_metadata(receiver.cluster_id, sender.member_id, receiver.member_id)
+    machine, metadata = cluster.machines[0], sender.authenticator().metadata(receiver.member_id)
 
     async def ask() -> bytes:
         return await machine.call_url(cluster.caller(-1))(machine.url, INTRODUCE, b"", metadata, timeout=1.0)

@@ -51,6 +51,7 @@ class LogWriter:
         clock: Callable[[], float],
         on_synced: Callable[[float], None],
         on_compacted: Callable[[int], None],
+        take_identity_suffix: Callable[[], bytes] = bytes,
     ) -> None:
         """Create a writer with an empty queue.
 
@@ -68,6 +69,7 @@ class LogWriter:
             clock: returns monotonic time in seconds.
             on_synced: called with the duration of each write (seconds).
             on_compacted: called with the last index that was dropped from the log.
+            take_identity_suffix: returns bytes to append to the log's identity with the next Ready, usually none.
         """
         self._node = node
         self._wal = wal
@@ -82,6 +84,7 @@ class LogWriter:
         self._clock = clock
         self._on_synced = on_synced
         self._on_compacted = on_compacted
+        self._take_identity_suffix = take_identity_suffix
         self._unsynced: list[Unsynced] = []
         self._installation: tuple[Work, Callable[[], None]] | None = None
         self._started_at = 0.0
@@ -90,7 +93,8 @@ class LogWriter:
 
     def add(self, ready: Ready) -> None:
         """Queue a Ready for the next `sync`, or advance it now if it waits for nothing."""
-        group = self._encode(ready) if ready.must_sync else None
+        suffix = self._take_identity_suffix()
+        group = self._encode(ready, suffix) if ready.must_sync or suffix else None
         if group is not None or ready.messages_after_persist or self.writing or self._unsynced:
             self._unsynced.append((ready, group))
         else:
@@ -133,7 +137,7 @@ class LogWriter:
         self._jobs.run(self._wal_thread, partial(self._write, groups, move), partial(self._written, batch))
         return False
 
-    def _encode(self, ready: Ready) -> RecordGroup:
+    def _encode(self, ready: Ready, identity_suffix: bytes) -> RecordGroup:
         state = ready.hard_state
         group = self._wal.encode(
             None if state is None else (state.term, state.voted_for, state.commit),
@@ -141,6 +145,7 @@ class LogWriter:
             snapshot=None if ready.snapshot is None else _recorded(ready.snapshot),
             restored=ready.snapshot is not None,
             recovered=state is not None and not state.recovering,
+            identity_suffix=identity_suffix,
         )
         self._retention.logged(len(group.records))
         return group

@@ -103,6 +103,8 @@ class Membership:
         """The configurations since the start of the log, each with the index from which it is in force."""
         self.changed_at = 0
         """Log index of the last membership change."""
+        self.history = ""
+        """The history ID on which the founders have agreed; empty before that, and in a restored cluster."""
         self.versions = Versions(store)
         """The versions of the members, and the cluster version."""
         self.load()
@@ -119,6 +121,7 @@ class Membership:
         self.removed = set(history.removed)
         self.lineages = {lineage.member: lineage for lineage in history.lineages}
         self.changed_at = history.changed_at
+        self.history = history.history
         self.points = [(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
         self.versions.load(self._members)
 
@@ -135,6 +138,7 @@ class Membership:
         self.removed = set()
         self.lineages = {}
         self.changed_at = 0
+        self.history = ""
         self.points = [(0, ConfState(voters=tuple(sorted(self._members))))]
         self.versions.set_members(self._members, anew=True)
         self._save()
@@ -148,6 +152,7 @@ class Membership:
             removed=sorted(self.removed),
             lineages=[self.lineages[member] for member in sorted(self.lineages)],
             changed_at=self.changed_at,
+            history=self.history,
             points=[log_pb2.ConfPoint(index=index, conf_state=asdict(conf)) for index, conf in self.points],
         )
         self._store.set_meta(_MEMBERS, rpc_pb2.MemberListResponse(members=self.members).SerializeToString())
@@ -231,13 +236,17 @@ class Membership:
     # Changes
 
     def publish(self, attributes: log_pb2.MemberAttributes) -> None:
-        """Apply the name, client URLs and version that a member has published; ignored if the member is unknown."""
+        """Apply the name, client URLs and version that a member has published; ignored if the member is unknown.
+
+        The first candidate for the history ID wins, whichever member has published it.
+        """
+        self.history = self.history or attributes.history
         member = self._members.get(attributes.member_id)
         if member is not None:
             member.name = attributes.name
             member.clientURLs[:] = attributes.client_urls
             self.versions.publish(attributes)
-            self._save()
+        self._save()
 
     def compact(self, index: int) -> None:
         """Drop the configurations that were superseded by `index`, up to which the log has been compacted."""

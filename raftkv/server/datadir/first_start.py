@@ -8,11 +8,12 @@ import contextlib
 import errno
 import logging
 import os
+import random
 import shlex
 from collections.abc import Iterator, Sequence
 
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import Entry, EntryKind, NodeId
+from raftkv.raft import Entry, EntryKind
 from raftkv.replica.persistence.snapshot_files import open_backend
 from raftkv.replica.state.membership import Membership, encode_conf_state, stored_conf_state
 from raftkv.replica.state.state_machine import applied_position
@@ -26,6 +27,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import RefusedLog, Wal, WalContents, WalError
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, with_retries
+from raftkv.transport.peer.authentication import FORCED, history_id
 
 logger = logging.getLogger(__name__)
 
@@ -218,28 +220,22 @@ def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
     logger.warning("the log continues from the store, which has applied the entries up to %d", index)
 
 
-def force_new_cluster(config: Config, wal: Wal, contents: WalContents, membership: Membership, member: NodeId) -> bool:
+def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: random.Random) -> None:
     """Make a member the only one of its cluster (--force-new-cluster), without asking the others. Blocks.
 
     Every entry of its log counts as committed, because acknowledged writes are among them. One more entry removes all
-    other members for good. Return False, and change nothing, if it is the only member already.
+    other members for good. The same write begins a new history, to which they are strangers.
 
     Args:
         config: provides the member's new peer URLs.
         wal: the log, open for writing.
-        contents: what the log holds. It is updated with the new entry and commit index.
-        membership: the members recorded in the store.
-        member: this member's ID.
+        contents: what the log holds. It is updated with the new entry, commit index and identity.
+        rng: draws the history ID.
 
     Raises:
         StartError: the log cannot be written.
     """
-    changes = [log_pb2.ConfChange.FromString(entry[3]) for entry in contents.entries if entry[2] and entry[3]]
-    # The last change in the log counts: the store may lag.
-    alone = member == changes[-1].sole.ID if changes else membership.conf_state.members() == (member,)
-    if alone:
-        logger.warning("--force-new-cluster has no effect: this member is the only one already; remove the flag")
-        return False
+    member, history = Identity.decode(contents.identity).member_id, history_id(FORCED, rng.randbytes(8))
     term, voted_for, _ = contents.hard_state
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
     own = rpc_pb2.Member(ID=member, peerURLs=config.initial_advertise_peer_urls)
@@ -247,10 +243,14 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, membershi
     entry = Entry(term, last + 1, EntryKind.CONF_CHANGE, data)
     contents.hard_state = (term, voted_for, last + 1)
     contents.entries.append((term, last + 1, EntryKind.CONF_CHANGE, data))
+    # In protobuf, the last value of a field wins.
+    suffix = log_pb2.Identity(history=history).SerializeToString()
+    contents.identity += suffix
     with _explaining_write_errors():
-        wal.write([wal.encode(contents.hard_state, [entry])])
-    logger.warning("--force-new-cluster: member %x continues alone after entry %d", member, last)
-    return True
+        wal.write([wal.encode(contents.hard_state, [entry], identity_suffix=suffix)])
+    logger.warning(
+        "--force-new-cluster: member %x continues alone after entry %d, as history %s", member, last, history
+    )
 
 
 @contextlib.contextmanager

@@ -13,12 +13,14 @@ URL of another member of the same cluster are refused, because two processes wou
 import hashlib
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import NamedTuple
 
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.runtime.failures import AUTO_REJOIN_HINT
+from raftkv.replica.state.membership import Membership
 from raftkv.server.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN, Config, StartError, check_first_start
+from raftkv.transport.peer.authentication import PeerAuthenticator
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,19 +30,29 @@ class Identity:
     cluster_id: int
     member_id: int
     cluster_token: str
+    history: str = ""
+    """The history ID; empty for a founder that has not learned it yet. A forced start replaces it."""
 
     @classmethod
     def decode(cls, encoded: bytes) -> "Identity":
         """Decode the identity in a log."""
         found = log_pb2.Identity.FromString(encoded)
-        return cls(cluster_id=found.cluster_id, member_id=found.member_id, cluster_token=found.cluster_token)
+        return cls(
+            cluster_id=found.cluster_id,
+            member_id=found.member_id,
+            cluster_token=found.cluster_token,
+            history=found.history,
+        )
 
     def encode(self) -> bytes:
         """Encode the identity for the log."""
-        message = log_pb2.Identity(
-            cluster_id=self.cluster_id, member_id=self.member_id, cluster_token=self.cluster_token
-        )
-        return message.SerializeToString()
+        return log_pb2.Identity(**asdict(self)).SerializeToString()
+
+    def authenticator(self, membership: Membership | None = None) -> PeerAuthenticator:
+        """Return an authenticator with these IDs. A founder's takes the history from `membership` once it is there."""
+        if self.history or membership is None:
+            return PeerAuthenticator(self.cluster_id, self.member_id, lambda: self.history)
+        return PeerAuthenticator(self.cluster_id, self.member_id, lambda: membership.history)
 
 
 class RestoredToken(NamedTuple):

@@ -14,7 +14,7 @@ import contextlib
 import os
 import shutil
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from raftkv.backup.archive.revisions import REVISION_LIMIT
 from raftkv.backup.snapshot.conversion import ALL_KEYS, convert
@@ -23,6 +23,7 @@ from raftkv.backup.snapshot.snapshot_file import READ_BYTES, OfflineError, Progr
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState
 from raftkv.replica.state.alarms import Alarms
+from raftkv.replica.state.changes import hash_state
 from raftkv.replica.state.membership import Membership, encode_conf_state
 from raftkv.replica.state.state_machine import end_timeline, set_applied_position
 from raftkv.server.config import Config, StartError
@@ -40,6 +41,7 @@ from raftkv.store.wal import Wal, WalError
 from raftkv.system import resources
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.failpoints import failpoint
+from raftkv.transport.peer.authentication import RESTORED, history_id
 
 RESTORING = "restoring"
 INDEX, TERM = 1, 1
@@ -149,17 +151,20 @@ def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile | None
         if source is not None:
             convert(source, backend, progress=writing)
         store = Store(backend)
-        saved = [one.ID for one in Membership(store).members] if source is None else source.members
-        if {*saved} & {member.ID for member in members}:
-            restored.notes.append(
-                "some members of the new cluster have the same IDs as those of the old one: unless that is gone for "
-                "good, use another --initial-cluster-token"
-            )
         take_over(store, members, plan.bump_revision, restored)
+        identity = replace(identity, history=_restored_history(store, identity.cluster_token))
     finally:
         backend.close()
     install(disk, scratch, identity, members)
     return restored
+
+
+def _restored_history(store: Store, token: str) -> str:
+    """Return the history ID of a store after `take_over`, so that it covers the members and the bumped revision."""
+    # The hash includes compacted records until they are removed, and a copied store may be halfway through that.
+    while store.compacting:
+        store.compaction_step()
+    return history_id(RESTORED, hash_state(store.view(), INDEX).digest + token.encode())
 
 
 def install(disk: Disk, scratch: str, identity: Identity, members: Sequence[rpc_pb2.Member]) -> None:

@@ -22,6 +22,7 @@ from raftkv.system.disk import Disk
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import CallUrl
 
 T = TypeVar("T")
@@ -46,6 +47,9 @@ class Listening(Protocol):
 
 class Network(Protocol):
     """The connections between one replica and the other members."""
+
+    authenticator: PeerAuthenticator
+    """Identifies this member in its calls, and checks callers."""
 
     def attach(self, replica: Replica, remember: Remember) -> None:
         """Deliver messages to `replica`, and await `remember` before the first one of each member.

@@ -158,7 +158,7 @@ class Launcher:
         # Closed first: the server of the peer port waits for the streams of other members to end.
         closing.push_async_callback(network.close)
         if replica.empty and needs_witnesses(self.identity.member_id, data.membership):
-            witnesses = Witnesses(self.identity, data.membership, self._host.caller(), network.announced_urls)
+            witnesses = Witnesses(network.authenticator, data.membership, self._host.caller(), network.announced_urls)
             admission.open_after(self._scope.task(witnesses.find()))
         else:
             admission.open()
@@ -276,7 +276,8 @@ class Launcher:
         data = _tidied(OpenData(wal, contents, store, membership, known_peers))
         continue_from_store(wal, contents, store)
         if force:
-            force_new_cluster(config, wal, contents, membership, self.identity.member_id)
+            force_new_cluster(config, wal, contents, self._host.rng)
+            self._identity = Identity.decode(contents.identity)
             markers.remove_markers(disk, data_dir)
         return data
 

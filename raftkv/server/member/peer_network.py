@@ -2,7 +2,6 @@
 
 import random
 from collections.abc import Awaitable, Callable
-from functools import partial
 
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.persistence.snapshot_files import StoreCopy
@@ -13,7 +12,6 @@ from raftkv.server.member.host import Remember
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import PeerClient, PeerTransport
 from raftkv.transport.peer import snapshot as peer_snapshot
-from raftkv.transport.peer.authentication import call_metadata
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.unary import ConnectionPool
 
@@ -38,17 +36,16 @@ class PeerNetwork:
 
         Args:
             identity: the IDs that are sent with calls, and checked on incoming ones.
-            membership: tells which members have been removed.
+            membership: tells which members have been removed, and the history of a founder.
             dial: opens connections to peer URLs.
             rng: the transport's source of random numbers.
             snapshot_bytes_per_second: the maximum rate at which a snapshot is sent.
         """
-        self._identity = identity
+        self.authenticator = identity.authenticator(membership)
         self._dial = dial
         self._snapshot_bytes_per_second = snapshot_bytes_per_second
         self.transport = PeerTransport(
-            identity.cluster_id,
-            identity.member_id,
+            self.authenticator,
             on_messages=lambda *messages: self._replica.inbox.receive(*messages),
             on_unreachable=lambda peer: self._replica.inbox.unreachable(peer),
             on_down=lambda peer: self._replica.inbox.down(peer),
@@ -60,9 +57,7 @@ class PeerNetwork:
             dial=dial,
         )
         self._connections = ConnectionPool(dial)
-        self.client = PeerClient(
-            self._connections.call, partial(call_metadata, identity.cluster_id, identity.member_id), self.transport.url
-        )
+        self.client = PeerClient(self._connections.call, self.authenticator.metadata, self.transport.url)
 
     def attach(self, replica: Replica, remember: Remember) -> None:
         """Set the receiver of the messages, as `Network.attach` describes."""
@@ -101,7 +96,7 @@ class PeerNetwork:
             raise ConnectionError(f"member {message.to:x} is not known")
         await peer_snapshot.send_snapshot(
             url,
-            call_metadata(self._identity.cluster_id, self._identity.member_id, message.to),
+            self.authenticator.metadata(message.to),
             message,
             copy.size_bytes,
             read,

@@ -21,7 +21,13 @@ from raftkv.transport.http import ServerLoad
 from raftkv.transport.peer import PeerAuthenticator
 from raftkv.transport.peer import snapshot as peer_snapshot
 from raftkv.transport.peer.addresses import AddressBook, Announcement
-from raftkv.transport.peer.authentication import announcement, claimed_cluster, claimed_sender
+from raftkv.transport.peer.authentication import (
+    announcement,
+    claimed_cluster,
+    claimed_history,
+    claimed_sender,
+    same_history,
+)
 from raftkv.transport.peer.paths import INTRODUCE, MEMBERS, MESSAGES, REJOIN, SNAPSHOT, VOTE
 
 PEER_MESSAGE_BYTES = 512 << 20
@@ -82,18 +88,21 @@ class PeerPort:
         Until `attach`, only those methods and `INTRODUCE` are answered.
         """
         cluster_id, member_id = identity.cluster_id, identity.member_id
-        authenticator = PeerAuthenticator(cluster_id, member_id)
+        authenticator = PeerAuthenticator(
+            cluster_id, member_id, lambda: (self._network.authenticator if self._network else identity).history
+        )
         methods = {
             INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, known_peers)),
             MEMBERS: Method.unary(partial(self._answer_members, identity)),
             REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
-            MESSAGES: Method.client_stream(partial(self._receive, cluster_id), PEER_MESSAGE_BYTES, limited=False),
+            MESSAGES: Method.client_stream(partial(self._receive, authenticator), PEER_MESSAGE_BYTES, limited=False),
             VOTE: Method.client_stream(self._exchange_votes, PEER_MESSAGE_BYTES, limited=False),
             SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
             **peer_methods(authenticator, lambda: self._replica),
             **(instead or {}),
         }
-        if (of_flags := RestoredToken.decode(identity.cluster_token).cluster_id_of_flags) is not None:
+        if not same_history("", identity.history):
+            of_flags = RestoredToken.decode(identity.cluster_token).cluster_id_of_flags or cluster_id
             methods[INTRODUCE] = _recognising(of_flags, methods[INTRODUCE])
         pages = peer_pages(cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
         await self._serve(methods, Router(pages))
@@ -124,10 +133,10 @@ class PeerPort:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not started yet")
         return self._replica, self._network
 
-    async def _receive(self, cluster_id: int, batches: Requests, context: Context) -> bytes:
+    async def _receive(self, authenticator: PeerAuthenticator, batches: Requests, context: Context) -> bytes:
         # A replica refuses a stream that is meant for its successor, but needs the caller's URLs to find out that it
         # has been replaced.
-        if self._replica is None or claimed_cluster(context) == cluster_id:
+        if self._replica is None or authenticator.is_own(claimed_cluster(context), claimed_history(context)):
             self._note_urls(context)
         return await self._started()[1].receive(batches, context)
 
@@ -138,12 +147,15 @@ class PeerPort:
     async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
         replica, network = self._started()
         sender = await network.admit(context)
-        return await peer_snapshot.receive_snapshot(parts, sender, replica.node.id, replica.components.incoming.begin)
+        checked = network.authenticator.checked(parts, context)
+        return await peer_snapshot.receive_snapshot(checked, sender, replica.node.id, replica.components.incoming.begin)
 
     async def _answer_members(self, identity: Identity, request: bytes, context: Context) -> bytes:
         """Return the member list to a joining member."""
         if self._replica is None:
             raise errors.Stopped
+        if claimed_sender(context):
+            self._started()[1].authenticator.sender(context)
         return known_members(identity, self._replica).SerializeToString()
 
     async def _answer_rejoin(self, identity: Identity, request: bytes, context: Context) -> bytes:
@@ -168,13 +180,14 @@ class PeerPort:
 
 
 def _recognising(cluster_id_of_flags: int, introduce: Method) -> Method:
-    """Return `introduce` for a restored cluster, whose IDs an empty member cannot derive from its flags.
+    """Return `introduce` for a restored or forced cluster, whose IDs an empty member cannot derive from its flags.
 
     If that member were refused as a stranger, it could found a second cluster with other empty members.
     """
 
     async def answer(request: bytes, context: Context) -> bytes:
-        if claimed_cluster(context) == cluster_id_of_flags and not decode(peer_pb2.Introduction, request).has_data:
+        founder = claimed_cluster(context) == cluster_id_of_flags and not claimed_history(context)
+        if founder and not decode(peer_pb2.Introduction, request).has_data:
             return peer_pb2.Acquaintance(took_part=True).SerializeToString()
         response: bytes = await introduce.handler(request, context)
         return response

@@ -20,18 +20,9 @@ ASK_SECONDS = 2.0
 class Contacts:
     """The peer URLs at which other members may be: from flags and files, from callers, and from member lists."""
 
-    def __init__(self, cluster_id: int, member_id: NodeId, urls: Iterable[str], call: CallUrl) -> None:
-        """Begin with the URLs that are known locally.
-
-        Args:
-            cluster_id: this member's cluster. Responses from other clusters are ignored.
-            member_id: this member's ID.
-            urls: the peer URLs to ask first.
-            call: calls another member by its URL.
-        """
-        self._cluster_id = cluster_id
-        self._member_id = member_id
-        self._authenticator = PeerAuthenticator(cluster_id, member_id)
+    def __init__(self, authenticator: PeerAuthenticator, urls: Iterable[str], call: CallUrl) -> None:
+        """Begin with the `urls` that are known locally. Responses from other clusters and histories are ignored."""
+        self._authenticator = authenticator
         self._urls = set(urls)
         self._call = call
 
@@ -39,7 +30,7 @@ class Contacts:
         """Return the member that makes a call, and note the URLs that it announces.
 
         Raises:
-            StatusError: the caller belongs to another cluster, or addresses another member.
+            StatusError: the caller belongs to another cluster or history, or addresses another member.
         """
         sender = self._authenticator.sender(context)
         self._urls.update(announcement(context).urls)
@@ -52,7 +43,7 @@ class Contacts:
         while urls := sorted(self._urls - asked):
             asked.update(urls)
             for url, known in zip(urls, await asyncio.gather(*map(self._ask, urls)), strict=True):
-                others = [member for member in known.members if self._member_id != member.ID]
+                others = [member for member in known.members if self._authenticator.member_id != member.ID]
                 self._urls.update(listed for member in others for listed in member.peerURLs)
                 found += [(url, member) for member in others if url in member.peerURLs]
         return found
@@ -66,4 +57,4 @@ class Contacts:
             known = peer_pb2.KnownMembers.FromString(await self._call(url, MEMBERS, b"", timeout=ASK_SECONDS))
         except (StatusError, OSError, DecodeError):
             return peer_pb2.KnownMembers()
-        return known if known.cluster_id == self._cluster_id else peer_pb2.KnownMembers()
+        return known if self._authenticator.is_own(known.cluster_id, known.history) else peer_pb2.KnownMembers()

@@ -73,7 +73,9 @@ def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
     own = sorted(config.initial_advertise_peer_urls)
     member = next(member for member in all_members(known) if sorted(member.peerURLs) == own)
     check_never_started(config, member)
-    return Identity(cluster_id=known.cluster_id, member_id=member.ID, cluster_token=known.cluster_token)
+    return Identity(
+        cluster_id=known.cluster_id, member_id=member.ID, cluster_token=known.cluster_token, history=known.history
+    )
 
 
 def check_never_started(config: Config, member: rpc_pb2.Member) -> None:

@@ -200,7 +200,12 @@ class Rejoiner:
                     reason = taken
                     continue
                 check_cluster_version(known)
-                identity = Identity(cluster_id=known.cluster_id, member_id=own.ID, cluster_token=known.cluster_token)
+                identity = Identity(
+                    cluster_id=known.cluster_id,
+                    member_id=own.ID,
+                    cluster_token=known.cluster_token,
+                    history=known.history,
+                )
                 # Look at the list again after a while, because the voters that do not answer may have been removed.
                 try:
                     async with asyncio.timeout(2 * timeout):
@@ -237,7 +242,10 @@ class Rejoiner:
             if response.outcome == RejoinResponse.REPLACED:
                 known = response.known
                 identity = Identity(
-                    cluster_id=known.cluster_id, member_id=response.member_id, cluster_token=known.cluster_token
+                    cluster_id=known.cluster_id,
+                    member_id=response.member_id,
+                    cluster_token=known.cluster_token,
+                    history=known.history,
                 )
                 return identity, known
             if response.outcome == RejoinResponse.NOT_A_MEMBER:
@@ -286,6 +294,7 @@ class Rejoiner:
         omitted = former is not None and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS
         request = RejoinRequest(
             cluster_id=answers[url].cluster_id,
+            history=answers[url].history,
             name=config.name,
             peer_urls=() if omitted else await self._own_urls(answers[url]),
             former_id=0 if former is None else former.member_id,
@@ -323,7 +332,7 @@ class Rejoiner:
                 known = KnownMembers.FromString(
                     await self._call(url, MEMBERS, MembersRequest().SerializeToString(), timeout=timeout)
                 )
-                if former is None or former.cluster_id == known.cluster_id:
+                if former is None or former.authenticator().is_own(known.cluster_id, known.history):
                     answers[url] = known
                     self._urls.update(listed for member in known.members for listed in member.peerURLs)
             except _CALL_ERRORS as error:

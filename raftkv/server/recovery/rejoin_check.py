@@ -28,7 +28,6 @@ from raftkv.server.config import Config
 from raftkv.server.datadir.identity import Identity, TookPart
 from raftkv.server.recovery.join import FORGOTTEN
 from raftkv.system.backoff import Backoff
-from raftkv.transport.peer.authentication import call_metadata
 from raftkv.transport.peer.client import CallUrl
 from raftkv.transport.peer.paths import INTRODUCE
 
@@ -93,7 +92,7 @@ async def check_rejoin(
     Raises:
         TookPart: this member has taken part before.
     """
-    cluster_id, member_id = identity.cluster_id, identity.member_id
+    member_id = identity.member_id
     timeout = replica_options(config).request_seconds
     joins = config.initial_cluster_state == "existing"
     # --auto-rejoin needs the stricter rule, because no operator looks at an empty directory before the start.
@@ -102,7 +101,7 @@ async def check_rejoin(
 
     async def ask(peer: NodeId) -> Acquaintance | str:
         """Return the answer of a member, or why there is none."""
-        metadata = call_metadata(cluster_id, member_id, peer)
+        metadata = identity.authenticator().metadata(peer)
         request = Introduction().SerializeToString()
         problems = []
         for url in peers[peer]:

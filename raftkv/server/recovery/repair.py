@@ -45,7 +45,7 @@ from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.grpc.framing import decode
-from raftkv.transport.peer.authentication import REMOVED, call_metadata
+from raftkv.transport.peer.authentication import REMOVED
 from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.paths import INTRODUCE, MESSAGES, SNAPSHOT
 from raftkv.transport.peer.snapshot import SILENCE_SECONDS, receive_snapshot
@@ -130,9 +130,10 @@ class StoreRepair:
         self._wal = wal
         self._contents = contents
         self._thread = thread
-        self._identity = identity = Identity.decode(contents.identity)
-        self._peers = PeerClient(call, partial(call_metadata, identity.cluster_id, identity.member_id))
-        self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
+        self._identity = Identity.decode(contents.identity)
+        authenticator = self._identity.authenticator()
+        self._peers = PeerClient(call, authenticator.metadata)
+        self._contacts = Contacts(authenticator, urls, call)
         self._quarantine = Quarantine(disk, data_dir.path)
         self._known_peers = known_peers
         self._voter = LogVoter(wal, contents, peers=self._peers, remember=known_peers.remember_now, thread=thread)

@@ -9,16 +9,14 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
 
 from raftkv.pb.peer_pb2 import Acquaintance, Introduction
 from raftkv.raft import NodeId
 from raftkv.replica.state.membership import Membership
-from raftkv.server.datadir.identity import Identity
 from raftkv.server.recovery.contacts import ASK_SECONDS
 from raftkv.server.recovery.rejoin_check import LOG_SECONDS, PAUSE_SECONDS
 from raftkv.system.backoff import Backoff
-from raftkv.transport.peer.authentication import call_metadata
+from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import CallUrl, NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
@@ -53,7 +51,7 @@ class Witnesses:
 
     def __init__(
         self,
-        identity: Identity,
+        authenticator: PeerAuthenticator,
         membership: Membership,
         call: CallUrl,
         announced: Callable[[], Mapping[NodeId, Sequence[str]]],
@@ -61,18 +59,18 @@ class Witnesses:
         """Prepare the search. `find` runs it.
 
         Args:
-            identity: the IDs of the cluster and of the new member.
+            authenticator: identifies the new member.
             membership: the members known at the start. Responses may bring newer lists.
             call: calls another member by its URL.
             announced: returns the newer URLs that callers have announced, by member. Without them, the search could not
                 succeed if all other members have moved.
         """
         self._announced = announced
-        self._identity = identity
-        self._peers = PeerClient(call, partial(call_metadata, identity.cluster_id, identity.member_id))
-        self._own_urls = set(membership.peers.get(identity.member_id, ()))
-        self._urls = _other_peers(identity.member_id, membership)
-        self._others = membership.latest_voters - {identity.member_id}
+        self._member_id = authenticator.member_id
+        self._peers = PeerClient(call, authenticator.metadata)
+        self._own_urls = set(membership.peers.get(authenticator.member_id, ()))
+        self._urls = _other_peers(authenticator.member_id, membership)
+        self._others = membership.latest_voters - {authenticator.member_id}
         """The other voters in the newest member list so far."""
         self._changed_at = membership.changed_at
         self._found: set[NodeId] = set()
@@ -85,7 +83,7 @@ class Witnesses:
         reminder = loop.create_task(self._remind())
         try:
             while not are_enough(self._others, self._found):
-                peers = {*self._urls, *self._announced()} - {self._identity.member_id}
+                peers = {*self._urls, *self._announced()} - {self._member_id}
                 for peer in sorted(peers - self._asking.keys()):
                     self._asking[peer] = loop.create_task(self._ask(peer))
                 # Wake up periodically, because a newly announced URL does not set the event.
@@ -120,7 +118,7 @@ class Witnesses:
             self._urls.update(
                 (one.ID, one.peerURLs) for one in answer.members if self._own_urls.isdisjoint(one.peerURLs)
             )
-            own = self._identity.member_id
+            own = self._member_id
             # A list without this member is from before its addition, and may lack other voters too.
             if any(own == one.ID for one in answer.members):
                 self._others = {one.ID for one in answer.members if not one.isLearner} - {own}

@@ -9,6 +9,7 @@ The offer is deleted before the member's first vote. A member that still has it 
 import contextlib
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 
 from google.protobuf.message import DecodeError
 
@@ -21,6 +22,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
+from raftkv.transport.peer.authentication import RESTORED, history_id
 
 
 class PreparedRestore:
@@ -68,6 +70,7 @@ class PreparedRestore:
 
     def install(self, identity: Identity, members: Sequence[Member], start_revision: int) -> Restored:
         """Make the store the data of a member of a new cluster. After a crash, `recover` allows another attempt."""
+        identity = replace(identity, history=history_id(RESTORED, identity.cluster_token.encode()))
         restored = Restored(self._data_dir.root, identity.cluster_id, identity.member_id)
         for unused in (os.path.join(self.path, "wal"), self._data_dir.store):
             self._disk.remove_directory(unused)

@@ -89,4 +89,6 @@ def _describe(record: LogRecord) -> str:
     if record.type in (RecordType.SNAPSHOT, RecordType.RESTORE):
         index, term, _ = fmt.decode_snapshot(record)
         return f"{record.type.name.lower()} index={index} term={term}"
+    if record.type is RecordType.IDENTITY:
+        return f"identity suffix={record.data.hex()}"
     return "marker: its group is complete"

@@ -102,6 +102,7 @@ class RecordType(IntEnum):
     MARKER = 4
     SNAPSHOT = 5
     RESTORE = 6
+    IDENTITY = 7
 
 
 class LogRecord(NamedTuple):
@@ -136,6 +137,7 @@ _FIELD_BYTES: dict[int, int] = {
     RecordType.MARKER: _MARKER.size,
     RecordType.SNAPSHOT: SNAPSHOT.size,
     RecordType.RESTORE: SNAPSHOT.size,
+    RecordType.IDENTITY: 0,
 }
 _HEAD_BYTES = HEADER_BYTES + max(_FIELD_BYTES.values())
 _TYPES = {int(kind): kind for kind in RecordType}

@@ -67,6 +67,7 @@ class RecordGroup:
     snapshot: tuple[int, int, bytes] = (0, 0, b"")
     recovered: bool = False
     """Whether writing this group clears the member's `recovering` flag, if that is set."""
+    identity: bytes = b""
 
 
 @dataclass(slots=True)
@@ -106,6 +107,8 @@ class WalContents:
                 del self.entries[max(0, entry[1] - self.entries[0][1]) :]
             self.entries.append(entry)
             return entry[1]
+        elif record.type is RecordType.IDENTITY:
+            self.identity += record.data
         return 0
 
     def compacted(self) -> int:
@@ -142,6 +145,7 @@ class Log(Protocol):
         snapshot: tuple[int, int, bytes] | None = None,
         restored: bool = False,
         recovered: bool = False,
+        identity_suffix: bytes = b"",
     ) -> RecordGroup:
         """Encode records that must become durable together; see `Wal.encode`.
 
@@ -151,6 +155,7 @@ class Log(Protocol):
             snapshot: index, term and encoded conf state of a new snapshot point.
             restored: whether the snapshot came from another member, and replaces all entries.
             recovered: whether to clear the `recovering` flag.
+            identity_suffix: bytes to append to the log's identity.
         """
 
     def write(self, groups: Sequence[RecordGroup]) -> None:
@@ -183,7 +188,6 @@ class Wal:
         """
         self._disk = disk
         self._directory = directory
-        self._identity = identity
         self._segment_bytes = segment_bytes
         self._boot_id = disk.boot_id()
         self._segments: list[_Segment] = []
@@ -192,7 +196,7 @@ class Wal:
         self._extent: File | None = None
         self._size = 0
         self._position = 0
-        self._encoded = self._written = RecordGroup()
+        self._encoded = self._written = RecordGroup(identity=identity)
         self._failed: BaseException | None = None
         self._unrepaired: tuple[int, bytes] | None = None
         self._tail_lacks_marker = False
@@ -281,6 +285,7 @@ class Wal:
         snapshot: tuple[int, int, bytes] | None = None,
         restored: bool = False,
         recovered: bool = False,
+        identity_suffix: bytes = b"",
     ) -> RecordGroup:
         """Encode records that must become durable together. Groups must be written in the order of encoding.
 
@@ -290,10 +295,14 @@ class Wal:
             snapshot: index, term and encoded conf state of a snapshot, which replaces the entries up to its index.
             restored: whether the snapshot came from another member. It then also replaces entries with a higher index.
             recovered: whether to clear the `recovering` flag once the group is durable.
+            identity_suffix: bytes to append to the log's identity. The headers of later segments repeat them.
         """
         last = self._encoded
         chain = last.chain
         parts = []
+        if identity_suffix:
+            record, chain = fmt.encode_record(RecordType.IDENTITY, identity_suffix, chain)
+            parts.append(record)
         if hard_state is not None:
             record, chain = fmt.encode_record(RecordType.STATE, fmt.STATE.pack(*hard_state), chain)
             parts.append(record)
@@ -309,7 +318,13 @@ class Wal:
             record, chain = fmt.encode_record(RecordType.ENTRY, payload, chain)
             parts.append(record)
         self._encoded = RecordGroup(
-            b"".join(parts), chain, last_index, hard_state or last.hard_state, snapshot or last.snapshot, recovered
+            b"".join(parts),
+            chain,
+            last_index,
+            hard_state or last.hard_state,
+            snapshot or last.snapshot,
+            recovered,
+            last.identity + identity_suffix,
         )
         return self._encoded
 
@@ -395,7 +410,7 @@ class Wal:
         sequence = self._segments[-1].sequence + 1 if self._segments else 0
         last, salt = self._written, self._disk.salt()
         header = fmt.encode_header(
-            SegmentHeader(sequence, last.chain, salt, last.hard_state, last.snapshot, self._identity)
+            SegmentHeader(sequence, last.chain, salt, last.hard_state, last.snapshot, last.identity)
         )
         path = f"{self._directory}/{segment_name(sequence)}"
         file, size = self._allocate(path + ".tmp", len(header) + needed)
@@ -443,7 +458,9 @@ class Wal:
         contents.recovering = vote.recovering or self._lost_end
         torn = [] if contents.repaired is None else [contents.repaired]
         contents.repaired = "; ".join(torn + self._votes.repairs()) or None
-        self._encoded = self._written = RecordGroup(b"", chain, 0, contents.hard_state, contents.snapshot)
+        self._encoded = self._written = RecordGroup(
+            b"", chain, 0, contents.hard_state, contents.snapshot, identity=contents.identity
+        )
         self._file = self._disk.open(self._segments[-1].path)
         return contents
 
@@ -491,7 +508,7 @@ class Wal:
                 if name != (own := segment_name(header.sequence)):
                     raise CorruptLog(path, 0, f"the file contains segment {header.sequence}, which belongs in {own}")
                 if contents is None:
-                    self._identity, chain = header.identity, header.chain
+                    chain = header.chain
                     contents = WalContents(header.identity, header.hard_state, snapshot=header.snapshot)
                 elif header.sequence != (expected := self._segments[-1].sequence + 1):
                     raise CorruptLog(path, 0, f"segment {expected} is missing before this one")

@@ -108,7 +108,8 @@ def newest(copies: Sequence[Copy], identity: bytes, logged: tuple[int, int]) -> 
     for copy in copies:
         if copy.vote is None:
             continue
-        if copy.vote.identity != identity:
+        # The copies keep the identity with which the log was created. The log may have extended it since.
+        if not identity.startswith(copy.vote.identity):
             raise LostVote(
                 f"{copy.path} belongs to another member than the log beside it",
                 "If it was copied there by mistake, move it away. Otherwise remove",

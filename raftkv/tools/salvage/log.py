@@ -145,6 +145,8 @@ class ReadableLog:
             self._loss = self.damage
 
     def _add(self, record: LogRecord, runs: list[Run]) -> None:
+        if record.type is RecordType.IDENTITY:
+            return
         if record.type is RecordType.ENTRY:
             term, index, kind, data = fmt.decode_entry(record)
             if runs[-1].entries and index > runs[-1].entries[-1].index + 1:

@@ -60,7 +60,6 @@ from raftkv.tools.simulation.repair_checks import RepairChecks, is_intact
 from raftkv.tools.simulation.scheduler import ITERATION_NS, ProcessLoop, Scheduler
 from raftkv.tools.simulation.transport import Peers, SimulatedTransport
 from raftkv.tools.simulation.trigger import Trigger
-from raftkv.transport.peer.authentication import call_metadata
 from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Metadata
 from raftkv.transport.peer.paths import VOTE
@@ -465,7 +464,7 @@ class Process(SimulatedHost):
         self.wal = ObservedWal(wal, contents)
         self.transport = SimulatedTransport(
             self.number,
-            identity,
+            identity.authenticator(membership),
             self._caller,
             self._owner,
             on_wire=drawn.on_wire,
@@ -489,7 +488,7 @@ class Process(SimulatedHost):
             max_uncommitted_bytes=drawn.uncommitted_bytes,
             max_apply_bytes=drawn.message_bytes,
         )
-        environment = self._environment(identity)
+        environment = self._environment()
         replica = assemble(identity, self.wal, contents, store, membership, environment, options, raft_config)
         self.replica, self.has_chosen_to_leave = replica, False
         self.replacements = ReplacementCheck(replica) if config.auto_rejoin else None
@@ -499,15 +498,13 @@ class Process(SimulatedHost):
         self._owner.member_started(self)
         return replica, self.transport
 
-    def _environment(self, identity: Identity) -> Environment:
+    def _environment(self) -> Environment:
         wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (
             thread.run for thread in self._threads[:-1]
         )
         return Environment(
             send=self._send,
-            peers=PeerClient(
-                self.caller(), partial(call_metadata, identity.cluster_id, identity.member_id), self.transport.url
-            ),
+            peers=PeerClient(self.caller(), self.transport.authenticator.metadata, self.transport.url),
             send_snapshot=self.transport.send_snapshot,
             wal_thread=wal_thread,
             flush_thread=flush_thread,

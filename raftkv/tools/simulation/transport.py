@@ -15,13 +15,12 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.replica import Replica
-from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.host import Remember
 from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
-from raftkv.transport.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata, call_metadata
+from raftkv.transport.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata
 from raftkv.transport.peer.paths import MESSAGES, SNAPSHOT
 
 SNAPSHOT_CHUNK_BYTES = 16 << 10
@@ -57,7 +56,7 @@ class SimulatedTransport:
     def __init__(
         self,
         number: int,
-        identity: Identity,
+        authenticator: PeerAuthenticator,
         caller: SimulatedCaller,
         peers: Peers,
         *,
@@ -69,7 +68,7 @@ class SimulatedTransport:
 
         Args:
             number: the number of this member's machine.
-            identity: the IDs of the member and its cluster.
+            authenticator: identifies the member, and checks the senders of messages and calls.
             caller: the process's access to the network.
             peers: the cluster, in which other members are looked up.
             on_wire: whether messages are encoded and decoded.
@@ -78,7 +77,7 @@ class SimulatedTransport:
             on_accepted: called with every message just before the replica gets it.
         """
         self._number = number
-        self._identity = identity
+        self.authenticator = authenticator
         self._loop = caller.loop
         self._network = caller.network
         self._caller = caller
@@ -174,7 +173,7 @@ class SimulatedTransport:
 
     def _deliver(self, target: int, message: Message, announced: Announcement) -> None:
         other = self._peers.transport(target)
-        if other is None or other._identity.member_id != message.to:
+        if other is None or not self._is_admitted(other, message.to):
             self._lost(target, message)
         elif other._replica.state.membership.is_removed(message.sender):
             self._lost(target, message)
@@ -183,6 +182,11 @@ class SimulatedTransport:
             self._disconnected.discard(target)
             other._announced[message.sender] = announced
             other._loop.run_in(other._receive, message)
+
+    def _is_admitted(self, other: "SimulatedTransport", to: NodeId) -> bool:
+        """Return whether another process would accept a stream from this one to the member `to`."""
+        own, theirs = self.authenticator, other.authenticator
+        return theirs.member_id == to and theirs.is_own(own.cluster_id, own.history)
 
     def _receive(self, message: Message) -> None:
         if message.sender not in self._known_peers:
@@ -224,7 +228,7 @@ class SimulatedTransport:
     def _refuse_connection(self, caller: int) -> None:
         other = self._peers.transport(caller)
         if other is not None and self._peers.transport(self._number) is None:
-            self._network.post((self._number, caller), partial(other.report_down, self._identity.member_id))
+            self._network.post((self._number, caller), partial(other.report_down, self.authenticator.member_id))
 
     def report_down(self, peer: NodeId) -> None:
         """Report to this member that a peer is down."""
@@ -242,17 +246,16 @@ class SimulatedTransport:
 
     def _connected(self, target: int, peer: NodeId) -> None:
         other = self._peers.transport(target)
-        if other is None or other._identity.member_id != peer:
+        if other is None or not self._is_admitted(other, peer):
             if other is not None or self._peers.without_replica(target):
                 self._loop.run_in(self._run, partial(self._announce, target, peer))
-        elif other._replica.state.membership.is_removed(self._identity.member_id):
+        elif other._replica.state.membership.is_removed(self.authenticator.member_id):
             self._refuse(target)
 
     async def _announce(self, target: int, peer: NodeId) -> None:
-        """Open a stream to a process without a replica, or with another ID. It only learns this member's URLs."""
-        identity = self._identity
+        """Open a stream to a process without a replica, or with other IDs. At most, it learns our URLs."""
         metadata = (
-            *call_metadata(identity.cluster_id, identity.member_id, peer),
+            *self.authenticator.metadata(peer),
             *announcement_metadata(self._addresses.own),
         )
         try:
@@ -276,7 +279,7 @@ class SimulatedTransport:
         target = self.find(peer)
         if target is None:
             raise ConnectionError(f"member {peer:x} is not at a known address")
-        metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
+        metadata = self.authenticator.metadata(peer)
         return await self._caller.call(target, path, requests, timeout, port="peer", metadata=metadata)
 
     async def send_snapshot(
@@ -307,7 +310,7 @@ class SimulatedTransport:
         Raises:
             StatusError: the caller is not authenticated or was removed, or this replica has failed.
         """
-        sender = PeerAuthenticator(self._identity.cluster_id, self._identity.member_id).sender(context)
+        sender = self.authenticator.sender(context)
         if self._replica.state.membership.is_removed(sender):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
         await self._remember(sender)

@@ -1,7 +1,13 @@
-"""Authentication of calls between members: their metadata names the cluster, the sender and the recipient."""
+"""Authentication of calls between members: their metadata names the cluster, its history, the sender and the recipient.
+
+The IDs of a cluster and its members follow from flags, so they recur. The history ID does not: every founding, restore
+and forced start begins a new history. A member of another history is a stranger (docs/decisions/0043).
+"""
 
 import asyncio
+import hashlib
 import logging
+from collections.abc import AsyncIterable, AsyncIterator, Callable
 from urllib.parse import quote, unquote
 
 from raftkv import errors
@@ -13,6 +19,7 @@ from raftkv.transport.peer.addresses import Announcement, url_problem
 logger = logging.getLogger(__name__)
 
 CLUSTER_ID = "x-raftkv-cluster-id"
+HISTORY = "x-raftkv-history"
 FROM = "x-raftkv-member-id"
 TO = "x-raftkv-to"
 URLS = "x-raftkv-peer-urls"
@@ -21,11 +28,35 @@ REFUSAL_LOG_SECONDS = 60.0
 OTHER_CLUSTER_REMEDY = "check --initial-cluster and --initial-cluster-token of both"
 REMOVED = "raftkv: the member has been permanently removed from the cluster"
 """Response to a member that has been removed, from which it learns of its removal."""
+STRANGER = "raftkv: the members belong to different histories"
+"""Start of the response to a member of another history."""
+STRANGER_REMEDY = (
+    "The cluster was restored, forced or founded again without one of them, or they were restored from different "
+    "snapshots. No data was changed. Stop the old member, and save any writes that only it has (`raftctl snapshot "
+    "salvage DATA_DIR FILE`). To use it again, move its data directory away and add it as a new member"
+)
+FOUNDED, RESTORED, FORCED = "founded-", "restored-", "forced-"
+"""Prefixes of history IDs, which tell how a history began."""
 
 
-def call_metadata(cluster_id: int, sender: NodeId, to: NodeId) -> tuple[tuple[str, str], ...]:
-    """Return the metadata that identifies the caller and the intended recipient."""
-    return ((CLUSTER_ID, f"{cluster_id:x}"), (FROM, f"{sender:x}"), (TO, f"{to:x}"))
+def history_id(origin: str, seed: bytes) -> str:
+    """Return the ID of a history that was `FOUNDED`, `RESTORED` or `FORCED`. Equal seeds give equal IDs.
+
+    >>> history_id(RESTORED, b"")
+    'restored-e3b0c44298fc1c14'
+    """
+    return origin + hashlib.sha256(seed).hexdigest()[:16]
+
+
+def same_history(one: str, other: str) -> bool:
+    """Return whether two members may belong to the same history. A founder's ID is empty until it has learned it.
+
+    >>> same_history("", "founded-01"), same_history("", "restored-01"), same_history("founded-01", "founded-02")
+    (True, False, False)
+    """
+    if one and other:
+        return one == other
+    return (one or other or FOUNDED).startswith(FOUNDED)
 
 
 def announcement_metadata(own: Announcement) -> tuple[tuple[str, str], ...]:
@@ -51,28 +82,77 @@ def claimed_sender(context: Context) -> NodeId:
     return _hexadecimal(context.metadata.get(FROM))
 
 
-class PeerAuthenticator:
-    """Admits calls from members of the same cluster that are meant for this member."""
+def claimed_history(context: Context) -> str:
+    """Return the history ID in a caller's metadata; empty if there is none."""
+    return str(context.metadata.get(HISTORY, ""))
 
-    def __init__(self, cluster_id: int, member_id: NodeId) -> None:
-        self._cluster_id = cluster_id
-        self._member_id = member_id
+
+class PeerAuthenticator:
+    """Identifies one member in its calls, and admits calls from its own cluster and history that are meant for it."""
+
+    def __init__(self, cluster_id: int, member_id: NodeId, history: Callable[[], str]) -> None:
+        """`history` returns the member's history ID. It may change once, from empty to that of a founding."""
+        self.cluster_id = cluster_id
+        self.member_id = member_id
+        self._history = history
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
 
-    def sender(self, context: Context) -> NodeId:
-        """Return the member that makes this call.
+    @property
+    def history(self) -> str:
+        """This member's history ID; empty for a founder that has not learned it yet."""
+        return self._history()
+
+    def metadata(self, to: NodeId) -> tuple[tuple[str, str], ...]:
+        """Return the metadata that identifies this member as the caller, and the intended recipient."""
+        return (
+            (CLUSTER_ID, f"{self.cluster_id:x}"),
+            (HISTORY, self.history),
+            (FROM, f"{self.member_id:x}"),
+            (TO, f"{to:x}"),
+        )
+
+    def is_own(self, cluster_id: int, history: str) -> bool:
+        """Return whether a caller or a response with these IDs belongs to this member's cluster and history."""
+        return cluster_id == self.cluster_id and same_history(history, self.history)
+
+    def check_history(self, history: str, sender: NodeId, address: str) -> None:
+        """Refuse a stranger: the member `sender` at `address`, if its `history` is not this member's.
 
         Raises:
-            ClusterIDMismatch: the caller belongs to another cluster. Every refusal is logged occasionally.
-            StatusError: FAILED_PRECONDITION if it addresses another member, or has the ID of this one.
+            StatusError: FAILED_PRECONDITION, with a message that begins with `STRANGER`.
+        """
+        if same_history(history, self.history):
+            return
+        problem = (
+            f"member {sender:x} has {_describe(history)}, but member {self.member_id:x} has {_describe(self.history)}"
+        )
+        if self._refusals.allows((sender, history)):
+            logger.warning("refused a member of another history, at %s: %s. %s", address, problem, STRANGER_REMEDY)
+        raise StatusError(Code.FAILED_PRECONDITION, f"{STRANGER}: {problem}")
+
+    async def checked(self, requests: AsyncIterable[bytes], context: Context) -> AsyncIterator[bytes]:
+        """Yield the requests of a stream, and raise as `sender` does once this member has learned another history."""
+        async for request in requests:
+            self.sender(context)
+            yield request
+
+    def sender(self, context: Context) -> NodeId:
+        """Return the member that makes this call. Every refusal is logged occasionally.
+
+        Raises:
+            ClusterIDMismatch: the caller belongs to another cluster.
+            StatusError: FAILED_PRECONDITION if it belongs to another history, addresses another member, or has the ID
+                of this one.
         """
         cluster, sender, to = (_hexadecimal(context.metadata.get(name)) for name in (CLUSTER_ID, FROM, TO))
-        if cluster == self._cluster_id and to == self._member_id and sender not in (0, self._member_id):
-            return sender
+        if cluster == self.cluster_id and sender:
+            self.check_history(claimed_history(context), sender, context.peer)
+            if to == self.member_id and sender != self.member_id:
+                return sender
         refusal: StatusError
-        if cluster != self._cluster_id or not sender:
+        if cluster != self.cluster_id or not sender:
             refusal = errors.ClusterIDMismatch()
-            problem = f"this member belongs to cluster {self._cluster_id:x}; {OTHER_CLUSTER_REMEDY}"
+            problem = f"this member belongs to cluster {self.cluster_id:x}; {OTHER_CLUSTER_REMEDY}"
         else:
             problem = self._confusion(sender, to)
             refusal = StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
@@ -84,13 +164,13 @@ class PeerAuthenticator:
 
     def _confusion(self, sender: NodeId, to: NodeId) -> str:
         """Return why a call from the right cluster is refused, with the remedy."""
-        if sender == self._member_id:
+        if sender == self.member_id:
             return (
                 f"member {sender:x} has called itself, or a copy of itself, at the peer URL of member {to:x}. Unless "
                 "it has just replaced that member, stop the copy, or correct that URL (`raftctl member update`)"
             )
         return (
-            f"member {self._member_id:x} listens at the peer URL of member {to:x}. If it has just replaced that "
+            f"member {self.member_id:x} listens at the peer URL of member {to:x}. If it has just replaced that "
             "member, nothing needs to be done. Otherwise correct the URL (`raftctl member update`)"
         )
 
@@ -111,6 +191,11 @@ class LogThrottle:
             self._last.clear()
         self._last[event] = now
         return True
+
+
+def _describe(history: str) -> str:
+    # Quote and shorten the ID, because any caller can choose it.
+    return f"history {history[:32]!r}" if history else "an unfinished founding"
 
 
 def _hexadecimal(value: str | bytes | None) -> int:

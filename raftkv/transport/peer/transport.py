@@ -21,6 +21,9 @@ delivered by then. Any failure counts, because a proxy accepts the connection to
 
 Both sides name the cluster, the sender and the recipient; other callers are refused. Responses to a caller that is not
 at its listed address travel on a second stream (`raftkv.transport.peer.addresses`).
+
+A founder opens its streams before it knows its history. It sends the ID on the open streams once it has learned it,
+because opening them again could lose proposals. Every batch is checked against the receiver's current history.
 """
 
 import asyncio
@@ -31,11 +34,13 @@ import random
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from google.protobuf.message import DecodeError
 
 from raftkv import errors
+from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.system.backoff import Backoff
@@ -47,11 +52,14 @@ from raftkv.transport.peer.authentication import (
     OTHER_CLUSTER_REMEDY,
     REFUSAL_LOG_SECONDS,
     REMOVED,
+    STRANGER,
+    STRANGER_REMEDY,
     LogThrottle,
     PeerAuthenticator,
     announcement,
     announcement_metadata,
-    call_metadata,
+    claimed_history,
+    same_history,
 )
 from raftkv.transport.peer.connection import ClientStream, Dialer, Metadata
 from raftkv.transport.peer.paths import MESSAGES
@@ -77,13 +85,22 @@ ACCEPTED_SECONDS = 1.0
 _BULK = (AppendEntries, Propose)
 
 
+@dataclass(slots=True)
+class _Caller:
+    """The sender of an incoming stream."""
+
+    member: NodeId
+    address: str
+    announced: Announcement
+    history: str
+
+
 class PeerTransport:
     """The streams of one member to all others, and the receiving side of theirs."""
 
     def __init__(
         self,
-        cluster_id: int,
-        member_id: NodeId,
+        authenticator: PeerAuthenticator,
         *,
         on_messages: Callable[[*tuple[Message, ...]], None],
         on_unreachable: Callable[[NodeId], None],
@@ -100,8 +117,7 @@ class PeerTransport:
         Callbacks run in the event loop. Only `on_snapshot` is called from within `send`.
 
         Args:
-            cluster_id: the ID of this member's cluster.
-            member_id: this member's ID.
+            authenticator: identifies this member, and checks callers.
             on_messages: called with all messages that arrived together.
             on_unreachable: called when messages to a peer may have been lost.
             admit: awaited before the first message of a peer's stream is accepted. Its error ends the stream.
@@ -112,8 +128,10 @@ class PeerTransport:
             on_removed: called when a peer refuses this member because it was removed.
             dial: opens connections; by default, with the system's certificate authorities.
         """
-        self._cluster_id = cluster_id
-        self._member_id = member_id
+        self.authenticator = authenticator
+        self._member_id = authenticator.member_id
+        self._founding = not authenticator.history
+        """Whether the streams have yet to be checked against the history that this member will learn."""
         self._on_messages = on_messages
         self.on_unreachable = on_unreachable
         self._on_down = on_down
@@ -124,7 +142,7 @@ class PeerTransport:
         self.on_removed = on_removed
         self.dial = dial or Dialer()
         self._leaving: dict[_Stream, asyncio.TimerHandle] = {}
-        self._incoming: dict[asyncio.Task[None], tuple[NodeId, Announcement]] = {}
+        self._incoming: dict[asyncio.Task[None], _Caller] = {}
         """Open streams from other members. Cancelling the task ends the stream."""
         self._addresses = AddressBook({})
         self._own_urls: tuple[str, ...] = ()
@@ -137,7 +155,6 @@ class PeerTransport:
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
         self._closed = False
-        self._authenticator = PeerAuthenticator(cluster_id, member_id)
         self.sent_bytes: Counter[NodeId] = Counter()
         self.received_bytes: Counter[NodeId] = Counter()
         self.failures: Counter[NodeId] = Counter()
@@ -185,7 +202,7 @@ class PeerTransport:
 
     def _route_responses(self) -> None:
         """Keep a stream to the announced address of each caller whose URLs are newer than those in our member list."""
-        wanted = self._addresses.moved(self._incoming.values())
+        wanted = self._addresses.moved([(caller.member, caller.announced) for caller in self._incoming.values()])
         for peer in sorted(self._responses):
             if self._responses[peer].urls != wanted.get(peer):
                 self._retire(self._responses.pop(peer))
@@ -197,8 +214,8 @@ class PeerTransport:
     def _leave(self, stream: "_Stream") -> None:
         del self._leaving[stream]
         self._retire(stream)
-        for reader, (peer, _) in self._incoming.items():
-            if peer == stream.peer and self._is_removed(peer):
+        for reader, caller in self._incoming.items():
+            if caller.member == stream.peer and self._is_removed(caller.member):
                 reader.cancel()
 
     def _retire(self, stream: "_Stream") -> None:
@@ -209,17 +226,17 @@ class PeerTransport:
 
     def metadata(self, peer: NodeId) -> Metadata:
         """Return the metadata of a stream to a peer."""
-        return call_metadata(self._cluster_id, self._member_id, peer) + announcement_metadata(self._addresses.own)
+        return self.authenticator.metadata(peer) + announcement_metadata(self._addresses.own)
 
     @property
     def connected(self) -> Mapping[NodeId, bool]:
         """Whether there is a stream to each peer."""
-        return {peer: stream.connected for peer, stream in self._streams.items()}
+        return {peer: self.is_connected(peer) for peer in self._streams}
 
     def is_connected(self, peer: NodeId) -> bool:
         """Whether there is a stream to the listed address of a peer."""
         stream = self._streams.get(peer)
-        return stream is not None and stream.connected
+        return stream is not None and stream.connected and not stream.to_stranger
 
     def url(self, peer: NodeId) -> str | None:
         """Return the URL that the stream to a peer is connected to or has tried last, or None for an unknown peer."""
@@ -228,6 +245,8 @@ class PeerTransport:
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages; those without a known address are dropped."""
+        if self._founding and self.authenticator.history:
+            self._end_founding()
         streams: dict[_Stream, None] = {}
         for message in messages:
             stream = self._streams.get(message.to)
@@ -241,6 +260,15 @@ class PeerTransport:
                 streams[stream] = None
         for stream in streams:
             stream.flush()
+
+    def _end_founding(self) -> None:
+        """Send the history that this member has learned on all streams, and end those that come from strangers."""
+        self._founding = False
+        for stream in self._streams.values():
+            stream.flush()
+        for reader, caller in self._incoming.items():
+            if not same_history(caller.history, self.authenticator.history):
+                reader.cancel()
 
     async def close(self) -> None:
         """Drop queued messages, close the connections and end the streams of other members. Safe to call twice.
@@ -267,13 +295,14 @@ class PeerTransport:
         """Return the member that makes this call, and refuse other callers.
 
         Raises:
-            StatusError: the caller belongs to another cluster, addresses another member, was removed, or is not
-                admitted.
+            StatusError: the caller belongs to another cluster or history, addresses another member, was removed, or is
+                not admitted.
         """
-        sender = self._authenticator.sender(context)
+        sender = self.authenticator.sender(context)
         self._check_not_removed(sender)
         await self._admit(sender)
-        return sender
+        # Check again, because this member may have learned its history meanwhile.
+        return self.authenticator.sender(context)
 
     def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
         """Return the newer URLs that callers have announced while they wait to be admitted, by caller."""
@@ -285,16 +314,17 @@ class PeerTransport:
 
     async def receive(self, batches: Requests, context: Context) -> bytes:
         """Receive the stream of another member: the handler of `MESSAGES`."""
-        caller = self._authenticator.sender(context), announcement(context)
-        self._waiting.append(caller)
+        waiting = self.authenticator.sender(context), announcement(context)
+        self._waiting.append(waiting)
         try:
             sender = await self.admit(context)
         finally:
-            self._waiting.remove(caller)
+            self._waiting.remove(waiting)
         # Bitnami's scripts look for this phrase of etcd as proof of membership. It is logged for incoming streams,
         # because an outgoing one may still be refused after it has connected.
         logger.info("established TCP streaming connection with remote peer %x", sender)
-        reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, sender, context.peer)))
+        caller = _Caller(sender, context.peer, announcement(context), claimed_history(context))
+        reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, caller)))
         self._incoming[reader] = caller
         self._route_responses()
         if sender in self._streams:
@@ -304,9 +334,10 @@ class PeerTransport:
         try:
             # The stream ends when the sender closes it or this member stops, so that the server need not wait for it.
             await asyncio.wait((reader,))
-            self._check_not_removed(sender)
             if not reader.cancelled():
                 reader.result()
+            self.authenticator.check_history(caller.history, sender, caller.address)
+            self._check_not_removed(sender)
         finally:
             del self._incoming[reader]
             self._route_responses()
@@ -319,12 +350,15 @@ class PeerTransport:
     def check_down(self, peer: NodeId) -> None:
         """Call `on_down` if a peer has no stream to this member and has refused ours."""
         stream = self._streams.get(peer)
-        if stream is not None and stream.refused and all(sender != peer for sender, _ in self._incoming.values()):
+        if stream is not None and stream.refused and all(caller.member != peer for caller in self._incoming.values()):
             self._on_down(peer)
 
-    def _take_batch(self, batch: bytes, sender: NodeId, address: str) -> None:
+    def _take_batch(self, batch: bytes, caller: _Caller) -> None:
+        sender, address = caller.member, caller.address
         self.received_bytes[sender] += len(batch)
         try:
+            caller.history = caller.history or peer_pb2.MessageBatch.FromString(batch).history
+            self.authenticator.check_history(caller.history, sender, address)
             messages = [
                 message
                 for message in codec.decode_batch(batch)
@@ -370,6 +404,10 @@ class _Stream:
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
         self._turned_away = False
         """Whether the peer accepted the last connection but refused the stream."""
+        self.to_stranger = False
+        """Whether the peer has refused the stream because of its history, and has not accepted one since."""
+        self._sent_history = ""
+        """This member's history ID, as the peer knows it from the current stream."""
         self.forwarded_at = self._committed_at = -math.inf
         """Times of the last write that the peer forwarded, and of the last silent append (monotonic, seconds)."""
         self._in_series = False
@@ -386,7 +424,7 @@ class _Stream:
 
     def peer_is_up(self) -> None:
         """Reconnect now, because the peer has opened its own stream. An election should not wait for the backoff."""
-        self.refused = False
+        self.refused = self.to_stranger = False
         self._called.set()
 
     def repeat_report(self) -> None:
@@ -453,10 +491,17 @@ class _Stream:
         call = self._call
         if call is None:
             return
+        if not self._sent_history and self._transport.authenticator.history:
+            self._sent_history = self._transport.authenticator.history
+            self._write(call, peer_pb2.MessageBatch(history=self._sent_history).SerializeToString())
         while (self._urgent or self._bulk) and not call.congested:
-            call.write(self._take())
+            self._write(call, self._take())
         if not call.congested:
             self._reported = False
+
+    def _write(self, call: ClientStream, batch: bytes) -> None:
+        self._transport.sent_bytes[self.peer] += len(batch)
+        call.write(batch)
 
     def _take(self) -> bytes:
         """Remove one batch from the front of the lanes: as many messages as fit, and at least one."""
@@ -469,7 +514,6 @@ class _Stream:
                 size += len(chunk)
                 if lane is self._bulk:
                     self._bulk_bytes -= len(chunk)
-        self._transport.sent_bytes[self.peer] += size
         return b"".join(taken)
 
     def _report(self) -> None:
@@ -539,7 +583,8 @@ class _Stream:
         transport = self._transport
         observe = transport.round_trips[self.peer].observe
         call = ClientStream(MESSAGES, target, transport.metadata(self.peer), self.flush, observe)
-        doubtful, self._turned_away = self._turned_away, False
+        self._sent_history = opened_with = transport.authenticator.history
+        doubtful, self._turned_away = self._turned_away or self.to_stranger, False
         try:
             await transport.dial.connect(url, call)
             if not call.ended.done():
@@ -551,6 +596,7 @@ class _Stream:
                     # Otherwise this line would follow the reason of a lasting refusal, once for each attempt.
                     await asyncio.wait((call.ended,), timeout=ACCEPTED_SECONDS)
                 if not call.ended.done():
+                    self.to_stranger = False
                     logger.info("connected to member %x at %s", self.peer, target)
             code, details = await call.ended
         except OSError as error:
@@ -563,7 +609,15 @@ class _Stream:
             self._turned_away = True
             self._forget()
         if (code, details) == (Code.FAILED_PRECONDITION, REMOVED):
-            transport.on_removed()
+            # A stranger may have said this before it knew our history. A peer repeats it to the next stream.
+            if opened_with == transport.authenticator.history:
+                transport.on_removed()
+        elif details.startswith(STRANGER):
+            self.to_stranger = True
+            if self._refusals.allows((target, details)):
+                logger.warning(
+                    "member %x at %s refuses this member: %s. %s", self.peer, target, details, STRANGER_REMEDY
+                )
         elif code == Code.FAILED_PRECONDITION and self._refusals.allows((target, details)):
             remedy = f"; {OTHER_CLUSTER_REMEDY}" if details == errors.ClusterIDMismatch.TEXT else ""
             logger.warning("member %x at %s refuses this member's messages: %s%s", self.peer, target, details, remedy)

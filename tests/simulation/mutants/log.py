@@ -58,9 +58,11 @@ def sends_votes_before_fsync(original: Any) -> Any:
 def does_not_persist_votes(original: Any) -> Any:
     """The vote is missing from the hard state that is written."""
 
-    def without_vote(self: LogWriter, ready: Any) -> Any:
+    def without_vote(self: LogWriter, ready: Any, suffix: bytes) -> Any:
         state = ready.hard_state
-        return original(self, ready if state is None else replace(ready, hard_state=replace(state, voted_for=0)))
+        return original(
+            self, ready if state is None else replace(ready, hard_state=replace(state, voted_for=0)), suffix
+        )
 
     return without_vote
 

@@ -2,12 +2,12 @@
 
 import contextlib
 import errno
+import random
 from pathlib import Path
 
 import pytest
 
 from raftkv.raft import Entry, EntryKind
-from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import set_applied_position
 from raftkv.server.config import StartError
 from raftkv.server.config.flags import parse
@@ -109,16 +109,20 @@ def test_a_log_that_could_not_continue_from_the_store_does_so_once_the_disk_has_
 
 def test_a_new_cluster_that_could_not_be_forced_can_be_once_the_disk_has_room() -> None:
     disk = FaultyDisk()
-    Wal.create(disk, "/wal", b"member", SEGMENT_BYTES).close()
+    Wal.create(disk, "/wal", Identity(cluster_id=1, member_id=1, cluster_token="").encode(), SEGMENT_BYTES).close()
 
-    def start(*, full: bool) -> bool:
+    def start(*, full: bool) -> str:
         wal, contents = Wal.open(disk, "/wal", SEGMENT_BYTES)
         with contextlib.closing(wal):
             wal.repair()
             if full:
                 disk.fail("write", errno.ENOSPC)
-            return force_new_cluster(parse([], {}), wal, contents, Membership(Store(Backend())), 1)
+            force_new_cluster(parse([], {}), wal, contents, random.Random())
+        assert Wal.open(disk, "/wal", SEGMENT_BYTES)[1].identity == contents.identity
+        return Identity.decode(contents.identity).history
 
     with pytest.raises(StartError, match="check the disk and its free space"):
         start(full=True)
-    assert start(full=False)
+    first = start(full=False)
+    assert first.startswith("forced-")
+    assert start(full=False) != first

@@ -36,7 +36,9 @@ def test_a_new_member_needs_a_majority_of_the_voters_that_it_was_introduced_to(a
             return answer.SerializeToString()
 
         search = asyncio.create_task(
-            Witnesses(Identity(cluster_id=1, member_id=6, cluster_token=""), membership, call, dict).find()
+            Witnesses(
+                Identity(cluster_id=1, member_id=6, cluster_token="").authenticator(), membership, call, dict
+            ).find()
         )
         for member in MEMBERS[:3]:
             assert not search.done()

@@ -9,7 +9,7 @@ from typing import Any
 from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Message
 from raftkv.transport.grpc import App, Method
 from raftkv.transport.http import HttpServer, listen
-from raftkv.transport.peer import PeerTransport
+from raftkv.transport.peer import PeerAuthenticator, PeerTransport
 from raftkv.transport.peer.addresses import AddressBook
 from raftkv.transport.peer.paths import MESSAGES
 
@@ -23,6 +23,7 @@ class Host:
     def __init__(self, member_id: int, *, port: int = 0, cluster_id: int = CLUSTER) -> None:
         self.member_id = member_id
         self.cluster_id = cluster_id
+        self.history = ""
         self.received: list[Message] = []
         self.unreachable: list[int] = []
         self.down: list[int] = []
@@ -36,8 +37,7 @@ class Host:
 
     async def start(self, peers: dict[int, list[str]]) -> None:
         self.transport = PeerTransport(
-            self.cluster_id,
-            self.member_id,
+            PeerAuthenticator(self.cluster_id, self.member_id, lambda: self.history),
             on_messages=self._take,
             on_unreachable=self._lost,
             on_down=self._down,

@@ -18,7 +18,7 @@ from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.http import HttpServer, Tls, frames, listen
 from raftkv.transport.http.tls import DialTls
 from raftkv.transport.peer import connection
-from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO, call_metadata
+from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO, PeerAuthenticator
 from raftkv.transport.peer.connection import Dialer, PeerConnection, UnaryConnection
 from raftkv.transport.peer.unary import ConnectionPool
 from tests.support.certificates import Authority
@@ -375,7 +375,9 @@ async def member(tls: Tls | None) -> AsyncIterator[str]:
 async def outcome(url: str, tls: DialTls) -> str:
     with contextlib.closing(ConnectionPool(Dialer(tls))) as pool:
         try:
-            return (await pool.call(url, METHOD, b"x", call_metadata(0xC, 1, 2), timeout=WAIT_SECONDS)).decode()
+            return (
+                await pool.call(url, METHOD, b"x", PeerAuthenticator(0xC, 1, str).metadata(2), timeout=WAIT_SECONDS)
+            ).decode()
         except OSError as error:
             return f"refused: {error}"
 
