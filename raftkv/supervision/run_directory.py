@@ -115,10 +115,9 @@ def open_file(path: Path) -> int:
 
 
 def replace_text(path: Path, text: str) -> None:
-    """Write a file so that readers see all of it or nothing. It has only one writer at a time."""
-    partial = path.with_suffix(".part")
-    partial.write_text(text, encoding="utf-8")
-    partial.replace(path)
+    """Write a file so that readers see all of it or nothing."""
+    with files.replacing(path) as file:
+        file.write(text.encode())
 
 
 def _can_lock(path: Path, *, shared: bool) -> bool:

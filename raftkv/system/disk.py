@@ -3,6 +3,7 @@
 No method here caches, retries or hides an error.
 """
 
+import contextlib
 import errno
 import os
 import shutil
@@ -182,7 +183,7 @@ class OsDisk:
             return file.read()
 
     def rename(self, source: str, target: str) -> None:
-        os.replace(source, target)
+        os.replace(source, target)  # noqa: TID251
 
     def remove(self, path: str) -> None:
         os.remove(path)
@@ -220,6 +221,23 @@ class OsDisk:
 
     def pause(self, seconds: float) -> None:
         time.sleep(seconds)
+
+
+def write_file(disk: Disk, path: str, data: bytes) -> None:
+    """Create or overwrite a file, and sync its contents, but not its name. Blocks, and raises OSError."""
+    with contextlib.closing(disk.create(path, len(data))) as file:
+        file.write(0, data)
+        file.sync()
+
+
+def replace_file(disk: Disk, path: str, data: bytes) -> None:
+    """Write a file durably, so that a crash leaves the old or the new contents. Blocks, and raises OSError.
+
+    The file must have only one writer. Outside a data directory, use `files.replacing`.
+    """
+    write_file(disk, f"{path}.tmp", data)
+    disk.rename(f"{path}.tmp", path)
+    disk.sync_directory(os.path.dirname(path))
 
 
 def with_retries(disk: Disk, read: Callable[[], T]) -> T:

@@ -7,7 +7,8 @@ import os
 import struct
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from typing import BinaryIO
 
 from raftkv.system.platforms import UnsupportedSystem
 from raftkv.system.processes import output_of
@@ -45,7 +46,7 @@ def sync(fd: int) -> None:
         os.fsync(fd)
 
 
-def sync_name(path: "os.PathLike[str]") -> None:
+def sync_name(path: "str | os.PathLike[str]") -> None:
     """Sync the directory of a new or renamed output file, such as a saved snapshot, so that its name is durable.
 
     As in PostgreSQL, it is no error if the directory cannot be synced at all: Windows cannot open one, a user may lack
@@ -61,6 +62,29 @@ def sync_name(path: "os.PathLike[str]") -> None:
         except OSError as error:
             if error.errno not in (errno.EACCES, errno.EINVAL):
                 raise
+
+
+@contextlib.contextmanager
+def replacing(path: "str | os.PathLike[str]", prefix: str = "") -> Iterator[BinaryIO]:
+    """Yield a private temporary file that replaces `path` at the end of the block, atomically and durably.
+
+    An error removes the temporary file. Its name begins with `prefix`, or by default with the name of `path`.
+    """
+    import tempfile
+
+    directory, name = os.path.split(path)
+    fd, unfinished = tempfile.mkstemp(".part", prefix or f"{name}.", directory or ".")
+    try:
+        with open(fd, "wb") as file:
+            yield file
+            file.flush()
+            sync(fd)
+        os.replace(unfinished, path)
+    except BaseException:
+        with contextlib.suppress(OSError):
+            os.remove(unfinished)
+        raise
+    sync_name(path)
 
 
 def sync_data(fd: int) -> None:

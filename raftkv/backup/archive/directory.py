@@ -3,7 +3,6 @@
 import contextlib
 import os
 import stat
-import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -42,19 +41,8 @@ class DirectoryBucket:
                 with self._explained("create", remedy):
                     self._path.mkdir(0o700, exist_ok=True)
                 files.sync_name(self._path)
-            fd, unfinished = tempfile.mkstemp(prefix=_UNFINISHED, dir=self._path)
-            path = self._path / name
-            try:
-                with open(fd, "wb") as file:
-                    file.write(data)
-                    file.flush()
-                    files.sync(fd)
-                os.replace(unfinished, path)
-            except BaseException:
-                with contextlib.suppress(OSError):
-                    os.remove(unfinished)
-                raise
-            files.sync_name(path)
+            with files.replacing(self._path / name, _UNFINISHED) as file:
+                file.write(data)
 
     def get(self, name: str) -> bytes:
         with self._explained(f"read {name} from", "check that it is mounted and readable"):

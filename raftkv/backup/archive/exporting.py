@@ -100,14 +100,12 @@ def export(
     catalog, disk, parent = Catalog.read(bucket), OsDisk(), os.path.dirname(os.path.abspath(path))
     manifests = read_manifests(bucket, catalog.timelines)
     with scratch_directory(parent) as scratch:
-        directory, unfinished = os.path.join(scratch, "store"), os.path.join(scratch, "snapshot")
+        directory = os.path.join(scratch, "store")
         os.mkdir(directory)
         started = time.perf_counter()
         with contextlib.closing(restore(bucket, decoder, target, disk, directory, progress, catalog=catalog)) as replay:
             seconds, keys = time.perf_counter() - started, replay.store.count(ALL_KEYS)
-            size_bytes = _write_snapshot(replay.store.view(), unfinished, progress)
-        os.replace(unfinished, path)
-        disk.sync_directory(parent)
+            size_bytes = _write_snapshot(replay.store.view(), path, progress)
     point, notes = replay.point, replay.notes
     if others := [one for one in catalog.timelines if one != replay.timeline and target.timeline is None]:
         notes.append(f"this is timeline {replay.timeline}; the archive also has {', '.join(others)} (--timeline)")

@@ -12,7 +12,6 @@ reads the buckets for keys, leases and authentication. The other buckets are:
 
 import hashlib
 import json
-import os
 from collections.abc import Iterable, Iterator, Sized
 from typing import Any
 
@@ -47,22 +46,20 @@ def etcd_database(view: View) -> tuple[int, Iterator[bytes]]:
 
 
 def write_snapshot(view: View, path: str, progress: Progress) -> int:
-    """Write a store and its SHA-256 to a new file, durably, and return the size of both (bytes). Blocks.
+    """Write a store and its SHA-256 to a file, atomically and durably, and return the size of both (bytes). Blocks.
 
     Raises:
-        OSError: the file exists, or cannot be written.
+        OSError: the file cannot be written.
         StoreDamaged: a value cannot be read, or fails its checksum.
     """
     size_bytes, pages = etcd_database(view)
     digest = hashlib.sha256()
-    with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+    with files.replacing(path) as file:
         for data in pages:
             file.write(data)
             digest.update(data)
             progress(file.tell(), size_bytes)
         file.write(digest.digest())
-        file.flush()
-        files.sync(file.fileno())
         return file.tell()
 
 

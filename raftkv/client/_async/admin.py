@@ -3,11 +3,8 @@
 import contextlib
 import hashlib
 import math
-import os
-import tempfile
 import time
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import IO
 
 from raftkv import errors
@@ -247,17 +244,10 @@ class AsyncAdmin:
             Unavailable: the transfer broke off, or the snapshot does not match its checksum.
             OSError: the file cannot be written.
         """
-        final = Path(path)
-        descriptor, part = tempfile.mkstemp(".part", f"{final.name}.", final.parent)
-        try:
-            with open(descriptor, "wb") as file:
-                snapshot = await self._receive(file, endpoint, progress, timeout)
-                file.flush()
-                await run_blocking(files.sync, descriptor)
-            os.replace(part, final)
-            await run_blocking(files.sync_name, final)
-        finally:
-            Path(part).unlink(missing_ok=True)
+        with contextlib.ExitStack() as stack:
+            file = stack.enter_context(files.replacing(path))
+            snapshot = await self._receive(file, endpoint, progress, timeout)
+            await run_blocking(stack.close)
         return snapshot
 
     async def _receive(

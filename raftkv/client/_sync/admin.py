@@ -4,11 +4,8 @@
 import contextlib
 import hashlib
 import math
-import os
-import tempfile
 import time
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import IO
 
 from raftkv import errors
@@ -244,17 +241,10 @@ class Admin:
             Unavailable: the transfer broke off, or the snapshot does not match its checksum.
             OSError: the file cannot be written.
         """
-        final = Path(path)
-        descriptor, part = tempfile.mkstemp(".part", f"{final.name}.", final.parent)
-        try:
-            with open(descriptor, "wb") as file:
-                snapshot = self._receive(file, endpoint, progress, timeout)
-                file.flush()
-                run_blocking(files.sync, descriptor)
-            os.replace(part, final)
-            run_blocking(files.sync_name, final)
-        finally:
-            Path(part).unlink(missing_ok=True)
+        with contextlib.ExitStack() as stack:
+            file = stack.enter_context(files.replacing(path))
+            snapshot = self._receive(file, endpoint, progress, timeout)
+            run_blocking(stack.close)
         return snapshot
 
     def _receive(

@@ -89,9 +89,9 @@ class RotatingFile:
     def _rotate(self) -> None:
         for number in range(self._backups - 1, 0, -1):
             with contextlib.suppress(FileNotFoundError):
-                os.replace(f"{self._path}.{number}", f"{self._path}.{number + 1}")
+                os.replace(f"{self._path}.{number}", f"{self._path}.{number + 1}")  # noqa: TID251
         if self._backups:
-            os.replace(self._path, f"{self._path}.1")
+            os.replace(self._path, f"{self._path}.1")  # noqa: TID251
         else:
             os.unlink(self._path)
         self._open()

@@ -21,7 +21,7 @@ from raftkv.pb import log_pb2
 from raftkv.raft import EntryKind, NodeId
 from raftkv.replica.state.membership import Membership
 from raftkv.store.wal import WalContents
-from raftkv.system.disk import Disk, with_retries
+from raftkv.system.disk import Disk, replace_file, with_retries
 
 logger = logging.getLogger(__name__)
 
@@ -42,16 +42,7 @@ def _decode(data: bytes) -> frozenset[NodeId]:
 
 def write_known_peers(disk: Disk, directory: str, members: Iterable[NodeId]) -> None:
     """Replace the file in a data directory, durably. Blocks."""
-    data = _encode(members)
-    path = os.path.join(directory, FILE)
-    file = disk.create(path + ".tmp", len(data))
-    try:
-        file.write(0, data)
-        file.sync()
-    finally:
-        file.close()
-    disk.rename(path + ".tmp", path)
-    disk.sync_directory(directory)
+    replace_file(disk, os.path.join(directory, FILE), _encode(members))
 
 
 def _added(contents: WalContents) -> set[NodeId]:

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from contextlib import closing
 
 from raftkv.server.config import StartError
-from raftkv.system.disk import Disk
+from raftkv.system.disk import Disk, write_file
 
 logger = logging.getLogger(__name__)
 
@@ -61,13 +61,7 @@ class Quarantine:
             disk.rename(path, os.path.join(directory, os.path.basename(path)))
             disk.sync_directory(directory)
             disk.sync_directory(os.path.dirname(path))
-        text = f"{reason}\n".encode()
-        file = disk.create(os.path.join(directory, REASON), len(text))
-        try:
-            file.write(0, text)
-            file.sync()
-        finally:
-            file.close()
+        write_file(disk, os.path.join(directory, REASON), f"{reason}\n".encode())
         disk.sync_directory(directory)
         self._remove_old()
         return directory

@@ -20,7 +20,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.restore import Restored, install, take_over
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.system.disk import Disk
+from raftkv.system.disk import Disk, replace_file
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.peer.authentication import RESTORED, history_id
 
@@ -62,11 +62,7 @@ class PreparedRestore:
 
     def save(self, offer: RestoreOffer) -> None:
         """Replace the offer, atomically and durably."""
-        with contextlib.closing(self._disk.create(f"{self._offer}.tmp", 0)) as file:
-            file.write(0, offer.SerializeToString())
-            file.sync()
-        self._disk.rename(f"{self._offer}.tmp", self._offer)
-        self._disk.sync_directory(self.path)
+        replace_file(self._disk, self._offer, offer.SerializeToString())
 
     def install(self, identity: Identity, members: Sequence[Member], start_revision: int) -> Restored:
         """Make the store the data of a member of a new cluster. After a crash, `recover` allows another attempt."""

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 
 from raftkv.protocol.status import Code, StatusError
-from raftkv.system.disk import Disk, File
+from raftkv.system.disk import Disk, File, write_file
 
 logger = logging.getLogger(__name__)
 
@@ -214,9 +214,7 @@ class Files:
 
     def _write_temporary(self, data: bytes) -> str:
         path = self.path(f"{self.generation:08x}.tmp")
-        with contextlib.closing(self.disk.create(path, len(data))) as file:
-            file.write(0, data)
-            file.sync()
+        write_file(self.disk, path, data)
         return path
 
     def supersede(self) -> None:

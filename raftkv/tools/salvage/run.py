@@ -68,10 +68,7 @@ def salvage(
             backend = stack.enter_context(contextlib.closing(Backend(scratch)))
             report = SalvageReport()
             store = _recover(data_dir, backend, report, assume_committed, accept_loss, progress)
-            unfinished = os.path.join(scratch, "snapshot")
-            write_snapshot(store.view(), unfinished, partial(progress, "writing the snapshot"))
-            os.replace(unfinished, path)
-            OsDisk().sync_directory(parent)
+            write_snapshot(store.view(), path, partial(progress, "writing the snapshot"))
             return report
     except (StartError, UnsupportedFormat, UnsupportedLog) as error:
         raise OfflineError(str(error)) from error
