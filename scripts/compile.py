@@ -29,7 +29,7 @@ MODULES = (
     "replica/driver/inbox replica/driver/leadership replica/driver/log_writer replica/driver/proposals",
     "replica/driver/reads replica/driver/ready_loop replica/driver/responder replica/driver/ticker",
     "replica/driver/fan_out replica/driver/watches",
-    "replica/persistence/quota",
+    "replica/persistence/disk_space replica/persistence/quota",
     "replica/requests/key_reader replica/requests/shared_ranges replica/requests/status",
     "replica/runtime/background replica/runtime/disk_monitor replica/runtime/fail_stop replica/runtime/timings",
     "replica/runtime/conditions replica/runtime/wakeup",

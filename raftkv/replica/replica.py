@@ -64,8 +64,8 @@ class Replica:
         """Start ticking. The only voter of a cluster campaigns immediately."""
         # Measure before the first heartbeat response. An unmeasured disk counts as free, so the leader could promote a
         # learner whose disk is full.
-        self.api.quota.measure()
-        self.components.low_space.report()
+        self.components.space.measure()
+        self.api.quota.report()
         self.node.report_disk(self.components.disk.tick())
         if self.node.conf_state.voters == (self.node.id,):
             self.node.campaign()
@@ -102,4 +102,4 @@ class Replica:
         self.api.scheduler.fail_all(errors.Stopped)
         self.api.leases.close()
         self.components.conditions.tick()
-        self.components.low_space.close()
+        self.components.space.close()

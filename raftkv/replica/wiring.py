@@ -41,10 +41,9 @@ from raftkv.replica.integrity.scrubber import Scrubber
 from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.integrity.value_fetcher import ValueFetcher
 from raftkv.replica.integrity.vote_exchange import VoteExchange
-from raftkv.replica.persistence.alarm_owners import AlarmOwners
 from raftkv.replica.persistence.compaction import CompactionTask
+from raftkv.replica.persistence.disk_space import SNAPSHOT, DiskSpace
 from raftkv.replica.persistence.flush import Flusher
-from raftkv.replica.persistence.low_space import LowSpaceHandler
 from raftkv.replica.persistence.maintenance import Maintenance
 from raftkv.replica.persistence.quota import Quota, index_bytes
 from raftkv.replica.persistence.reclaimer import Reclaimer
@@ -100,7 +99,7 @@ class Components:
     timings: Timings
     slow_requests: SlowRequestLog
     disk: DiskMonitor
-    low_space: LowSpaceHandler
+    space: DiskSpace
     availability: Availability
     proposals: Proposals
     reads: LinearizableReads
@@ -192,7 +191,7 @@ def connect(
         timings=runtime.timings,
         slow_requests=runtime.slow_requests,
         disk=runtime.disk,
-        low_space=persistence.low_space,
+        space=persistence.space,
         availability=requests.availability,
         proposals=inputs.proposals,
         reads=inputs.reads,
@@ -420,9 +419,8 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
 
 @dataclass(frozen=True, slots=True)
 class _Persistence:
-    alarm_owners: AlarmOwners
     quota: Quota
-    low_space: LowSpaceHandler
+    space: DiskSpace
     compaction: CompactionTask
     outgoing: OutgoingSnapshots
     writer: LogWriter
@@ -436,28 +434,24 @@ def _build_persistence(
 ) -> _Persistence:
     """Build `persistence/`, and the log writer, which compacts the log after a flush."""
     node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
-    alarm_owners = AlarmOwners(node, state.alarms, propose=core.consensus.propose)
+    space = DiskSpace(
+        environment.volume,
+        state.store,
+        confirm=requests.member_changes.confirm_majority,
+        thread=environment.background_thread,
+    )
     quota = Quota(
         node,
         state.store,
         state.alarms,
+        space,
+        runtime.disk,
         propose=core.consensus.propose,
-        may_raise=lambda: alarm_owners.may_raise() and not low_space.delays_alarm,
         max_bytes=options.quota_bytes,
         max_index_bytes=options.max_index_bytes,
-        volume=environment.volume,
         jobs=runtime.jobs,
         thread=environment.wal_thread,
         fail_stop=runtime.fail_stop,
-    )
-    low_space: LowSpaceHandler = LowSpaceHandler(
-        node,
-        state.store,
-        quota,
-        runtime.disk,
-        volume=environment.volume,
-        confirm=requests.member_changes.confirm_majority,
-        thread=environment.background_thread,
     )
     compaction = CompactionTask(state.store, runtime.timings, clock=environment.clock, fail=runtime.fail_stop.fail)
     outgoing = OutgoingSnapshots(
@@ -492,7 +486,7 @@ def _build_persistence(
     )
     flusher = Flusher(
         state,
-        on_flushed=lambda index: writer.compact(index, disk_full=quota.disk_full, sending=outgoing.holding(index)),
+        on_flushed=lambda index: writer.compact(index, disk_full=space.is_full, sending=outgoing.holding(index)),
         jobs=runtime.jobs,
         thread=environment.flush_thread,
         fail_stop=runtime.fail_stop,
@@ -502,7 +496,7 @@ def _build_persistence(
     reclaimer = Reclaimer(
         state.store,
         flusher,
-        fits=quota.fits,
+        fits=space.fits,
         jobs=runtime.jobs,
         thread=environment.reclaim_thread,
         flush_thread=environment.flush_thread,
@@ -519,7 +513,7 @@ def _build_persistence(
         timings=runtime.timings,
         clock=environment.clock,
     )
-    return _Persistence(alarm_owners, quota, low_space, compaction, outgoing, writer, flusher, reclaimer, maintenance)
+    return _Persistence(quota, space, compaction, outgoing, writer, flusher, reclaimer, maintenance)
 
 
 @dataclass(frozen=True, slots=True)
@@ -585,13 +579,14 @@ def _build_appliers(
     )
 
     def accept(message: InstallSnapshot) -> SnapshotReceiver:
-        persistence.alarm_owners.doubt()
+        persistence.quota.doubt()
         return receiver_beside(state.store, message)
 
     incoming = IncomingSnapshots(
         accept=accept,
         install=installer.install,
-        space_check=persistence.low_space.for_snapshot,
+        space=persistence.space,
+        purpose=SNAPSHOT,
         thread=environment.background_thread,
         fail=runtime.fail_stop.fail,
     )
@@ -629,7 +624,7 @@ def _build_integrity(
         lasting_damage=requests.scrubber.lasting_damage,
         flusher=persistence.flusher,
         outgoing=persistence.outgoing,
-        space_check=persistence.low_space.for_repair,
+        space=persistence.space,
         prepare_to_leave=partial(
             requests.availability.leave,
             inputs.leadership.transfer_leadership,
@@ -661,9 +656,8 @@ def _build_loops(
             inputs.leadership,
             requests.leases,
             requests.reader.shared,
-            persistence.alarm_owners,
             persistence.quota,
-            persistence.low_space,
+            persistence.space,
             persistence.flusher,
             persistence.reclaimer,
             RecoveryLog(node),

@@ -9,7 +9,7 @@ import pytest
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.replica.persistence.low_space import ALARM_DELAY_SECONDS
+from raftkv.replica.persistence.disk_space import ALARM_DELAY_SECONDS
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.server.assembly import known_members
@@ -163,7 +163,7 @@ def test_a_learner_that_refuses_its_snapshot_is_not_promoted_and_holds_no_log(cl
     cluster.network.cuts.update([(leader.number, learner.number)])
     compact_log(cluster, leader)
     cluster.network.cuts.clear()
-    assert cluster.run_until(lambda: bool(replica(learner).components.low_space.for_snapshot.problem), 5.0)
+    assert cluster.run_until(lambda: bool(replica(learner).components.space.problem("snapshot")), 5.0)
     with pytest.raises(StatusError, match=errors.LearnerNotReady.TEXT):
         promote(cluster, leader, member)
     compact_log(cluster, leader)
@@ -177,7 +177,7 @@ def test_a_transfer_ends_when_another_program_fills_the_disk(cluster: SimulatedC
     used = follower.disk.used_bytes()
     assert cluster.run_until(lambda: follower.disk.used_bytes() > used + RESERVE, 5.0, step=0.0005)
     follower.disk.leave_free(RESERVE // 2)
-    assert cluster.run_until(lambda: bool(replica(follower).components.low_space.for_snapshot.problem), 0.5)
+    assert cluster.run_until(lambda: bool(replica(follower).components.space.problem("snapshot")), 0.5)
     assert not cluster.run_until(lambda: alarmed(leader), 5.0)
     assert (follower.snapshots, follower.disk.used_bytes() < used + RESERVE) == (0, True)
 
@@ -200,9 +200,7 @@ def test_a_damaged_member_leaves_only_when_a_second_store_fits(cluster: Simulate
     damage(follower)
     cluster.run_for(10.0)
     assert cluster.stops == 0
-    follower.disk.leave_free(
-        follower.disk.free_bytes("") + replica(follower).components.low_space.missing_bytes()["repair"]
-    )
+    follower.disk.leave_free(follower.disk.free_bytes("") + replica(follower).components.space.missing_bytes["repair"])
     assert cluster.run_until(lambda: cluster.repair_checks.repairs == 1, 40.0)
 
 
@@ -253,7 +251,7 @@ def test_a_put_that_does_not_fit_yet_raises_no_alarm_before_the_deletion(cluster
     put(cluster, leader.number, b"more", b"")
     cluster.run_for(3.0)
     follower.disk.leave_free(RESERVE + RESERVE // 2)
-    replica(follower).api.quota.measure()
+    replica(follower).components.space.measure()
     request = rpc_pb2.PutRequest(key=b"large", value=b"v" * RESERVE).SerializeToString()
     last = replica(leader).node.log.last_index
     with pytest.raises(StatusError, match=errors.NoSpace.TEXT):

@@ -15,7 +15,7 @@ import threading
 from raftkv.backup.archive.errors import ArchiveError, Damaged
 from raftkv.backup.archiver import verifier_main
 from raftkv.replica.archive_source import ArchiveSource
-from raftkv.replica.persistence.quota import RESERVE_BYTES
+from raftkv.replica.persistence.disk_space import RESERVE_BYTES
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.system import disk, memory, processes
 

@@ -15,9 +15,9 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId, Role, SnapshotMetadata
 from raftkv.replica.integrity.consistency import Comparison, ConsistencyChecker
 from raftkv.replica.integrity.state_hashes import StateHashes
+from raftkv.replica.persistence.disk_space import LEAVING_HEADROOM, REPAIR, DiskSpace
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM, OutgoingSnapshots
-from raftkv.replica.persistence.space_check import SpaceCheck
 from raftkv.replica.runtime.protocols import RaftView, Until
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import StoreDamaged
@@ -58,7 +58,7 @@ class Repairs:
         lasting_damage: Callable[[], Awaitable[StoreDamaged | None]],
         flusher: Flusher,
         outgoing: OutgoingSnapshots,
-        space_check: SpaceCheck,
+        space: DiskSpace,
         prepare_to_leave: Callable[[], Awaitable[None]],
         stay: Callable[[], None],
         transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
@@ -76,7 +76,7 @@ class Repairs:
             lasting_damage: reads damaged files again, and returns the error if it persists.
             flusher: flushes the store at a state check, so that other members can confirm the hash of the copy sent.
             outgoing: sends the store to a member that is repairing its own.
-            space_check: checks that another member's store would fit on the disk.
+            space: checks that another member's store would fit on the disk.
             prepare_to_leave: drains clients and transfers leadership.
             stay: accepts clients again after `prepare_to_leave`.
             transfer_leadership: transfers leadership to one of the given members.
@@ -91,7 +91,7 @@ class Repairs:
         self._lasting_damage = lasting_damage
         self._flusher = flusher
         self._outgoing = outgoing
-        self._space_check = space_check
+        self._space = space
         self._prepare_to_leave = prepare_to_leave
         self._stay = stay
         self._transfer_leadership = transfer_leadership
@@ -138,7 +138,7 @@ class Repairs:
                 # successor would only transfer leadership back.
                 await self._transfer_leadership(await self._intact_members())
             pause = backoff.next_delay()
-            if pause == backoff.first_seconds and not self._space_check.missing_bytes:
+            if pause == backoff.first_seconds and not self._space.missing_bytes[REPAIR]:
                 logger.warning("this member keeps serving its undamaged data, because %s", self._why_it_stays())
             await asyncio.sleep(pause)
 
@@ -161,7 +161,7 @@ class Repairs:
         if not voters.has_quorum({*voters.voters} - {self._node.id}):
             return False
         # Stay unless the replacement store would fit on the disk. It is about as large as this one.
-        if not await self._space_check.make(self._state.store.backend.size_bytes):
+        if not await self._space.make_room(REPAIR, self._state.store.backend.size_bytes, LEAVING_HEADROOM):
             return False
         try:
             index, enough = await self._hashes.check(), partial(may_leave, self._node.id)

@@ -11,8 +11,6 @@ Snapshots:
     snapshot_files      reads and writes the files of such a transfer
 
 Disk space:
-    quota               raises the NOSPACE alarm
-    alarm_owners        decides which members may hold that alarm
-    space_check         checks that a store from another member fits on the disk
-    low_space           handles and reports a lack of space, apart from the alarm
+    disk_space          measures, grants and frees the space of the disk
+    quota               limits the store and its index, and raises the NOSPACE alarm
 """

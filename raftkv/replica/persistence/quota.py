@@ -1,18 +1,26 @@
 """The space quota: limits on the store, its index and the free disk space, beyond which a member raises NOSPACE.
 
 The member clears its alarm at lower thresholds than those that raise it, so that the alarm does not flap.
+
+The alarm stops the puts of the whole cluster until its member has applied and cleared it. So only a voter that follows
+the log raises one, and the leader clears it if that member falls behind (docs/decisions/0033).
 """
 
 import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from raftkv import errors
 from raftkv.protocol.overload import Overloaded
+from raftkv.raft import NodeId, RaftNode
+from raftkv.raft.progress import Progress
+from raftkv.replica.persistence.disk_space import ENTRIES, REPAIR, SNAPSHOT, DiskSpace
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
+from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
-from raftkv.replica.runtime.protocols import Proposer, RaftView, Volume
+from raftkv.replica.runtime.protocols import Proposer
 from raftkv.replica.state.alarms import NOSPACE, Alarms, clear_alarm, raise_alarm
 from raftkv.store.mvcc import Store
 from raftkv.system.resources import UNLIMITED
@@ -20,16 +28,12 @@ from raftkv.system.resources import UNLIMITED
 logger = logging.getLogger(__name__)
 
 DEFAULT_BYTES = 2 << 30
-RESERVE_BYTES = 64 << 20
-"""Free disk space that writes may not use. It is needed for a flush, for the log of requests that free space, and for
-other programs."""
 CLEAR_PERCENT = 90
 """Percentage of the quota below which a member clears its alarm."""
-CLEAR_MARGIN = 1.5
-"""Free disk space beyond the reserve that a member needs to clear its alarm, as a multiple of the reserve. It exceeds a
-segment of the log (64 MiB), because free space changes by that much whenever a segment is created or deleted."""
 MEASURE_SECONDS = 0.5
 """Interval at which the free disk space is measured."""
+ABSENT_ELECTIONS = 10
+"""Election timeouts after which a member that is silent, or waits for its disk, loses its alarm."""
 LEASE_BYTES = 600
 """Memory of a lease with one key, and of its timer on the leader."""
 
@@ -56,31 +60,31 @@ class Quota:
 
     def __init__(
         self,
-        node: RaftView,
+        node: RaftNode,
         store: Store,
         alarms: Alarms,
+        space: DiskSpace,
+        disk: DiskMonitor,
         *,
         propose: Proposer,
-        may_raise: Callable[[], bool],
         max_bytes: int,
-        volume: Volume | None,
         jobs: BackgroundJobs,
         thread: Blocking,
         fail_stop: FailStop,
         max_index_bytes: int = UNLIMITED,
     ) -> None:
-        """Create a quota. The disk counts as free until `measure` has run.
+        """Start by assuming that this member may need a snapshot.
 
         Args:
-            node: the Raft node.
+            node: the Raft node, which is only read.
             store: the store whose size is limited.
             alarms: the active alarms, which are only read.
+            space: the free space of the disk.
+            disk: passes the state of the storage on to the leader.
             propose: replicates an operation through the log.
-            may_raise: returns whether this member may raise NOSPACE. If not, it only refuses its own clients.
             max_bytes: the maximum size of the store; 0: etcd's default, below 0: no limit.
-            volume: the file system that holds the data; None: its free space is not watched.
             jobs: tracks work in threads, so that shutdown can wait for it.
-            thread: the log's thread, which measures `volume`.
+            thread: the log's thread, which measures `space`.
             fail_stop: shows whether the member has stopped.
             max_index_bytes: the maximum memory of the keys, versions and leases.
         """
@@ -88,21 +92,20 @@ class Quota:
         self._store = store
         self._alarms = alarms
         self._propose = propose
-        self._may_raise = may_raise
-        self._volume = volume
-        self._reserve_bytes = RESERVE_BYTES if volume is None else volume.reserve_bytes
+        self._space = space
+        self._disk = disk
         self._jobs = jobs
         self._fail_stop = fail_stop
         self._wal_thread = thread
         self._loop = asyncio.get_running_loop()
-        self._measured_bytes: int | None = None
-        """Result of the last measurement, which any thread may replace."""
-        self._admitted_bytes = 0
-        """Cost of the requests that were admitted since the last measurement."""
+        self._absent_ticks = ABSENT_ELECTIONS * node.config.election_ticks
+        self._last_index = node.log.last_index
+        self._doubted_at = node.log.last_index
+        """End of the log when this member last had a reason to think that it needs a snapshot."""
         self._measured_at = float("-inf")
         self._measuring = False
         self._alarm: asyncio.Future[list[bytes]] | None = None
-        """The last proposal to raise or clear the alarm that no request waits for."""
+        """The last proposal to raise or clear an alarm that no request waits for."""
         self.bytes = max_bytes or DEFAULT_BYTES
         """Maximum size of the store; less than 0: no limit."""
         self.max_index_bytes = max_index_bytes
@@ -119,14 +122,31 @@ class Quota:
         write of the log instead of the event loop.
         """
         now = self._loop.time()
+        if not self._node.leader:
+            self.doubt()
         self._measure_index()
-        if self._volume is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
+        if self._space.is_watched and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
-            self._jobs.run(self._wal_thread, self.measure, self._measured)
+            self._jobs.run(self._wal_thread, self._space.measure, self._measured)
         # Keep the alarm until the free space has been measured: after a restart, the disk may still be full.
-        disk_known = self._volume is None or self._measured_bytes is not None
-        if self._alarms.is_automatic(self._node.id) and disk_known and self._has_room():
+        if self._alarms.is_automatic(self._node.id) and self._space.is_known and self._has_room():
             self._propose_once(lambda: clear_alarm(self._propose, self._node.id, "has space again"))
+        for member, progress in self._node.followers().items():
+            if self._alarms.is_automatic(member) and (reason := self._obstacle(member, progress)):
+                self._propose_once(partial(clear_alarm, self._propose, member, reason))
+        self.report()
+
+    def report(self) -> None:
+        """Pass the last measurements on to the disk monitor."""
+        node, space, damaged = self._node, self._space, self._store.backend.damage is not None
+        if self._last_index != node.log.last_index:
+            self._last_index = node.log.last_index
+            space.forget(SNAPSHOT)
+        if not damaged:
+            space.forget(REPAIR)
+        full = not space.check_entries(is_voter=node.id in node.conf_state.voters)
+        shortage = space.problem(SNAPSHOT) or space.problem(ENTRIES)
+        self._disk.report(full=full, damaged=damaged, shortage=shortage, has_capacity=not (full or self.index_full))
 
     def _measure_index(self) -> None:
         self.index_bytes = index_bytes(self._store)
@@ -141,19 +161,8 @@ class Quota:
 
     def _measured(self) -> None:
         self._measuring = False
-        if self.disk_full and not self._fail_stop.stopped:
+        if self._space.is_full and not self._fail_stop.stopped:
             self.raise_alarm()
-
-    def measure(self) -> None:
-        """Measure the free disk space. Blocks."""
-        if self._volume is not None:
-            self._admitted_bytes = 0
-            self._measured_bytes = self._volume.free_bytes()
-
-    @property
-    def disk_full(self) -> bool:
-        """Whether the disk is nearly full."""
-        return not self.fits(0)
 
     @property
     def used_up(self) -> bool:
@@ -166,14 +175,7 @@ class Quota:
             return True
         if self.index_full or not (self.bytes < 0 or self._store.backend.size_in_use_bytes + cost_bytes < self.bytes):
             return False
-        # Fast clients can write more than the reserve between two measurements, so measure again if the admitted
-        # requests may have filled the disk. Each counts twice: once for the log and once for the store.
-        if not self.fits(cost_bytes + 2 * self._admitted_bytes):
-            self.measure()
-            if not self.fits(cost_bytes):
-                return False
-        self._admitted_bytes += cost_bytes
-        return True
+        return self._space.admits(cost_bytes)
 
     async def admit(self, cost_bytes: int) -> None:
         """Check that a request fits, and otherwise wait until the NOSPACE alarm is active.
@@ -193,17 +195,31 @@ class Quota:
         """Whether the store, its index and the disk are within the thresholds for clearing the alarm."""
         below = self.bytes < 0 or self._store.backend.size_in_use_bytes * 100 < self.bytes * CLEAR_PERCENT
         below = below and self.index_bytes * 100 < self.max_index_bytes * CLEAR_PERCENT
-        return below and self.fits(int(CLEAR_MARGIN * self._reserve_bytes))
+        return below and not self._space.is_low
 
-    def fits(self, cost_bytes: int) -> bool:
-        """Whether the disk can take this much more, by its last measurement, and still keep its reserve."""
-        free = self._measured_bytes
-        return free is None or free - self._store.backend.pending_bytes - cost_bytes > self._reserve_bytes
+    def _may_raise(self) -> bool:
+        """Return whether this member may raise NOSPACE now. If not, it only refuses its own clients.
 
-    def missing_bytes(self, cost_bytes: int) -> int:
-        """Return the space that must be freed before this much `fits`."""
-        needed = self._store.backend.pending_bytes + cost_bytes + self._reserve_bytes + 1
-        return 0 if self._measured_bytes is None else max(0, needed - self._measured_bytes)
+        A follower is not told that it needs a snapshot until one arrives. An entry that it has accepted since it
+        started, lost its leader or was offered a snapshot shows that it needs none.
+        """
+        node = self._node
+        follows = node.log.last_index != self._doubted_at and node.disk.ticks < self._absent_ticks
+        return follows and node.id in node.conf_state.voters and not self._space.delays_alarm
+
+    def doubt(self) -> None:
+        """Keep this member from raising NOSPACE until it accepts another entry, because it may need a snapshot."""
+        self._doubted_at = self._node.log.last_index
+
+    def _obstacle(self, member: NodeId, progress: Progress) -> str:
+        """Return why a follower may not keep its alarm; empty if it may."""
+        if member not in self._node.conf_state.voters:
+            return "is a learner"
+        if progress.needs_snapshot(self._node.log.snapshot_index):
+            return "needs a snapshot"
+        if max(progress.observed_silence, progress.disk_ticks) >= self._absent_ticks:
+            return "no longer follows the log"
+        return ""
 
     def raise_alarm(self) -> None:
         """Propose NOSPACE for this member, unless the alarm is active or this member may not raise it.

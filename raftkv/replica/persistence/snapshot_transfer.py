@@ -3,7 +3,7 @@
 Raft asks for a snapshot with InstallSnapshot. The leader sends the last flush of its store, with its exact position in
 the log. At most one transfer to each peer is in progress, and at most one snapshot is received at a time. Log
 compaction is postponed during a transfer, and until the follower has fetched the entries after it. A receiver refuses a
-store that does not fit (`space_check`), and the sender tries again later.
+store that does not fit (`disk_space`), and the sender tries again later.
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from typing import TypeVar
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
+from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
-from raftkv.replica.persistence.space_check import SpaceCheck
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat
@@ -198,7 +198,8 @@ class IncomingSnapshots:
         *,
         accept: Callable[[InstallSnapshot], SnapshotReceiver],
         install: Install,
-        space_check: SpaceCheck,
+        space: DiskSpace,
+        purpose: str,
         thread: Blocking,
         fail: Fail,
     ) -> None:
@@ -207,13 +208,15 @@ class IncomingSnapshots:
         Args:
             accept: returns the receiver that writes a snapshot, or raises StatusError if it is not wanted.
             install: installs a complete snapshot, and returns False if it is not needed.
-            space_check: checks that a snapshot fits on the disk.
+            space: checks that a snapshot fits on the disk.
+            purpose: the purpose under which `space` reports what is missing.
             thread: writes the files.
             fail: stops the member if it cannot read the format of a snapshot.
         """
         self._accept = accept
         self._install = install
-        self._space_check = space_check
+        self._space = space
+        self._purpose = purpose
         self._thread = thread
         self._fail = fail
         self._idle = asyncio.Event()
@@ -237,7 +240,8 @@ class IncomingSnapshots:
             receiver,
             times,
             install=self._install,
-            space_check=self._space_check,
+            space=self._space,
+            purpose=self._purpose,
             thread=self._thread,
             fail=self._fail,
             on_end=self._idle.set,
@@ -260,7 +264,8 @@ class IncomingSnapshot:
         times: TransferTimings,
         *,
         install: Install,
-        space_check: SpaceCheck,
+        space: DiskSpace,
+        purpose: str,
         thread: Blocking,
         fail: Fail,
         on_end: Callable[[], None],
@@ -271,14 +276,16 @@ class IncomingSnapshot:
             receiver: writes the snapshot to disk.
             times: the metrics of the transfers from this sender.
             install: installs a complete snapshot, and returns False if it is not needed.
-            space_check: checks that the snapshot fits on the disk.
+            space: checks that the snapshot fits on the disk.
+            purpose: the purpose under which `space` reports what is missing.
             thread: runs the methods of `receiver`.
             fail: stops the member if it cannot read the format of the snapshot.
             on_end: called once the snapshot has been installed or discarded.
         """
         self._receiver = receiver
         self._times = times
-        self._space_check = space_check
+        self._space = space
+        self._purpose = purpose
         self._size_bytes = 0
         self._filled_disk = False
         self._install = install
@@ -297,8 +304,8 @@ class IncomingSnapshot:
             StatusError: it does not fit.
         """
         self._size_bytes = size_bytes
-        if not await self._space_check.make(size_bytes):
-            raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {self._space_check.problem}")
+        if not await self._space.make_room(self._purpose, size_bytes):
+            raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {self._space.problem(self._purpose)}")
 
     async def write(self, data: bytes) -> None:
         """Write the next bytes.
@@ -310,7 +317,7 @@ class IncomingSnapshot:
 
     def _write(self, data: bytes) -> None:
         self._receiver.write(data)
-        self._space_check.check_reserve()
+        self._space.check_reserve()
 
     async def finish(self) -> None:
         """Complete and install the snapshot. This continues even if the call that brought it is cancelled.
@@ -346,7 +353,7 @@ class IncomingSnapshot:
         try:
             await in_thread(self._thread, self._receiver.discard)
             if self._filled_disk:
-                await self._space_check.make(self._size_bytes)
+                await self._space.make_room(self._purpose, self._size_bytes)
         finally:
             self._on_end()
 

@@ -3,7 +3,7 @@
 While NOSPACE is active, every member refuses requests that need space; while CORRUPT is active, every member refuses
 all writes. An alarm stays active until it is disarmed, with one exception. A NOSPACE alarm that only its member has
 raised is automatic: it also ends when that member clears it or is removed, or when the leader clears it
-because that member cannot (`alarm_owners`).
+because that member cannot (`quota`).
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """The file system that holds a member's data, for the program as well as for the simulation."""
 
-from raftkv.replica.persistence.quota import RESERVE_BYTES
+from raftkv.replica.persistence.disk_space import RESERVE_BYTES
 from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.system.disk import Disk
 

@@ -177,7 +177,7 @@ class Metrics:
         yield histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes up to a revision.", timings.hash_kv)
         yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", components.reclaimer.defragmenting)
         yield gauge("raftkv_store_damaged", "1 if a file of the store is damaged.", backend.damage is not None)
-        yield missing_space(components.low_space.missing_bytes())
+        yield missing_space(components.space.missing_bytes)
         yield counter("raftkv_store_scrubs_total", "Completed background scrubs.", components.scrubber.scrubs)
         yield counter("raftkv_store_scrubbed_bytes_total", "Bytes read by scrubs.", components.scrubber.scrubbed_bytes)
         installing = components.node.installing

@@ -411,7 +411,7 @@ class MemberLifecycle:
             volume=host.volume,
         )
         self._scope.closing.push_async_callback(repair.close)
-        self._repairs.attempt(repair.space_check)
+        self._repairs.attempt(repair.space)
         await self._peer_port.serve(self.identity, known_peers, repair.methods)
         if await repair.run():
             self._repairs.repaired()

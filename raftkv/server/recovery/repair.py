@@ -22,9 +22,9 @@ from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
 from raftkv.replica.integrity.consistency import CALL_SECONDS
+from raftkv.replica.persistence.disk_space import REPAIR, DiskSpace
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
-from raftkv.replica.persistence.space_check import SpaceCheck
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.failures import removal
 from raftkv.replica.runtime.protocols import Volume
@@ -141,10 +141,15 @@ class StoreRepair:
         self._request: _Request | None = None
         self._confirmed = peer_pb2.StateHash()
         """The hash that the store being received must have."""
-        self.space_check = SpaceCheck("a repair", volume, confirm=self._contacts.confirm_majority, thread=thread)
+        self.space = DiskSpace(volume, None, confirm=self._contacts.confirm_majority, thread=thread)
         """Checks that another member's store fits on the disk, and remembers if the last one did not."""
         self._incoming = IncomingSnapshots(
-            accept=self._accept, install=self._install, space_check=self.space_check, thread=thread, fail=self._refuse
+            accept=self._accept,
+            install=self._install,
+            space=self.space,
+            purpose=REPAIR,
+            thread=thread,
+            fail=self._refuse,
         )
         self._replaced = False
         self._failure: Exception | None = None
@@ -205,9 +210,9 @@ class StoreRepair:
             "cannot repair the store yet, and nothing was deleted: %s. A repair needs room for a second store, and a "
             "running majority of the voters without this member. Free space, or start those that are down. If the "
             "others have a majority, you can also %s",
-            *(self.space_check.problem or problem, removal(self._identity.member_id)),
+            *(self.space.problem(REPAIR) or problem, removal(self._identity.member_id)),
         )
-        if not self.space_check.problem:
+        if not self.space.problem(REPAIR):
             log = self._contents
             term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.compacted())
             logger.error(_WITHOUT_MAJORITY, term, index)

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 
-from raftkv.replica.persistence.space_check import SpaceCheck
+from raftkv.replica.persistence.disk_space import REPAIR, DiskSpace
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Quarantine
 from raftkv.server.gateway.metrics import counter, gauge, missing_space
 
@@ -14,23 +14,23 @@ class RepairStatus:
     def __init__(self) -> None:
         self.repairs = 0
         """Number of stores that this process has replaced."""
-        self._space_check: SpaceCheck | None = None
+        self._space: DiskSpace | None = None
         self._quarantined: dict[str, int] = {}
         self._quarantine: Quarantine | None = None
         self._counting: asyncio.Future[None] | None = None
 
-    def attempt(self, space_check: SpaceCheck) -> None:
+    def attempt(self, space: DiskSpace) -> None:
         """Record that an attempt to repair begins.
 
         The disk space that the previous attempt lacked is still reported, until this attempt is offered a store.
         """
-        if self._space_check is not None:
-            space_check.assume_as(self._space_check)
-        self._space_check = space_check
+        if self._space is not None:
+            space.assume_as(self._space)
+        self._space = space
 
     def returned(self) -> None:
         """Record that the member has a replica again, which takes over the reporting of missing disk space."""
-        self._space_check = None
+        self._space = None
 
     def repaired(self) -> None:
         """Record that the store was replaced."""
@@ -54,7 +54,7 @@ class RepairStatus:
         if self._quarantine and any(self._quarantined.values()) and (self._counting is None or self._counting.done()):
             self._counting = asyncio.get_running_loop().run_in_executor(None, self._count_again, self._quarantine)
         counts = (({"kind": kind}, number) for kind, number in self._quarantined.items())
-        missing = "" if self._space_check is None else missing_space({"repair": self._space_check.missing_bytes})
+        missing = "" if self._space is None else missing_space({REPAIR: self._space.missing_bytes[REPAIR]})
         own = (
             counter("raftkv_store_repairs_total", "Stores replaced with that of another member.", self.repairs),
             gauge("raftkv_quarantined_directories", "Directories with quarantined files.", counts),

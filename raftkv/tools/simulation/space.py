@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 
 from raftkv.pb import rpc_pb2
-from raftkv.replica.persistence.alarm_owners import ABSENT_ELECTIONS
+from raftkv.replica.persistence.quota import ABSENT_ELECTIONS
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.store.engine.files import generations
@@ -76,9 +76,7 @@ class SpaceTrial(StallTrial):
         disk.leave_free(min(free, disk.free_bytes(machine.data_dir.path)))
 
         def reports() -> bool:
-            return machine.process is not None and bool(
-                machine.process.replica.components.low_space.for_snapshot.problem
-            )
+            return machine.process is not None and bool(machine.process.replica.components.space.problem("snapshot"))
 
         self._without_alarm(reports, f"member {machine.number} does not report that its snapshot does not fit")
         # ENOSPC is allowed for the member's own flushes, but not for a snapshot, whose files have another generation.

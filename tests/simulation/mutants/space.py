@@ -4,29 +4,29 @@ import asyncio
 from typing import Any
 from unittest.mock import patch
 
-from raftkv.replica.persistence.alarm_owners import AlarmOwners
-from raftkv.replica.persistence.space_check import SpaceCheck
+from raftkv.replica.persistence.disk_space import DiskSpace
+from raftkv.replica.persistence.quota import Quota
 from raftkv.server.datadir.quarantine import Quarantine
 from tests.simulation.mutants.registry import replaces, searched
 
 
 @searched("I43", seeds=20, faults="small-disk")
-@replaces(SpaceCheck, "make")
+@replaces(DiskSpace, "make_room")
 def accepts_stores_that_do_not_fit(original: Any) -> Any:
     """A member receives a snapshot until its disk is full."""
-    patch.object(SpaceCheck, "check_reserve", lambda self: None).start()
-    return lambda self, size_bytes: asyncio.sleep(0, True)
+    patch.object(DiskSpace, "check_reserve", lambda self: None).start()
+    return lambda self, *arguments: asyncio.sleep(0, True)
 
 
 @searched("I43", seeds=20, faults="small-disk")
-@replaces(AlarmOwners, "may_raise")
+@replaces(Quota, "_may_raise")
 def every_member_raises_alarms(original: Any) -> Any:
     """A learner, or a member that waits for a snapshot, raises NOSPACE."""
-    return lambda self: True
+    return lambda self: not self._space.delays_alarm
 
 
 @searched("I43", seeds=20, faults="small-disk")
-@replaces(AlarmOwners, "_obstacle")
+@replaces(Quota, "_obstacle")
 def alarms_outlast_their_members(original: Any) -> Any:
     """Only the member that has raised NOSPACE clears it."""
     return lambda self, member, progress: ""

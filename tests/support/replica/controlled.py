@@ -13,7 +13,7 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import AppendEntries, Entry, EntryKind, HardState, Message, Propose, RaftConfig, RaftNode
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import ReplicaOptions
-from raftkv.replica.persistence.quota import RESERVE_BYTES
+from raftkv.replica.persistence.disk_space import RESERVE_BYTES
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store

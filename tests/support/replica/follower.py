@@ -29,6 +29,7 @@ from raftkv.replica.driver.log_writer import LogWriter
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
 from raftkv.replica.driver.watches import Watches
+from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
@@ -96,10 +97,10 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         one.node,
         store,
         one.state.alarms,
+        DiskSpace(None, store, confirm=unexpected, thread=unexpected),
+        one.disk,
         propose=unexpected,
-        may_raise=lambda: True,
         max_bytes=-1,
-        volume=None,
         jobs=one.jobs,
         thread=unexpected,
         fail_stop=one.fail_stop,

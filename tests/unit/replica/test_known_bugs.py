@@ -248,7 +248,8 @@ def test_a_snapshot_is_refused_while_another_one_arrives(directories: tuple[Path
         transfers = IncomingSnapshots(
             accept=partial(receiver_beside, Store(backend)),
             install=Mock(),
-            space_check=Mock(),
+            space=Mock(),
+            purpose="snapshot",
             thread=Thread().run,
             fail=Mock(),
         )

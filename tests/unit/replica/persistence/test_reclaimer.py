@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.replica.persistence.quota import RESERVE_BYTES
+from raftkv.replica.persistence.disk_space import RESERVE_BYTES
 from raftkv.replica.persistence.reclaimer import CHECK_SECONDS, COMPACTION_WAIT_SECONDS
 from raftkv.store.engine import StoreDamaged
 from tests.support.replica.alone import in_virtual_time

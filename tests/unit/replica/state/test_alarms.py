@@ -2,16 +2,18 @@
 
 import asyncio
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import Entry, EntryKind
+from raftkv.raft import ConfState, Entry, EntryKind
+from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.quota import MEASURE_SECONDS, Quota
 from raftkv.replica.runtime.background import BackgroundJobs
+from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.state.alarms import ACTIVATE, CORRUPT, DEACTIVATE, NOSPACE, Alarms, stored_alarms
 from raftkv.replica.state.entries import encode_proposal
@@ -23,6 +25,7 @@ from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from tests.support.replica.alone import in_virtual_time, new_state, settle
 from tests.support.replica.controlled import FixedVolume
+from tests.support.replica.follower import unexpected
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
 
@@ -131,18 +134,22 @@ class Member:
         self.delayed = False
         self.future: asyncio.Future[list[bytes]]
         fail_stop = FailStop(1)
+        node = Mock(id=1, leader=1, conf_state=ConfState(voters=(1,)), followers=dict)
+        node.config.election_ticks, node.disk.ticks, node.log.last_index = 10, 0, 0
+        self.space = DiskSpace(self.volume, self.store, confirm=unexpected, thread=self.thread.run)
         self.quota = Quota(
-            cast("Any", SimpleNamespace(id=1, leader=1)),
+            node,
             self.store,
             self.state.alarms,
+            self.space,
+            DiskMonitor(election_ticks=10, tick_seconds=1.0),
             propose=self._propose,
-            may_raise=lambda: True,
             max_bytes=max_bytes,
-            volume=self.volume,
             jobs=BackgroundJobs(fail_stop),
             thread=self.thread.run,
             fail_stop=fail_stop,
         )
+        node.log.last_index += 1
 
     def _propose(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
         self.proposed.append(rpc_pb2.AlarmRequest.FromString(request).action)
@@ -157,6 +164,7 @@ class Member:
         for _ in range(3):
             await asyncio.sleep(MEASURE_SECONDS)
             self.quota.tick()
+            self.space.tick()
             await settle()
         return self.state.alarms.is_on(NOSPACE, 1)
 
