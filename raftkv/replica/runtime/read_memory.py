@@ -13,8 +13,8 @@ from raftkv.transport.http import ServerLoad
 WAIT_SECONDS = 10.0
 """Longest wait for memory. A read then fails with UNAVAILABLE, so that its client can try another member. A required
 reservation then exceeds the limits."""
-POLL_SECONDS = 0.005
-"""Interval at which waiting reads look for memory. Polling keeps the code that sends responses free of callbacks."""
+GATHER_SECONDS = 0.005
+"""Delay from a release until the waiting reads are examined. Thousands may wait, so many releases share one pass."""
 MEASURED_BYTES = 1 << 20
 """Size from which a reservation must also fit into the measured memory of the process."""
 
@@ -45,7 +45,7 @@ class ReadMemory:
     1. `_reserved` is the size of all reservations, and is part of the bytes in flight.
     2. Two waiting reservations that hold memory could wait for each other. So the second is refused, or is overdue
        at once if it is required.
-    3. The timer runs while a reservation waits, or `_finished` is not zero.
+    3. A pass is scheduled while `_finished` is not zero. While a reservation waits, the next release schedules one.
     """
 
     def __init__(self, load: ServerLoad, fits: Callable[[int], bool] = lambda size: True) -> None:
@@ -55,7 +55,7 @@ class ReadMemory:
         self._fits = fits
         self._reserved = 0
         self._finished = [0, 0]
-        """Size of the reads that ended after the last poll, and before it. The transport counts a response only one
+        """Size of the reads that ended after the last pass, and before it. The transport counts a response only one
         or two event loop iterations later, and no other read may take its memory meanwhile."""
         self._waiting: dict[Reservation, None] = {}
         self._exempt: Reservation | None = None
@@ -84,7 +84,8 @@ class ReadMemory:
             raise self._refusal()
         reservation.deadline = self._loop.time() + (0 if may_deadlock else WAIT_SECONDS)
         self._waiting[reservation] = None
-        self._schedule()
+        self._loop.call_at(reservation.deadline, self._schedule)
+        self._load.wake_on_release(self._schedule)
         return False
 
     def release(self, reservation: Reservation) -> None:
@@ -93,11 +94,10 @@ class ReadMemory:
         if reservation is self._exempt:
             self._exempt = None
         size, reservation.bytes = reservation.bytes, 0
-        if size:
-            self._reserved -= size
-            self._load.bytes -= size
-            self._finished[0] += size
-            self._schedule()
+        self._reserved -= size
+        self._load.release(size)
+        self._finished[0] += size
+        self._schedule()
 
     def _refusal(self) -> Exception:
         self._load.refused_calls += 1
@@ -108,7 +108,7 @@ class ReadMemory:
             return False
         reservation.bytes += reservation.wanted
         self._reserved += reservation.wanted
-        self._load.bytes += reservation.wanted
+        self._load.reserve(reservation.wanted)
         return True
 
     def _has_room(self, reservation: Reservation) -> bool:
@@ -116,7 +116,11 @@ class ReadMemory:
         if not has_room(self._load, own + size, self._others(reservation)):
             return False
         # The other reservations may not be allocated yet.
-        return own + size < MEASURED_BYTES or self._fits(size + self._reserved - own)
+        if own + size < MEASURED_BYTES or self._fits(size + self._reserved - own):
+            return True
+        # The kernel does not announce that the process has shrunk, so measure again.
+        self._schedule()
+        return False
 
     def _others(self, reservation: Reservation) -> int:
         """Return the bytes in flight besides those of a reservation."""
@@ -130,9 +134,9 @@ class ReadMemory:
 
     def _schedule(self) -> None:
         if self._timer is None:
-            self._timer = self._loop.call_later(POLL_SECONDS, self._poll)
+            self._timer = self._loop.call_later(GATHER_SECONDS, self._grant_waiting)
 
-    def _poll(self) -> None:
+    def _grant_waiting(self) -> None:
         self._timer, self._finished = None, [0, self._finished[0]]
         now, refused = self._loop.time(), UNLIMITED
         for reservation in list(self._waiting):
@@ -147,5 +151,7 @@ class ReadMemory:
                 reservation.then(self._refusal())
             else:
                 refused = min(refused, reservation.wanted)
-        if self._waiting or any(self._finished):
+        if self._waiting:
+            self._load.wake_on_release(self._schedule)
+        if any(self._finished):
             self._schedule()

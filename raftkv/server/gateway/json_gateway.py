@@ -332,19 +332,19 @@ class _Responses:
 
     @contextmanager
     def _counting(self, size: int) -> Iterator[None]:
-        self._load.bytes += size
+        self._load.reserve(size)
         try:
             yield
         finally:
-            self._load.bytes -= size
+            self._load.release(size)
 
     @contextmanager
     def _holding(self, body: SharedBody) -> Iterator[None]:
-        self._load.hold(body)
+        self._load.reserve_shared(body)
         try:
             yield
         finally:
-            self._load.release(body)
+            self._load.release_shared(body)
 
     def try_send_watch(self, try_send: Callable[[bytes], bool], body: bytes) -> bool:
         """Send a body that is exactly one watch response now, or return False if it must go through `handle`."""

@@ -39,8 +39,11 @@ class ByteReservation:
         """
         more = size - self.bytes
         self.bytes = size
-        self._load.bytes += more
-        exceeded = more > 0 and self._load.bytes > self._load.max_bytes and self._load.bytes > size
+        if more <= 0:
+            self._load.release(-more)
+            return
+        self._load.reserve(more)
+        exceeded = self._load.bytes > self._load.max_bytes and self._load.bytes > size
         if exceeded or (size - more <= LARGE_REQUEST_BYTES < size and self._load.congestion.memory_is_short()):
             self._load.refused_calls += 1
             raise inflight_bytes_exceeded()

@@ -67,14 +67,14 @@ async def send_response(send: Send, response: FramedResponse, load: ServerLoad) 
 async def _send_shared(send: Send, response: SharedMessage, load: ServerLoad) -> None:
     """Send a shared response in chunks, as fast as the client reads. Its body counts as in flight until then."""
     body = response.body
-    load.hold(body)
+    load.reserve_shared(body)
     try:
         await send({"type": "http.response.body", "body": response.head, "more_body": True, SHARED_REST: body})
         for chunk in body.chunks:
             async with asyncio.timeout(READ_SECONDS):
                 await send({"type": "http.response.body", "body": chunk, "more_body": True})
     finally:
-        load.release(body)
+        load.release_shared(body)
 
 
 async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) -> bytes:
@@ -86,7 +86,7 @@ async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) 
         OSError: the client disconnects or stops reading.
     """
     size = len(body)
-    load.bytes += size
+    load.reserve(size)
     try:
         chunks = body.chunks()
         chunk = next(chunks)
@@ -95,7 +95,7 @@ async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) 
                 await send({"type": "http.response.body", "body": chunk, "more_body": True})
             chunk = following
     finally:
-        load.bytes -= size
+        load.release(size)
     return chunk
 
 

@@ -121,7 +121,7 @@ class UnaryCall(CancelScope):
 
     def _wait(self, future: "asyncio.Future[Any]") -> None:
         self._reserved = self._request_bytes + self._load.call_bytes
-        self._load.bytes += self._reserved
+        self._load.reserve(self._reserved)
         if self._deadline is not None and self._deadlines is not None:
             self._deadlines.add(self._deadline, self)
         if self._stream is not None and self._unsent is None:
@@ -150,7 +150,7 @@ class UnaryCall(CancelScope):
 
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self.close()
-        self._load.bytes -= self._reserved
+        self._load.release(self._reserved)
         if future.cancelled():
             # Either its deadline has passed, or the client disconnected.
             self._fail(self._reason or Disconnected())
@@ -183,11 +183,11 @@ class UnaryCall(CancelScope):
         # Count the response as in flight until the next iteration, when the task that sends it takes over.
         # Otherwise several responses could pass the limit's check against the same free bytes.
         self._reserved = len(response)
-        self._load.bytes += self._reserved
+        self._load.reserve(self._reserved)
         asyncio.get_running_loop().call_soon(self._release)
 
     def _release(self) -> None:
-        self._load.bytes -= self._reserved
+        self._load.release(self._reserved)
 
     def _respond_shared(self, response: SharedMessage) -> None:
         if self._stream is not None and response.body.bytes <= DIRECT_SHARED_BYTES:
@@ -198,8 +198,8 @@ class UnaryCall(CancelScope):
             self._stream.share(response.body, TASK_BYTES)
         self._end(Code.OK, response)
         # As for other large responses, the task that sends it takes over in the next iteration.
-        self._load.hold(response.body)
-        asyncio.get_running_loop().call_soon(self._load.release, response.body)
+        self._load.reserve_shared(response.body)
+        asyncio.get_running_loop().call_soon(self._load.release_shared, response.body)
 
     def _fail(self, error: Exception) -> None:
         if isinstance(error, Disconnected):

@@ -326,7 +326,7 @@ class Connection(Drainable):
         self._last_started = stream_id
         stream = Stream(self, stream_id, STREAM_WINDOW_BYTES, request)
         stream.counted_bytes, stream.above_limit = counted, above_limit
-        self.load.bytes += counted
+        self.load.reserve(counted)
         self._streams[stream_id] = stream
         self.new_requests.append(stream)
         if flags & frames.END_STREAM:
@@ -507,7 +507,7 @@ class Connection(Drainable):
         self._streams.pop(stream.id, None)
         if stream.unread_bytes:
             self._acknowledge(stream.unread_bytes)
-        self.load.bytes -= stream.counted_bytes + (stream.unsent_bytes if stream.counts_unsent else 0)
+        self.load.release(stream.counted_bytes + (stream.unsent_bytes if stream.counts_unsent else 0))
         if stream.counted_bytes:
             stream.counted_bytes = 0
             if self._unread is not None:

@@ -137,6 +137,7 @@ class ServerLoad:
     call_bytes: int = 0
     """Bytes in flight of a unary call that waits, in addition to its request."""
     bytes: int = 0
+    """Only `reserve` and `release` change it."""
     connections: int = 0
     streams: int = 0
     refused_calls: int = 0
@@ -150,28 +151,44 @@ class ServerLoad:
     urgent_pacer: Pacer = field(default_factory=Pacer)
     """Paces those of `urgent_paths`. Unlike a priority, a second pacer cannot starve the other streams."""
     _senders: dict[SharedBody, int] = field(default_factory=dict)
+    _waiters: list[Callable[[], None]] = field(default_factory=list)
 
     def pacer_for(self, path: str) -> Pacer:
         """Return the pacer that starts and ends the streams of a method."""
         return self.urgent_pacer if path in self.urgent_paths else self.stream_pacer
 
-    def hold(self, body: SharedBody) -> None:
-        """Count a shared body as in flight, until each call of this has been followed by `release`."""
+    def reserve(self, size: int) -> None:
+        """Count `size` more bytes as in flight. The caller decides whether they may exceed `max_bytes`."""
+        self.bytes += size
+
+    def release(self, size: int) -> None:
+        """Stop counting `size` bytes, and wake the waiters."""
+        self.bytes -= size
+        while self._waiters:
+            self._waiters.pop()()
+
+    def wake_on_release(self, wake: Callable[[], None]) -> None:
+        """Call `wake` once, within the next `release`. It may only schedule work."""
+        if wake not in self._waiters:
+            self._waiters.append(wake)
+
+    def reserve_shared(self, body: SharedBody) -> None:
+        """Count a shared body as in flight, until each call of this has been followed by `release_shared`."""
         senders = self._senders.get(body, 0)
         self._senders[body] = senders + 1
         if not senders:
-            self.bytes += body.bytes
+            self.reserve(body.bytes)
 
     def holds(self, body: SharedBody) -> bool:
         """Return whether a shared body is in flight."""
         return body in self._senders
 
-    def release(self, body: SharedBody) -> None:
-        """Undo one call of `hold`."""
+    def release_shared(self, body: SharedBody) -> None:
+        """Undo one call of `reserve_shared`."""
         self._senders[body] -= 1
         if not self._senders[body]:
             del self._senders[body]
-            self.bytes -= body.bytes
+            self.release(body.bytes)
 
 
 @dataclass(slots=True)

@@ -307,9 +307,9 @@ class Stream(SendQueue):
         """
         load = self._connection.load
         self.counts_unsent, self._shared = False, body
-        load.hold(body)
+        load.reserve_shared(body)
         self.counted_bytes += overhead_bytes
-        load.bytes += overhead_bytes
+        load.reserve(overhead_bytes)
 
     def respond_shared(self, headers: bytes, message: SharedMessage, trailers: bytes) -> None:
         """Send a complete response, with blocks as for `try_respond`. What must wait is queued without a copy."""
@@ -339,7 +339,7 @@ class Stream(SendQueue):
         self.unsent.clear()
         self.unsent_bytes = 0
         if self._shared is not None:
-            self._connection.load.release(self._shared)
+            self._connection.load.release_shared(self._shared)
             self._shared = None
         if self._receive_waiter is not None:
             _wake(self._receive_waiter)

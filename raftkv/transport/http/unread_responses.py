@@ -49,7 +49,7 @@ class UnreadResponses:
                 return False
             self._above_limit.add(stream)
         stream.counted_bytes += UNREAD_STREAM_BYTES
-        load.bytes += UNREAD_STREAM_BYTES
+        load.reserve(UNREAD_STREAM_BYTES)
         # If the timer is already running, record no size yet. It may fire at once, and would reset this stream for
         # making no progress.
         self._watch(stream, size if self._timer is None else None)

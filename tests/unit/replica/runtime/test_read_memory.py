@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -76,6 +77,20 @@ async def test_a_small_read_passes_one_that_waits_until_it_is_refused() -> None:
 
 
 @in_virtual_time
+async def test_a_waiting_read_sets_no_timer_until_a_release_wakes_it() -> None:
+    world, loop = World(), asyncio.get_running_loop()
+    world.load.reserve(4 * UNIT)
+    read = world.read(6)
+    world.load.release(UNIT)
+    await asyncio.sleep(1)
+    with patch.object(loop, "call_later", wraps=loop.call_later) as timers:
+        await asyncio.sleep(1)
+    assert (timers.call_count, read.done()) == (1, False), "only this test sleeps"
+    world.load.release(3 * UNIT)
+    await asyncio.wait_for(read, 0.1)
+
+
+@in_virtual_time
 async def test_a_response_that_can_never_fit_fails_at_once() -> None:
     world = World()
     with pytest.raises(StatusError, match="in pages") as caught:
@@ -106,10 +121,10 @@ async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> N
     await asyncio.sleep(WAIT_SECONDS - 1)
     assert world.most == 0
     # Like an earlier response that its client does not read.
-    world.load.bytes += 6 * UNIT
+    world.load.reserve(6 * UNIT)
     await asyncio.sleep(2 * WAIT_SECONDS)
     assert world.most == 0
-    world.load.bytes -= 6 * UNIT
+    world.load.release(6 * UNIT)
     await responses
     assert (world.most, world.load.bytes) == (10, 4 * UNIT)
 

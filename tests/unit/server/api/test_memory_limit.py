@@ -105,11 +105,11 @@ def test_a_write_that_returns_a_part_of_a_large_range_succeeds(tmp_path: Path, n
 
 def test_a_write_waits_for_memory_before_it_is_proposed(tmp_path: Path) -> None:
     async def scenario(world: World) -> None:
-        world.load.bytes += 100_000
+        world.load.reserve(100_000)
         with pytest.raises(Overloaded):
             await world.txn(FITTING["a page"])
         assert world.store.revision == 11
-        world.load.bytes -= 100_000
+        world.load.release(100_000)
 
     run(tmp_path, scenario)
 

@@ -121,11 +121,11 @@ def test_the_response_to_a_write_is_sent_above_the_limit(size: int) -> None:
             body = message(b"%d" % size)
             read, write = [await wire.open(LATER, extra, body=body, end=True) for extra in ([], [("writes", "1")])]
             await until(lambda: world.running == 2)
-            world.load.bytes += 100_000
+            world.load.reserve(100_000)
             world.all.set_result(None)
             assert (await wire.end_of(read)).status == NO_ROOM
             assert (await wire.end_of(write)).messages == [b"x" * size]
-            world.load.bytes -= 100_000
+            world.load.release(100_000)
 
     run(scenario)
 

@@ -133,7 +133,7 @@ def test_a_partial_message_at_the_limit_ends_only_its_stream() -> None:
         client = Client(GrpcApp({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
         client.send(client.headers(1, call("/s/Plain"), end=False))
         await run_iterations()
-        load.bytes += 1 << 20
+        load.reserve(1 << 20)
         client.send(frames.frame(frames.DATA, 0, 1, b"\0" + (4000).to_bytes(4, "big") + bytes(3000)))
         await run_iterations()
         assert client.resets() == [(1, 0)]
