@@ -367,7 +367,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         linearizable=core.consensus.linearizable,
         passwords=PasswordChecker(environment.auth_threads, environment.auth_thread_count, options.bcrypt_cost),
     )
-    forwarder = Forwarder(node, options.request_seconds)
+    forwarder = Forwarder(node, runtime.conditions.until, options.request_seconds)
     leases = LeaseManager(
         node,
         state.leases,

@@ -7,18 +7,22 @@ from typing import TypeVar
 
 from raftkv import errors
 from raftkv.raft import NodeId
-from raftkv.replica.runtime.protocols import RaftView
+from raftkv.replica.runtime.protocols import RaftView, Until
 from raftkv.transport.peer.client import NoAnswer
 
 T = TypeVar("T")
+TIMER_SECONDS = 0.001
+"""Resolution of the event loop's timers. A shorter wait may end before its clock has advanced."""
 RETRY_SECONDS = 0.05
+"""Pause before the same leader is asked again."""
 
 
 class Forwarder:
     """Runs requests at the leader, and follows leadership from member to member for up to `timeout_seconds`."""
 
-    def __init__(self, node: RaftView, timeout_seconds: float) -> None:
+    def __init__(self, node: RaftView, until: Until, timeout_seconds: float) -> None:
         self._node = node
+        self._until = until
         self._timeout_seconds = timeout_seconds
         self._loop = asyncio.get_running_loop()
         self._attempts: dict[asyncio.Timeout, NodeId] = {}
@@ -41,7 +45,7 @@ class Forwarder:
             TimeoutDueToConnectionLost: the request is not repeatable, and its outcome is unknown.
         """
         deadline = self._loop.time() + self._timeout_seconds
-        while (left := deadline - self._loop.time()) > 0:
+        while (left := deadline - self._loop.time()) > TIMER_SECONDS:
             if leader := self._node.leader:
                 call = here() if leader == self._node.id else there(leader, left)
                 try:
@@ -53,8 +57,7 @@ class Forwarder:
                     pass
                 except NoAnswer as error:
                     raise errors.TimeoutDueToConnectionLost from error
-            if self._loop.time() < deadline:
-                await asyncio.sleep(RETRY_SECONDS)
+            await self._pause(leader, deadline)
         raise errors.NoLeader if repeatable and not self._node.leader else errors.Timeout
 
     def redirect(self) -> None:
@@ -64,6 +67,11 @@ class Forwarder:
                 del self._attempts[attempt]
                 if not attempt.expired():
                     attempt.reschedule(self._loop.time())
+
+    async def _pause(self, asked: NodeId, deadline: float) -> None:
+        """Wait for a new leader, or until the one that was `asked` may be asked again."""
+        left = deadline - self._loop.time()
+        await self._until(lambda: self._node.leader != asked, min(left, RETRY_SECONDS) if asked else left)
 
     async def _while_leading(self, leader: NodeId, call: Awaitable[T], deadline: float) -> T:
         """Await a call. Raise TimeoutError at the deadline, or when another member leads."""

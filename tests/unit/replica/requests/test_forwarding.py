@@ -9,6 +9,7 @@ from raftkv import errors
 from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.transport.peer.client import NoAnswer
 from tests.support.replica.alone import in_virtual_time
+from tests.support.replica.conditions import poll_until
 
 
 @pytest.mark.parametrize(
@@ -18,14 +19,14 @@ from tests.support.replica.alone import in_virtual_time
 async def test_it_is_repeated_only_after_not_leader(unknown: Exception, raised: type[Exception]) -> None:
     there = AsyncMock(side_effect=[errors.NotLeader, unknown, "repeated"])
     with pytest.raises(raised):
-        await Forwarder(Mock(id=1, leader=2), 5.0).at_leader(pytest.fail, there, repeatable=False)
+        await Forwarder(Mock(id=1, leader=2), poll_until, 5.0).at_leader(pytest.fail, there, repeatable=False)
     assert there.await_count == 2
 
 
 @in_virtual_time
 async def test_it_waits_for_a_leader_and_stays_with_it() -> None:
     node = Mock(id=1, leader=0)
-    forwarder = Forwarder(node, 5.0)
+    forwarder = Forwarder(node, poll_until, 5.0)
     call = asyncio.create_task(
         forwarder.at_leader(pytest.fail, lambda leader, _: asyncio.sleep(2, leader), repeatable=False)
     )

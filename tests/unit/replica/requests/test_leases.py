@@ -29,6 +29,7 @@ from raftkv.store.mvcc import Store
 from raftkv.transport.peer.client import PeerClient
 from raftkv.transport.peer.paths import LEASE_RENEW
 from tests.support import virtual
+from tests.support.replica.conditions import poll_until
 
 OPTIONS = ReplicaOptions(tick_seconds=0.1, election_ticks=10)
 
@@ -69,7 +70,7 @@ class Member:
             propose=self.propose,
             linearizable=self.linearizable,
             peers=PeerClient(group.call, url=str),
-            forwarder=Forwarder(self.node, OPTIONS.request_seconds),
+            forwarder=Forwarder(self.node, poll_until, OPTIONS.request_seconds),
             scheduler=ReadScheduler(),
             between_entries=self.state.between_entries,
             counts=self.store.counts,

@@ -49,7 +49,7 @@ def sole_leader() -> tuple[RaftNode, Membership, MemberChanges]:
         transfer_leadership=pytest.fail,
         wake=drive,
         peers=PeerClient(pytest.fail),
-        forwarder=Forwarder(node, 5.0),
+        forwarder=Forwarder(node, poll_until, 5.0),
         is_connected=lambda peer: True,
         is_damaged=lambda: False,
         index_bytes=lambda: 1000,

@@ -52,7 +52,7 @@ async def test_no_voter_is_removed_while_a_listed_one_is_unhealthy(
         linearizable=AsyncMock(),
         transfer_leadership=pytest.fail,
         peers=AsyncMock(),
-        forwarder=Forwarder(node, 5.0),
+        forwarder=Forwarder(node, poll_until, 5.0),
         max_learners=1,
     )
     response = await reconciler.step(ReconcileRequest(members=members[:2], allow_removal=True))
