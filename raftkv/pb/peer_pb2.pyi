@@ -234,6 +234,24 @@ class Reconciled(_message.Message):
     response: _members_pb2.ReconcileResponse
     def __init__(self, code: _Optional[int] = ..., error: _Optional[str] = ..., response: _Optional[_Union[_members_pb2.ReconcileResponse, _Mapping]] = ...) -> None: ...
 
+class ProbeRequest(_message.Message):
+    __slots__ = ("nonce",)
+    NONCE_FIELD_NUMBER: _ClassVar[int]
+    nonce: int
+    def __init__(self, nonce: _Optional[int] = ...) -> None: ...
+
+class ProbeResponse(_message.Message):
+    __slots__ = ("connected", "last_index", "last_term", "losses")
+    CONNECTED_FIELD_NUMBER: _ClassVar[int]
+    LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
+    LAST_TERM_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
+    connected: bool
+    last_index: int
+    last_term: int
+    losses: int
+    def __init__(self, connected: bool = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
+
 class LeaseRenewRequest(_message.Message):
     __slots__ = ("ids",)
     IDS_FIELD_NUMBER: _ClassVar[int]

@@ -56,6 +56,7 @@ from raftkv.replica.requests.key_reader import KeyReader
 from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.requests.password_checker import PasswordChecker
+from raftkv.replica.requests.probes import Prober
 from raftkv.replica.requests.reconciler import Reconciler
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
@@ -100,6 +101,7 @@ class Components:
     slow_requests: SlowRequestLog
     disk: DiskMonitor
     space: DiskSpace
+    prober: Prober
     availability: Availability
     proposals: Proposals
     reads: LinearizableReads
@@ -192,6 +194,7 @@ def connect(
         slow_requests=runtime.slow_requests,
         disk=runtime.disk,
         space=persistence.space,
+        prober=requests.prober,
         availability=requests.availability,
         proposals=inputs.proposals,
         reads=inputs.reads,
@@ -343,6 +346,7 @@ class _Requests:
     scrubber: Scrubber
     member_changes: MemberChanges
     reconciler: Reconciler
+    prober: Prober
     availability: Availability
 
 
@@ -402,10 +406,12 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         strict=options.strict_reconfig_check,
         max_learners=options.max_learners,
     )
+    prober = Prober(node, state.membership, core.consensus.linearizable, environment.peers, environment.rng)
     reconciler = Reconciler(
         node,
         state.membership,
         member_changes,
+        prober,
         until=runtime.conditions.until,
         linearizable=core.consensus.linearizable,
         transfer_leadership=inputs.leadership.transfer_leadership,
@@ -414,7 +420,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         max_learners=options.max_learners,
     )
     availability = Availability(node, runtime.disk, lambda: state.index)
-    return _Requests(status, reader, authenticator, leases, scrubber, member_changes, reconciler, availability)
+    return _Requests(status, reader, authenticator, leases, scrubber, member_changes, reconciler, prober, availability)
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,6 +42,13 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Callable[[], Replica
         reconciler = as_leader(context).reconciler
         return (await reconciler.answer(decode(members_pb2.ReconcileRequest, request))).SerializeToString()
 
+    async def probe(request: bytes, context: Context) -> bytes:
+        # Check for a replica first: a member that waits to join may still have other IDs, but is no stranger.
+        if (started := replica()) is None:
+            raise errors.Stopped
+        sender, prober = authenticator.sender(context, or_itself=True), started.components.prober
+        return (await prober.answer(sender, decode(peer_pb2.ProbeRequest, request))).SerializeToString()
+
     async def hash_state(request: bytes, context: Context) -> bytes:
         _, started = as_member(context)
         index = decode(peer_pb2.StateHashRequest, request).index
@@ -66,6 +73,7 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Callable[[], Replica
         paths.LEASE_TIME_TO_LIVE: Method.unary(lease_time_to_live),
         paths.CHANGE_MEMBERS: Method.unary(change_members),
         paths.RECONCILE: Method.unary(reconcile),
+        paths.PROBE: Method.unary(probe),
         paths.HASH_STATE: Method.unary(hash_state),
         paths.SEND_STORE: Method.unary(send_store),
         paths.READ_VALUE: Method.unary(read_value),

@@ -11,6 +11,7 @@ Requests:
     replacement         the leader's rules for replacing a member that has lost its data
     reconciler          takes the members one step towards a list
     reconcile_plan      chooses that step
+    probes              tells a member from a copy of it, and from a stranger
 
 The member's condition:
     status              a read-only view for the services and health checks

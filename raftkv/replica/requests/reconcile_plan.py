@@ -3,7 +3,7 @@
 These are pure functions of what the leader has observed. The steps come in this order:
 
 1. Remove unlisted learners. They do not vote, and may use up --max-learners.
-2. Update the peer URLs of listed members, each once it answers at its new ones.
+2. Update the peer URLs of listed members, each once it runs at its new ones, and nowhere else.
 3. Add the missing members as learners, and promote each once it is healthy.
 4. Remove unlisted voters, once nothing else is left and all listed members are healthy. Unhealthy ones go first, and
    a healthy leader last.
@@ -20,6 +20,7 @@ from raftkv.pb.members_pb2 import ReconcileStep
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
+from raftkv.replica.requests.probes import Finding, Presence
 from raftkv.transport.peer.addresses import url_problem
 
 ADD, PROMOTE, UPDATE, REMOVE = ReconcileStep.ADD, ReconcileStep.PROMOTE, ReconcileStep.UPDATE, ReconcileStep.REMOVE
@@ -40,8 +41,10 @@ class Observation:
     leader: NodeId
     problems: Mapping[NodeId, str]
     """Why members are not healthy, as the end of a sentence that begins with the member's name."""
-    not_moved: Mapping[NodeId, str]
-    """In the same form, why members whose peer URLs are to change cannot be used at the new ones."""
+    at_listed: Mapping[NodeId, Finding]
+    """What runs at each member's current peer URLs. The leader is included only if it is to move."""
+    at_wanted: Mapping[NodeId, Finding]
+    """What runs at the new peer URLs of the members that are to move."""
     max_learners: int
 
 
@@ -162,14 +165,15 @@ def decide(steps: Sequence[ReconcileStep], seen: Observation) -> Decision:
     for step in steps:
         # A sole voter has no successor. Its move cannot wait for one, because new members must reach it to catch up.
         needs_successor = seen.leader == step.member.ID and len(voters) > 1
-        if step not in leaving and not needs_successor and (step.member.ID or step.action == ADD):
-            if not (obstacle := _obstacle(step, seen, voters)):
+        if step not in leaving and (step.member.ID or step.action == ADD):
+            if obstacle := _obstacle(step, seen, voters):
+                obstacles.append(obstacle)
+            elif not needs_successor:
                 return Decision(step)
-            obstacles.append(obstacle)
     if obstacles:
         return Decision(obstacle=obstacles[0])
     if any(step.action == UPDATE for step in steps):
-        # The leader cannot call itself at its new URLs, so a successor makes this change.
+        # Only another member can test the path to the leader's new URLs, so a successor makes this change.
         return _hand_over(voters, seen)
     if unhealthy := [one for one in seen.members if one.ID in staying and one.ID in seen.problems]:
         problem = f"{_name(unhealthy[0])} {seen.problems[unhealthy[0].ID]}"
@@ -187,8 +191,37 @@ def _obstacle(step: ReconcileStep, seen: Observation, voters: Sequence[NodeId]) 
         return f"{member.name} is added once there are fewer learners than --max-learners"
     if step.action == PROMOTE and member.ID in seen.problems:
         return f"{member.name} {seen.problems[member.ID]}"
-    if step.action == UPDATE and member.ID in voters and member.ID in seen.not_moved:
-        return f"{member.name} {seen.not_moved[member.ID]}"
+    if step.action == UPDATE and (problem := _move_problem(member.ID, seen, voters)):
+        return f"{member.name} {problem}"
+    return ""
+
+
+def _move_problem(member: NodeId, seen: Observation, voters: Sequence[NodeId]) -> str:
+    """Return why a member's peer URLs must not change yet; empty if they may."""
+    old, new = seen.at_listed[member], seen.at_wanted[member]
+    if new.presence is Presence.FOREIGN:
+        return new.problem
+    if new.presence is Presence.ABSENT:
+        # No quorum needs the URL of a learner or a sole voter, and any other leader hands over first.
+        return new.problem if member in voters and member != seen.leader else ""
+    if old.presence is new.presence is Presence.CONNECTED:
+        return ""
+    runs_at_old = old.presence not in (Presence.ABSENT, Presence.FOREIGN)
+    if runs_at_old or (member == seen.leader and new.presence is not Presence.CONNECTED):
+        return (
+            f"answers at {new.url}, but still runs at {old.url}. Unless it is only catching up, one of the two is a "
+            "copy of its data. Stop both, and start the member at the new URL with its current data"
+        )
+    if new.presence is Presence.OUTDATED:
+        return new.problem
+    # A detached process may still be an old copy: only an earlier leader may know what the member has acknowledged.
+    # So the quorum must not need it. A voter that has just moved counts only once it is connected.
+    others = [one for one in seen.members if one.ID in voters and one.ID not in (member, seen.leader)]
+    missing = [one for one in others if seen.at_listed[one.ID].presence is not Presence.CONNECTED]
+    connected = 1 + len(others) - len(missing)
+    if new.presence is Presence.DETACHED and 2 * connected <= len(voters):
+        reasons = "".join(f"; {_name(one)} {seen.at_listed[one.ID].problem}" for one in missing)
+        return f"is moved once the other voters have a quorum without it{reasons}"
     return ""
 
 

@@ -16,12 +16,13 @@ from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.requests import reconcile_plan as plan
 from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.requests.probes import Finding, Presence, Prober
 from raftkv.replica.runtime.protocols import Linearizable, Until
 from raftkv.replica.state.membership import Membership
-from raftkv.transport.peer.client import NoAnswer, PeerClient
+from raftkv.transport.peer.client import PeerClient
 
 OBSERVE_SECONDS = 1.0
-"""Time in which a healthy member answers the leader, and acknowledges the entries that were committed before."""
+"""Time in which a healthy member acknowledges the entries that were committed before."""
 
 
 class Reconciler:
@@ -32,6 +33,7 @@ class Reconciler:
         node: RaftNode,
         membership: Membership,
         changes: MemberChanges,
+        prober: Prober,
         *,
         until: Until,
         linearizable: Linearizable,
@@ -46,6 +48,7 @@ class Reconciler:
             node: the Raft node, which is only read.
             membership: the applied members, which are only read.
             changes: checks and proposes a change.
+            prober: finds out what runs at a URL.
             until: waits for a condition.
             linearizable: waits until a read of the local state is linearizable.
             transfer_leadership: transfers leadership to one of the given voters.
@@ -56,6 +59,7 @@ class Reconciler:
         self._node = node
         self._membership = membership
         self._changes = changes
+        self._prober = prober
         self._until = until
         self._linearizable = linearizable
         self._transfer_leadership = transfer_leadership
@@ -131,14 +135,18 @@ class Reconciler:
     async def _observe(self, steps: Sequence[ReconcileStep]) -> plan.Observation:
         """Find out which members are healthy now.
 
-        Every member is called, because Raft's record of a member that has just stopped still looks healthy.
+        Every member is probed, because Raft's record of a member that has just stopped still looks healthy.
         """
         node, clock = self._node, asyncio.get_running_loop().time
         commit, deadline, members = node.log.commit, clock() + OBSERVE_SECONDS, self._membership.members
-        moving = [step.member for step in steps if step.action == plan.UPDATE]
-        silences = await asyncio.gather(*map(self._silence, (*members, *moving)))
-        problems = {one.ID: silence for one, silence in zip(members, silences, strict=False) if silence}
-        not_moved = {one.ID: silence for one, silence in zip(moving, silences[len(members) :], strict=True) if silence}
+        moving = {step.member.ID: step.member for step in steps if step.action == plan.UPDATE}
+        listed = [one for one in members if node.id != one.ID or one.ID in moving]
+        at_listed, at_wanted = await asyncio.gather(self._probe(listed), self._probe(moving.values()))
+        # The leader need not be able to reach itself.
+        problems = {one: found.problem for one, found in at_listed.items() if found.problem and one != node.id}
+        for one in listed:
+            if not one.name and at_listed[one.ID].presence is not Presence.FOREIGN:
+                problems[one.ID] = f"has not started yet at {','.join(one.peerURLs)}"
         answering = [one.ID for one in members if one.ID not in problems]
 
         def settled() -> bool:
@@ -147,31 +155,23 @@ class Reconciler:
         await self._until(settled, deadline - clock())
         if node.role is not Role.LEADER:
             raise errors.NotLeader
-        found = {one.ID: problem for one in members if (problem := self._problem(one.ID, commit))}
+        for one in members:
+            # Raft may know why a running member cannot read, such as a full disk.
+            detached = one.name and one.ID in problems and at_listed[one.ID].presence is Presence.DETACHED
+            if (detached or one.ID in answering) and (problem := self._problem(one.ID, commit)):
+                problems[one.ID] = problem
         return plan.Observation(
             members=members,
             leader=node.id,
-            problems=found | problems,
-            not_moved=not_moved,
+            problems=problems,
+            at_listed=at_listed,
+            at_wanted=at_wanted,
             max_learners=self._max_learners,
         )
 
-    async def _silence(self, member: rpc_pb2.Member) -> str:
-        """Return why a member cannot be used at these URLs; empty if it answers at one of them."""
-        if self._node.id == member.ID:
-            return ""
-        urls = list(member.peerURLs)
-        if not member.name:
-            return f"has not started yet at {','.join(urls)}"
-        problems = await asyncio.gather(*(self._probe(member.ID, url) for url in urls))
-        return f"does not answer at {urls[0]}: {problems[0]}" if all(problems) else ""
-
-    async def _probe(self, member: NodeId, url: str) -> str:
-        try:
-            await self._peers.introduce(member, peer_pb2.Introduction(), timeout=OBSERVE_SECONDS, url=url)
-        except NoAnswer as error:
-            return str(error)
-        return ""
+    async def _probe(self, members: Collection[rpc_pb2.Member]) -> dict[NodeId, Finding]:
+        findings = await asyncio.gather(*(self._prober.probe(one.ID, one.peerURLs) for one in members))
+        return {one.ID: finding for one, finding in zip(members, findings, strict=True)}
 
     def _problem(self, member: NodeId, commit: int) -> str:
         """Return why Raft could not rely on a member; empty if it could."""

@@ -136,18 +136,18 @@ class PeerAuthenticator:
             self.sender(context)
             yield request
 
-    def sender(self, context: Context) -> NodeId:
+    def sender(self, context: Context, *, or_itself: bool = False) -> NodeId:
         """Return the member that makes this call. Every refusal is logged occasionally.
 
         Raises:
             ClusterIDMismatch: the caller belongs to another cluster.
             StatusError: FAILED_PRECONDITION if it belongs to another history, addresses another member, or has the ID
-                of this one.
+                of this one although `or_itself` is not set.
         """
         cluster, sender, to = (_hexadecimal(context.metadata.get(name)) for name in (CLUSTER_ID, FROM, TO))
         if cluster == self.cluster_id and sender:
             self.check_history(claimed_history(context), sender, context.peer)
-            if to == self.member_id and sender != self.member_id:
+            if to == self.member_id and (or_itself or sender != self.member_id):
                 return sender
         refusal: StatusError
         if cluster != self.cluster_id or not sender:

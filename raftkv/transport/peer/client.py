@@ -115,6 +115,20 @@ class PeerClient:
         encoded = request.SerializeToString()
         return await self._call(peer, paths.INTRODUCE, encoded, peer_pb2.Acquaintance.FromString, timeout, url)
 
+    async def probe(
+        self, peer: NodeId, request: peer_pb2.ProbeRequest, *, timeout: float, url: str
+    ) -> peer_pb2.ProbeResponse:
+        """Return whether the process at a URL is the member that takes part in Raft, and where its log ends.
+
+        Args:
+            peer: the member's ID, which may be the caller's.
+            request: lets the caller recognise a call to itself.
+            timeout: the time limit (seconds).
+            url: where to call the member.
+        """
+        encoded = request.SerializeToString()
+        return await self._call(peer, paths.PROBE, encoded, peer_pb2.ProbeResponse.FromString, timeout, url)
+
     async def hash_state(
         self, peer: NodeId, request: peer_pb2.StateHashRequest, *, timeout: float
     ) -> peer_pb2.StateHash:

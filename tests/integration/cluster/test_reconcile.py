@@ -30,16 +30,17 @@ WAITS = "waiting to be added: cluster"
 
 
 def as_list(members: Sequence[Process]) -> str:
-    return ",".join(f"{one.name}={one.flag('--initial-advertise-peer-urls')}" for one in members)
+    return ",".join(f"{one.flag('--name')}={one.flag('--initial-advertise-peer-urls')}" for one in members)
 
 
-def arguments(running: Cluster, members: Sequence[Process], *flags: str) -> list[str]:
+def arguments(running: Cluster | Process, members: Sequence[Process], *flags: str) -> list[str]:
     limits = f"--timeout={START_SECONDS}s", f"--command-timeout={CALL_SECONDS}s"
-    endpoints = ",".join(one.endpoint for one in running.serving_members())
+    called = running.serving_members() if isinstance(running, Cluster) else [running]
+    endpoints = ",".join(one.endpoint for one in called)
     return ["member", "reconcile", as_list(members), f"--endpoints={endpoints}", *limits, *flags]
 
 
-def attempt(running: Cluster, members: Sequence[Process], *flags: str) -> Result:
+def attempt(running: Cluster | Process, members: Sequence[Process], *flags: str) -> Result:
     return raftctl(*arguments(running, members, *flags))
 
 
@@ -346,3 +347,120 @@ def test_new_members_found_no_cluster_while_the_old_one_is_down(tmp_path: Path, 
                 assert not list(member.data.rglob("*.wal"))
             old.start()
             resize(running, running.members, joining("m1", "m2"))
+
+
+def clone(running: Cluster, original: Process) -> Process:
+    """Return a stopped process with new URLs, and with the name and a copy of the data of a stopped member."""
+    copy = running.new_member(f"clone{len(running.members)}")
+    shutil.copytree(original.data, copy.data, dirs_exist_ok=True)
+    copy.set_flag("--name", original.name)
+    copy.set_flag("--initial-cluster", as_list([copy]))
+    return copy
+
+
+def lead(member: Process, among: Sequence[Process]) -> None:
+    """Make a member the leader. `Cluster.leader` could take a clone for its original."""
+    target, endpoints = f"{member.member_id:x}", ",".join(one.endpoint for one in {member, *among})
+    until(lambda: raftctl("move-leader", target, f"--endpoints={endpoints}").status == 0, f"{member} leads")
+
+
+def waits(through: Process, members: Sequence[Process], cause: str) -> None:
+    """Run the command until it names a cause. It must make no step."""
+
+    def names_cause() -> bool:
+        result = attempt(through, members, "--timeout=1ms")
+        if result.stdout:
+            pytest.fail(result.stdout.decode())
+        return cause in result.stderr
+
+    until(names_cause, f"the command waits with {cause!r}")
+
+
+@pytest.mark.parametrize(
+    ("size", "flags"), [(1, FAST), (2, FAST), (3, FAST), (3, FLAGS), pytest.param(5, FLAGS, marks=pytest.mark.soak)]
+)
+def test_no_running_member_is_moved_to_its_clone(tmp_path: Path, size: int, flags: Sequence[str]) -> None:
+    with cluster(tmp_path, size, *flags) as running:
+        originals = list(running.members)
+        kept, cloned = originals[: size // 2], originals[size // 2 :]
+        running.kill()
+        clones = [clone(running, one) for one in cloned]
+        for member in originals:
+            member.start()
+        with writing(running, originals):
+            pass
+        for member in clones:
+            member.start()
+        for leader in (originals[0], originals[-1]):
+            lead(leader, originals)
+            waits(leader, [*kept, *clones], "a copy of its data")
+        with originals[0].client() as client:
+            until(lambda: client.put("still", "writable"), "the originals have a quorum")
+
+
+@pytest.mark.parametrize("flags", [FAST, FLAGS], ids=["plain", "auto-rejoin"])
+def test_a_stopped_member_moves_with_its_current_data_but_not_with_older_data(
+    tmp_path: Path, flags: Sequence[str]
+) -> None:
+    with cluster(tmp_path, 3, *flags, *STABLE_LEADER) as running:
+        leader = running.leader()
+        other, member = running.serving_members(leader)
+        member.stop()
+        old = clone(running, member)
+        member.start()
+        with writing(running, [member]):
+            pass
+        member.stop()
+        old.start()
+        waits(leader, [leader, other, old], "lacks entries that it has acknowledged")
+        old.kill()
+
+        current = clone(running, member)
+        with writing(running, [leader, other, current]):
+            current.start()
+            lead(other, [leader])
+            assert steps(attempt(leader, [leader, other, current])) == [f"moved {member.name}"]
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_running_members_move_to_another_name_of_their_host(tmp_path: Path, size: int) -> None:
+    with cluster(tmp_path, size, *FAST) as running, writing(running, running.members):
+        for member in running.members:
+            member.set_flag("--initial-advertise-peer-urls", member.peer_url.replace("127.0.0.1", "localhost"))
+        resize(running, running.members, ["moved m0", "moved m1"])
+        assert all("localhost" in one.peer_urls[0] for one in listed(running).values())
+
+
+def test_a_sole_voter_promotes_no_learner_that_cannot_reach_its_new_url(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, *FLAGS, *STABLE_LEADER) as running, running.client() as client:
+        (voter,) = running.members
+        (learner,) = newcomers(running, "m1")
+        attempt(voter, [voter, learner], "--timeout=1ms")
+        learner.start()
+        until(lambda: "m1" in [one.name for one in client.admin.members()], "the learner has started")
+        nowhere = running.new_member("nowhere")
+        nowhere.set_flag("--name", voter.name)
+        result = attempt(voter, [nowhere, learner], "--timeout=1s")
+        assert [line.split()[0] for line in result.stdout.splitlines()] == [b"moved"]
+        client.put("still", "writable")
+
+
+@pytest.mark.parametrize("other", ["cluster", "history"])
+def test_a_stranger_at_a_wanted_url_is_named(tmp_path: Path, other: str) -> None:
+    with cluster(tmp_path, 1, *FAST) as running:
+        (member,) = running.members
+        member.stop()
+        stranger = clone(running, member)
+        stranger.set_flag("--initial-cluster-state", "new")
+        if other == "cluster":
+            shutil.rmtree(stranger.data)
+        else:
+            stranger.arguments += ["--force-new-cluster"]
+        for one in (stranger, member):
+            one.start()
+            one.wait_ready()
+        cause = f"{stranger.peer_url}: the process there belongs to another {other}"
+        waits(member, [stranger], cause)
+        stranger.set_flag("--name", "m1")
+        assert attempt(member, [member, stranger], "--timeout=1ms").stdout.startswith(b"added m1")
+        waits(member, [member, stranger], cause)

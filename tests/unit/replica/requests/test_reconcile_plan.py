@@ -11,9 +11,15 @@ from raftkv.pb.members_pb2 import ReconcileStep
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.protocol.status import StatusError
 from raftkv.replica.requests import reconcile_plan as plan
+from raftkv.replica.requests.probes import Finding, Presence
 from raftkv.replica.requests.reconcile_plan import ADD, PROMOTE, REMOVE, UPDATE, Refusal
 
 NAMES = "abcdefg"
+ABSENT, CONNECTED, DETACHED, OUTDATED, FOREIGN = Presence
+
+
+def finding(presence: Presence) -> Finding:
+    return Finding(presence, "url", "" if presence is CONNECTED else f"is {presence.name}")
 
 
 def entry(name: str, scheme: str = "http") -> Member:
@@ -56,8 +62,14 @@ class Model:
             return False
         problems = {one.ID: "is down" for name, one in self.members.items() if name in self.down}
         leader = self.members[self.leader].ID
+        found = {one.ID: finding(ABSENT if one.ID in problems else CONNECTED) for one in self.members.values()}
         seen = plan.Observation(
-            members=list(self.members.values()), leader=leader, problems=problems, not_moved=problems, max_learners=1
+            members=list(self.members.values()),
+            leader=leader,
+            problems=problems,
+            at_listed=found,
+            at_wanted=found,
+            max_learners=1,
         )
         step, successors, obstacle = plan.decide(steps, seen)
         if successors:
@@ -151,6 +163,49 @@ def test_urls_change_as_members_answer_at_them_and_the_leaders_last() -> None:
     model.down = set()
     assert model.run(entries("abc", "https")) == ["update b", "lead c", "update a"]
     assert Model("a").run(entries("a", "https")) == ["update a"]
+
+
+def decide_move(listed: Sequence[Presence], wanted: Presence) -> plan.Decision:
+    """Decide on moving the last voter, given what runs at each voter's URL and at its new one. The first one leads."""
+    *others, last = voters = NAMES[: len(listed)]
+    model, found = Model(voters), dict(enumerate(map(finding, listed), 1))
+    seen = plan.Observation(
+        members=list(model.members.values()),
+        leader=1,
+        problems={voter: one.problem for voter, one in found.items() if one.problem},
+        at_listed=found,
+        at_wanted={len(listed): finding(wanted)},
+        max_learners=1,
+    )
+    return plan.decide(model.steps([*entries(others), entry(last, "https")]), seen)
+
+
+@pytest.mark.parametrize("voters", [2, 3, 4, 5])
+def test_no_move_cuts_off_a_running_member_or_relies_on_a_detached_one(voters: int) -> None:
+    for *others, old, new in itertools.product(Presence, repeat=voters):
+        if decide_move([CONNECTED, *others, old], new).step and new is not CONNECTED:
+            assert new is DETACHED
+            assert old in (ABSENT, FOREIGN)
+            assert 2 * (1 + others.count(CONNECTED)) > voters
+
+
+@pytest.mark.parametrize(
+    ("listed", "wanted", "obstacle"),
+    [
+        ([ABSENT], CONNECTED, ""),
+        ([CONNECTED], ABSENT, ""),
+        ([ABSENT], DETACHED, "a copy"),
+        ([DETACHED], CONNECTED, "a copy"),
+        ([CONNECTED, CONNECTED], CONNECTED, ""),
+        ([CONNECTED, CONNECTED, ABSENT], DETACHED, ""),
+        ([CONNECTED, DETACHED, ABSENT], DETACHED, "a quorum without it; b is DETACHED"),
+        ([CONNECTED, CONNECTED, CONNECTED, ABSENT, ABSENT], DETACHED, ""),
+    ],
+)
+def test_a_move_is_made_or_explained(listed: list[Presence], wanted: Presence, obstacle: str) -> None:
+    decision = decide_move(listed, wanted)
+    assert obstacle in decision.obstacle
+    assert (decision.step is None) == bool(obstacle)
 
 
 def test_a_learner_that_has_not_started_is_found_by_its_url() -> None:

@@ -10,10 +10,12 @@ from raftkv.pb.rpc_pb2 import Member
 from raftkv.raft import Role
 from raftkv.raft.config import DiskStatus
 from raftkv.replica.requests.forwarding import Forwarder
+from raftkv.replica.requests.probes import Finding, Presence
 from raftkv.replica.requests.reconciler import Reconciler
 from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.conditions import poll_until
 
+DETACHED = Finding(Presence.DETACHED, "url", "cannot read")
 HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": False, "match": 7}
 
 
@@ -29,6 +31,8 @@ HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": Fa
         (DiskStatus(), {"silent_ticks": 10}, "b does not respond to heartbeats"),
         (DiskStatus(), {"learner": True, "lacks_memory": True}, "b has too little memory for the index"),
         (DiskStatus(), {"learner": True, "has_capacity": False}, "b has a full index, or has only just reconnected"),
+        (DiskStatus(), {"found": DETACHED}, "b cannot read"),
+        (DiskStatus(), {"found": DETACHED, "disk_full": True}, "b has a full disk"),
         (DiskStatus(), {"match": 6}, "b has not caught up yet"),
     ],
 )
@@ -48,6 +52,7 @@ async def test_no_voter_is_removed_while_a_listed_one_is_unhealthy(
             lacks_memory=lambda _: follower.get("lacks_memory", False),
             change_here=lambda *_, **__: pytest.fail("a voter is removed"),
         ),
+        Mock(probe=AsyncMock(return_value=follower.get("found", Finding(Presence.CONNECTED, "url")))),
         until=poll_until,
         linearizable=AsyncMock(),
         transfer_leadership=pytest.fail,

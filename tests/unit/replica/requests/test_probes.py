@@ -1,0 +1,42 @@
+"""What a probe concludes from a process's log and reads. test_reconcile.py probes real clones."""
+
+import random
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from raftkv import errors
+from raftkv.pb.peer_pb2 import ProbeRequest, ProbeResponse
+from raftkv.replica.requests.probes import Presence, Prober
+from tests.support.replica.alone import in_virtual_time
+
+
+@pytest.mark.parametrize(
+    ("index", "term", "losses", "presence"),
+    [
+        (7, 3, 1, Presence.DETACHED),
+        (6, 3, 1, Presence.OUTDATED),
+        (9, 2, 1, Presence.OUTDATED),
+        (7, 3, 0, Presence.OUTDATED),
+        (6, 3, 2, Presence.DETACHED),
+    ],
+)
+@in_virtual_time
+async def test_a_log_is_outdated_if_it_lacks_acknowledged_entries_without_a_new_loss(
+    index: int, term: int, losses: int, presence: Presence
+) -> None:
+    leader = Mock(followers=lambda: {2: Mock(match=7, losses=1)}, log=Mock(term={7: 3}.get))
+    peers = Mock(probe=AsyncMock(return_value=ProbeResponse(last_index=index, last_term=term, losses=losses)))
+    assert (await Prober(leader, Mock(), Mock(), peers, random.Random(1)).probe(2, ["url"])).presence is presence
+
+
+@in_virtual_time
+async def test_a_read_that_began_before_a_membership_change_does_not_count() -> None:
+    node, membership = Mock(id=2, leader=1, losses=0, log=Mock(last_index=7, last_term=3)), Mock(changed_at=0)
+
+    async def read() -> None:
+        if membership.changed_at:
+            raise errors.Timeout
+        membership.changed_at = 7
+
+    assert not (await Prober(node, membership, read, Mock(), Mock()).answer(1, ProbeRequest())).connected
