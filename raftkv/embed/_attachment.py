@@ -19,6 +19,7 @@ from raftkv.supervision.process import responds
 from raftkv.supervision.run_directory import Launch, RunDirectory, open_file
 from raftkv.system import files, processes, sockets
 from raftkv.system.clocks import real_monotonic
+from raftkv.system.timeouts import STOP_SECONDS
 
 _POLL_SECONDS = 0.2
 """Time between two checks of the supervisor and the log."""
@@ -218,7 +219,7 @@ class Attachment:
         return lock is not None
 
     def _wait_for_stop(self) -> None:
-        deadline = real_monotonic() + daemon.STOP_SECONDS
+        deadline = real_monotonic() + STOP_SECONDS
         while real_monotonic() < deadline:
             with self._directory.gate() as held:
                 if held and (self._directory.is_used() or not self._directory.is_supervised()):

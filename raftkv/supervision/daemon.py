@@ -19,11 +19,10 @@ from raftkv.supervision.run_directory import Launch, RunDirectory, open_file, re
 from raftkv.supervision.supervisor import Supervisor
 from raftkv.system import files, logs, processes, signals
 from raftkv.system.backoff import Backoff
+from raftkv.system.timeouts import STOP_SECONDS
 
 logger = logging.getLogger(__name__)
 
-STOP_SECONDS = 30.0
-"""Time that a member has to stop after SIGTERM, before it is killed."""
 _POLL_SECONDS = 0.1
 _FIRST_RESTART_SECONDS, _MAX_RESTART_SECONDS = 0.1, 10.0
 _CAUSE_BYTES = 16 << 10

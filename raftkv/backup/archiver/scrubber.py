@@ -19,6 +19,7 @@ from raftkv.backup.archive.limits import MAX_OBJECT_BYTES
 from raftkv.backup.archive.names import DAMAGED, BaseBackup
 from raftkv.backup.archiver.context import ArchiveContext
 from raftkv.backup.archiver.status import Checked
+from raftkv.system.byte_rate import ByteRate
 
 logger = logging.getLogger(__name__)
 
@@ -60,13 +61,14 @@ class ArchiveScrubber:
         context, known, failure = self._context, len(timeline.damaged), None
         due = await context.for_maintenance(partial(self._due, timeline))
         self.has_caught_up = True
+        rate = ByteRate(context.options.check_bytes_per_second, asyncio.get_running_loop().time)
         for name in due:
             try:
                 await context.for_maintenance(partial(self.read, timeline, name))
             except ArchiveError as error:
                 failure = error
             loaded_bytes = timeline.sizes[name] if timeline.sizes[name] <= MAX_OBJECT_BYTES else 0
-            await asyncio.sleep(max(loaded_bytes, REQUEST_BYTES) / context.options.check_bytes_per_second)
+            await asyncio.sleep(rate.pause_after(max(loaded_bytes, REQUEST_BYTES)))
             if len(timeline.damaged) > known or should_stop():
                 self.has_caught_up = name == due[-1]
                 break

@@ -14,6 +14,7 @@ from raftkv.backup.archive.exporting import scratch_directory
 from raftkv.backup.archive.verifying import Verification
 from raftkv.backup.archiver.scrubber import REQUEST_BYTES
 from raftkv.system import processes
+from raftkv.system.byte_rate import ByteRate
 from raftkv.system.disk import OsDisk
 
 NO_VERDICT, FAILED_VERDICT = 3, 4
@@ -28,7 +29,7 @@ class PacedBucket:
     def __init__(self, bucket: Bucket, bytes_per_second: float) -> None:
         self.url = bucket.url
         self._bucket = bucket
-        self._bytes_per_second = bytes_per_second
+        self._rate = ByteRate(bytes_per_second, time.monotonic)
 
     def put(self, name: str, data: bytes) -> None:
         self._bucket.put(name, data)
@@ -36,7 +37,7 @@ class PacedBucket:
     def get(self, name: str) -> bytes:
         data = self._bucket.get(name)
         # `time.sleep` fails with EINVAL under libfaketime, which the member may pass on in a test of wrong clocks.
-        threading.Event().wait(max(len(data), REQUEST_BYTES) / self._bytes_per_second)
+        threading.Event().wait(self._rate.pause_after(max(len(data), REQUEST_BYTES)))
         return data
 
     def list(self, prefix: str = "", after: str = "") -> dict[str, int]:

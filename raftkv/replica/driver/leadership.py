@@ -8,11 +8,9 @@ from typing import Any
 from raftkv import errors
 from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.runtime.protocols import Until
+from raftkv.system.timeouts import TRANSFER_TIMEOUT_SECONDS
 
 logger = logging.getLogger(__name__)
-
-TRANSFER_TIMEOUT_SECONDS = 1.0
-"""Longest wait for a successor before this member stops."""
 
 
 class Leadership:

@@ -22,11 +22,11 @@ from raftkv.replica.runtime.protocols import Proposer, RaftView
 from raftkv.replica.state.alarms import CORRUPT, Alarms, raise_alarm
 from raftkv.replica.state.changes import StateHash
 from raftkv.system.backoff import Backoff
+from raftkv.system.timeouts import HASH_CALL_SECONDS
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
 
-CALL_SECONDS = 30.0
 PAUSE_SECONDS = (0.25, 30.0)
 """Shortest and longest pause between attempts to compare."""
 ATTEMPTS_BEFORE_ALARM = 7
@@ -141,7 +141,7 @@ class ConsistencyChecker:
 
     async def _ask(self, member: NodeId, request: peer_pb2.StateHashRequest) -> peer_pb2.StateHash | None:
         try:
-            return await self._peers.hash_state(member, request, timeout=CALL_SECONDS)
+            return await self._peers.hash_state(member, request, timeout=HASH_CALL_SECONDS)
         except NoAnswer as error:
             logger.debug("no hash from member %x: %s", member, error)
             return None

@@ -13,6 +13,7 @@ from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.engine.backend import Scrub
 from raftkv.store.engine.files import REREAD_SECONDS
 from raftkv.store.mvcc import Store
+from raftkv.system.byte_rate import ByteRate
 
 logger = logging.getLogger(__name__)
 
@@ -121,6 +122,7 @@ class Scrubber:
         return None
 
     async def _read(self, chunks: Iterator[int], bytes_per_second: float) -> None:
+        rate = ByteRate(bytes_per_second, asyncio.get_running_loop().time)
         while size_bytes := await self._jobs.in_thread(self._thread, partial(next, chunks, 0)):
             self.scrubbed_bytes += size_bytes
-            await asyncio.sleep(size_bytes / bytes_per_second)
+            await asyncio.sleep(rate.pause_after(size_bytes))

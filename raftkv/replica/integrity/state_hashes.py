@@ -15,10 +15,9 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import MEMBER
 from raftkv.store.engine import Tables
 from raftkv.store.mvcc.records import stored_compaction
+from raftkv.system.timeouts import BEHIND_SECONDS
 
 KEPT_CHECKS = 8
-BEHIND_SECONDS = 5.0
-"""How long a member waits for an entry that it has not applied yet, when it is asked for its hash."""
 
 
 class StateHashes:

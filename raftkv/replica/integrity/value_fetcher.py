@@ -11,11 +11,10 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import NodeId
 from raftkv.replica.runtime.protocols import RaftView
 from raftkv.store.engine import DamagedValue
+from raftkv.system.timeouts import VALUE_CALL_SECONDS
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
-
-CALL_SECONDS = 5.0
 
 
 class ValueFetcher:
@@ -37,7 +36,7 @@ class ValueFetcher:
         others = [member for member in self._node.conf_state.members() if member != self._node.id]
         for member in sorted(others, key=lambda member: member != self._last_source):
             try:
-                value = (await self._peers.read_value(member, request, timeout=CALL_SECONDS)).value
+                value = (await self._peers.read_value(member, request, timeout=VALUE_CALL_SECONDS)).value
             except NoAnswer as error:
                 logger.debug("no value of revision %d from member %x: %s", wanted.revision, member, error)
                 continue

@@ -14,10 +14,8 @@ from raftkv.raft import AppendEntries, Message, NodeId, RaftNode, RequestVoteRes
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.system.timeouts import DURABLE_SECONDS
 from raftkv.transport.peer import codec
-
-DURABLE_SECONDS = 5.0
-"""Longest wait for a candidate's own vote to become durable. It may not ask for other votes before."""
 
 
 class VoteExchange:

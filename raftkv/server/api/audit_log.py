@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from raftkv.system.logs import timestamp
+from raftkv.system.timeouts import AUDIT_CLOSE_SECONDS
 
 logger = logging.getLogger(__name__)
 
@@ -21,7 +22,6 @@ MAX_WAITING_BYTES = 16 << 20
 """Maximum size of the buffer. It only fills up when the disk hangs."""
 RETRY_SECONDS = 1.0
 """Pause before a failed write is retried."""
-_CLOSE_SECONDS = 5.0
 _MODE = 0o600
 
 Run = Callable[[Callable[[], None], Callable[[BaseException | None], None]], None]
@@ -174,7 +174,7 @@ class AuditLog:
     async def close(self) -> None:
         """Write the remaining lines. Lines that cannot be written go to the member's own log instead."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_CLOSE_SECONDS):
+            async with asyncio.timeout(AUDIT_CLOSE_SECONDS):
                 await self._idle.wait()
         if self._retry is not None:
             self._retry.cancel()

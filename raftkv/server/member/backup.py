@@ -23,11 +23,9 @@ from raftkv.server.config.memory import memory_budget
 from raftkv.server.datadir.data_dir import VERIFICATION, member_directory
 from raftkv.server.gateway.backup_metrics import archiver_metrics, stopped_metrics
 from raftkv.server.member.resource_scope import ResourceScope
+from raftkv.system.timeouts import CHILD_EXIT_SECONDS
 
 logger = logging.getLogger(__name__)
-
-CHILD_EXIT_SECONDS = 1.0
-"""Longest wait for a cancelled verification when the member stops. A hung mount can keep its process from dying."""
 
 
 class Backup:

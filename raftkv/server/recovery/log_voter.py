@@ -24,15 +24,14 @@ from raftkv.raft import (
     RaftNode,
     RequestVote,
 )
-from raftkv.replica.integrity.vote_exchange import DURABLE_SECONDS
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.datadir.identity import Identity
 from raftkv.store.wal import Log, WalContents
+from raftkv.system.timeouts import VOTE_CALL_SECONDS
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
 
-CALL_SECONDS = 2 * DURABLE_SECONDS
 POLL_SECONDS = 0.5
 """Interval at which each other member is asked whether it campaigns."""
 
@@ -88,7 +87,7 @@ class LogVoter:
         answers: list[Message] = []
         while True:
             try:
-                requests = await self._peers.vote(member, answers, timeout=CALL_SECONDS, url=url)
+                requests = await self._peers.vote(member, answers, timeout=VOTE_CALL_SECONDS, url=url)
             except NoAnswer as error:
                 logger.debug("no vote request from member %x: %s", member, error)
                 requests = []

@@ -21,7 +21,6 @@ from raftkv import errors
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
-from raftkv.replica.integrity.consistency import CALL_SECONDS
 from raftkv.replica.persistence.disk_space import REPAIR, DiskSpace
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
@@ -43,12 +42,13 @@ from raftkv.store.wal import Log, WalContents
 from raftkv.system.backoff import Backoff
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
+from raftkv.system.timeouts import SEND_STORE_CALL_SECONDS, SILENCE_SECONDS
 from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.grpc.framing import decode
 from raftkv.transport.peer.authentication import REMOVED
 from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.paths import INTRODUCE, MESSAGES, SNAPSHOT
-from raftkv.transport.peer.snapshot import SILENCE_SECONDS, receive_snapshot
+from raftkv.transport.peer.snapshot import receive_snapshot
 
 logger = logging.getLogger(__name__)
 
@@ -233,7 +233,7 @@ class StoreRepair:
         wanted = peer_pb2.StoreRequest(only_as_leader=as_leader)
         request = self._request = _Request(source)
         try:
-            request.confirmed = await self._peers.send_store(source, wanted, timeout=2 * CALL_SECONDS, url=url)
+            request.confirmed = await self._peers.send_store(source, wanted, timeout=SEND_STORE_CALL_SECONDS, url=url)
             request.answered.set()
             logger.info("repairing the store from member %x, at index %d", source, request.confirmed.index)
             async with asyncio.timeout(SILENCE_SECONDS):

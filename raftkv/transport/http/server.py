@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, TypeAlias, cast
 
 from raftkv.system import files, sockets
+from raftkv.system.timeouts import MAX_HAND_OVER_SECONDS
 from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.http.connection import MAX_STREAMS, Connection
 from raftkv.transport.http.drain import DrainPolicy
@@ -32,8 +33,6 @@ RETRY_SECONDS = 1.0
 """Pause after a failed accept, usually for lack of file descriptors."""
 HAND_OVER_PER_SECOND = 400
 """Clients that `hand_over` sends away each second: about as many as one other server can take over."""
-MAX_HAND_OVER_SECONDS = 10.0
-"""Longest duration of `hand_over`. Above it, the rate rises, so that a stop ends before a supervisor kills it."""
 _MIN_PAUSE_SECONDS = 0.01
 _FULL_SECONDS = 0.02
 """Pause of accepts while incomplete handshakes leave no room."""

@@ -16,6 +16,8 @@ from google.protobuf.message import DecodeError
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
+from raftkv.system.byte_rate import ByteRate
+from raftkv.system.timeouts import SILENCE_SECONDS
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.connection import ClientStream, Dialer
 from raftkv.transport.peer.paths import SNAPSHOT
@@ -23,9 +25,6 @@ from raftkv.transport.peer.paths import SNAPSHOT
 CHUNK_BYTES = 256 << 10
 MAX_READ_BYTES = 4 << 20
 """Maximum size of one read from the file. Hashing and sending it takes about 10 ms."""
-SILENCE_SECONDS = 30.0
-"""Time after which a receiver abandons a transfer that does not continue, because its sender is suspended or cut off.
-Until then, it refuses all other senders."""
 INSTALL_SECONDS = 600.0
 """Time for the receiver to load a complete store. Pings detect a dead receiver earlier."""
 
@@ -77,19 +76,17 @@ async def _send_data(
     writable: asyncio.Event,
     size_bytes: int,
     read: Callable[[int, int], Awaitable[bytes]],
-    rate: float,
+    bytes_per_second: float,
 ) -> None:
-    loop = asyncio.get_running_loop()
+    rate = ByteRate(bytes_per_second, asyncio.get_running_loop().time, catches_up=True)
     digest = hashlib.sha256()
-    started = loop.time()
     offset = 0
     # Send smaller chunks at a low rate, or the pause after each could exceed the receiver's `SILENCE_SECONDS`.
-    least = max(1, int(min(CHUNK_BYTES, rate * SILENCE_SECONDS / 10)))
+    least = max(1, int(min(CHUNK_BYTES, bytes_per_second * SILENCE_SECONDS / 10)))
     while offset < size_bytes and not call.ended.done():
         # Read as much as the rate allows by now. A read takes two event loop iterations, which are long on a busy
         # leader. With reads of a fixed size, its log could grow faster than the store is sent.
-        due = int((loop.time() - started) * rate) - offset
-        data = await read(offset, min(max(due, least), MAX_READ_BYTES))
+        data = await read(offset, min(max(rate.overdue_bytes(), least), MAX_READ_BYTES))
         offset += len(data)
         digest.update(data)
         for start in range(0, len(data), CHUNK_BYTES):
@@ -97,8 +94,8 @@ async def _send_data(
         while call.congested and not call.ended.done():
             writable.clear()
             await writable.wait()
-        if (early := started + offset / rate - loop.time()) > 0:
-            await asyncio.sleep(early)
+        if pause := rate.pause_after(len(data)):
+            await asyncio.sleep(pause)
     call.write(peer_pb2.SnapshotPart(hash=digest.digest()).SerializeToString())
 
 

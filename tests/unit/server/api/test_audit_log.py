@@ -188,7 +188,7 @@ def test_calls_are_refused_when_the_buffer_is_full(tmp_path: Path) -> None:
 def test_lines_that_cannot_be_written_at_exit_go_to_the_log_of_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(audit_log, "_CLOSE_SECONDS", 0.01)
+    monkeypatch.setattr(audit_log, "AUDIT_CLOSE_SECONDS", 0.01)
 
     async def scenario() -> None:
         file, thread = RotatingFile(str(tmp_path / "a"), max_bytes=1000, backups=1), Thread()
