@@ -513,6 +513,7 @@ def _build_persistence(
         state,
         reclaimer,
         fail_stop=runtime.fail_stop,
+        until=runtime.conditions.until,
         wait_for_compaction=compaction.wait,
         jobs=runtime.jobs,
         thread=environment.background_thread,

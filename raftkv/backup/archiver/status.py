@@ -139,6 +139,6 @@ class ArchiveStatus:
         async def once() -> None:
             results.append(await work())
 
-        while not await self.attempt(kind, once()):
+        while not await self.attempt(kind, once()):  # noqa: ASYNC110 (it retries the archive)
             await asyncio.sleep(backoff.next_delay())
         return results[0]

@@ -10,15 +10,13 @@ from raftkv import errors
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.fail_stop import FailStop
+from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import View
 from raftkv.store.mvcc import EtcdHash, HistoryHash, hash_as_etcd, hash_history
 
 T = TypeVar("T")
-
-STOPPED_POLL_SECONDS = 5.0
-"""Interval at which a wait for the end of an entry looks whether the member has stopped."""
 
 
 class Maintenance:
@@ -29,6 +27,7 @@ class Maintenance:
         state: ReplicatedState,
         reclaimer: Reclaimer,
         *,
+        until: Until,
         wait_for_compaction: Callable[[], Awaitable[None]],
         jobs: BackgroundJobs,
         thread: Blocking,
@@ -41,6 +40,7 @@ class Maintenance:
         Args:
             state: the replicated state, which is only read.
             reclaimer: defragments the store.
+            until: waits for a condition.
             wait_for_compaction: waits until the current compaction has removed everything.
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: runs the long reads.
@@ -51,6 +51,7 @@ class Maintenance:
         self._state = state
         self._store = state.store
         self._reclaimer = reclaimer
+        self._until = until
         self._fail_stop = fail_stop
         self._wait_for_compaction = wait_for_compaction
         self._jobs = jobs
@@ -85,12 +86,14 @@ class Maintenance:
             if not taken.done():
                 taken.set_result(None if store.compacting else store.view())
 
+        def has_ended(taken: asyncio.Future[View | None]) -> bool:
+            return taken.done() or self._fail_stop.stopped
+
         while True:
             await self._wait_for_compaction()
             taken: asyncio.Future[View | None] = asyncio.get_running_loop().create_future()
             self._state.between_entries(partial(take, taken))
-            while not taken.done() and not self._fail_stop.stopped:
-                await asyncio.wait([taken], timeout=STOPPED_POLL_SECONDS)
+            await self._until(partial(has_ended, taken))
             if self._fail_stop.stopped:
                 raise errors.Stopped
             if (view := taken.result()) is not None:

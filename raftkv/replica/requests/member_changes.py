@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 READY_SHARE = 0.9
 """A learner may be promoted once its log is at least this fraction of the leader's, as in etcd."""
 PROMOTE_SECONDS = 1.0
-"""Interval at which learners are considered for automatic promotion."""
+"""Pause after an automatic promotion, which may have failed."""
 PROMOTE_LAG = 100
 """Maximum number of entries that a learner may lack to be promoted automatically."""
 _CANNOT_GROW = (
@@ -372,18 +372,18 @@ class MemberChanges:
     async def promote_learners(self) -> None:
         """As the leader, promote each learner that has replaced a voter once it has caught up. Runs until cancelled."""
         while True:
+            await self._until(lambda: any(map(self._awaits_promotion, self._node.conf_state.learners)), lazy=True)
+            for learner in filter(self._awaits_promotion, self._node.conf_state.learners):
+                try:
+                    await self.change_here(peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=learner)))
+                except StatusError as error:
+                    logger.info("could not promote learner %x, will retry: %s", learner, error.message)
             await asyncio.sleep(PROMOTE_SECONDS)
-            if self._node.role is not Role.LEADER:
-                continue
-            for learner in self._node.conf_state.learners:
-                if not self._membership.lineage(learner).promote:
-                    continue
-                if self._reached(learner) and self._matched(learner) + PROMOTE_LAG >= self._node.log.last_index:
-                    wanted = peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=learner))
-                    try:
-                        await self.change_here(wanted)
-                    except StatusError as error:
-                        logger.info("could not promote learner %x, will retry: %s", learner, error.message)
+
+    def _awaits_promotion(self, learner: NodeId) -> bool:
+        if self._node.role is not Role.LEADER or not self._membership.lineage(learner).promote:
+            return False
+        return self._reached(learner) and self._matched(learner) + PROMOTE_LAG >= self._node.log.last_index
 
 
 def _checked(urls: Sequence[str]) -> list[str]:

@@ -11,6 +11,7 @@ from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.mvcc import hash_history
 from tests.support.replica.alone import apply, in_virtual_time, settle
+from tests.support.replica.conditions import poll_until
 from tests.support.replica.follower import (
     PUT,
     Follower,
@@ -37,6 +38,7 @@ async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
     maintenance = Maintenance(
         one.state,
         reclaimer,
+        until=poll_until,
         wait_for_compaction=settle,
         fail_stop=one.fail_stop,
         jobs=one.jobs,
