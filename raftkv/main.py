@@ -361,10 +361,7 @@ async def _until_stopped(member: "MemberServer", asked: "asyncio.Future[None]") 
     logger.info("stopped")
     if removed.done():
         who = f"member {member.identity.member_id:x}"
-        # --force-new-cluster removes the other members even if they are a running majority. In that case this directory
-        # may hold writes that the new cluster lacks.
-        unless = "unless another member was started with --force-new-cluster by mistake"
-        _say(f"{who} has been permanently removed from the cluster; its data can be deleted, {unless}", logging.WARNING)
+        _say(f"{who} has been permanently removed from the cluster; its data can be deleted", logging.WARNING)
     removed.cancel()
     return 0
 

@@ -240,7 +240,7 @@ def export_snapshot(
 
 def _restore_command(path: str, done: "Exported") -> str:
     file = os.path.join(os.curdir, path) if path.startswith("-") else path
-    # A fresh token gives the restored cluster new IDs, so that members of the old cluster cannot join it.
+    # A fresh token keeps this restore apart from an earlier one of the same data.
     flags = f"--initial-cluster-token restored-{secrets.token_hex(8)}"
     if done.bump_revision:
         flags = f"--bump-revision {done.bump_revision} --mark-compacted {flags}"

@@ -1,6 +1,7 @@
 """Data directories created by `raftctl snapshot restore`, and members that run on them."""
 
 import contextlib
+import itertools
 import subprocess
 from collections.abc import Iterator
 from functools import partial
@@ -23,7 +24,7 @@ def raftctl(*arguments: str) -> subprocess.CompletedProcess[bytes]:
 
 def restore_flags(running: Cluster, place: int, token: str = "restored") -> list[str]:
     """Return the restore flags for one member of a cluster."""
-    settings = dict(zip(running.members[place].arguments[::2], running.members[place].arguments[1::2], strict=True))
+    settings = dict(itertools.pairwise(running.members[place].arguments))
     names = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
     return [word for name in names for word in (name, settings[name])] + ["--initial-cluster-token", token]
 

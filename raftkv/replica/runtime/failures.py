@@ -49,7 +49,7 @@ def explain_conflict(evidence: str) -> str:
     """Return causes and remedy of conflicting histories, in one line."""
     return (
         f"the members have conflicting histories: {evidence}. Members were started from older copies of their data, "
-        "or two clusters have the same IDs, for example after a restore. Delete nothing yet, because any member may "
+        "or a snapshot was restored twice with the same token. Delete nothing yet, because any member may "
         "have writes that the others lack. Stop them all, save the data of each one (`raftctl snapshot salvage "
         "DATA_DIR FILE`), and restore all from the file that you want to keep, with a new --initial-cluster-token"
     )
@@ -67,14 +67,8 @@ def explain(error: BaseException, member: NodeId) -> str | None:
         return "a process with its name has rejoined the cluster, and has replaced it"
     if isinstance(error, Removed):
         return "it has been removed from its cluster, and waits to be added again (--wait-to-join)"
-    if isinstance(error, ConflictingHistories):
+    if isinstance(error, ConflictingHistories | RevisionRegression):
         return explain_conflict(str(error))
-    if isinstance(error, RevisionRegression):
-        return (
-            f"this member and the leader did not start from the same data: {error}. They were restored from different "
-            "files, or with different values of --bump-revision. Stop all members, and restore them from one file "
-            "with the same flags and a new --initial-cluster-token"
-        )
     if isinstance(error, UnknownEntry):
         return (
             f"the log holds {error} that this version of raftkv does not know. A newer version has written it: "

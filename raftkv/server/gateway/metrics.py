@@ -319,6 +319,11 @@ class Metrics:
         yield counter(f"{prefix}_peer_received_bytes_total", "Bytes received.", received)
         yield counter(f"{prefix}_peer_sent_failures_total", "Streams that ended.", failed)
         yield histogram(f"{prefix}_peer_round_trip_time_seconds", "Round-trip times of pings.", round_trips)
+        authenticator = transport.authenticator
+        strangers = [({"member": f"{member:x}"}, 1) for member in authenticator.strangers()]
+        yield gauge("raftkv_history", "Always 1. The label is the history ID.", [({"id": authenticator.history}, 1)])
+        yield gauge("raftkv_strangers", "1 for a member of another history that calls or refuses this one.", strangers)
+        yield counter("raftkv_refused_strangers_total", "Calls from other histories.", authenticator.refused_strangers)
 
     def _process(self) -> Iterator[str]:
         yield gauge("os_fd_limit", "Maximum number of open files.", resources.file_limit())

@@ -69,6 +69,22 @@ def quorum(facts: Facts) -> Iterator[Finding]:
     )
 
 
+def other_histories(facts: Facts) -> Iterator[Finding]:
+    """Report members that refuse members of another history, or are refused by them."""
+    names = {f"{one.member.id:x}": one.name for one in facts.members}
+    evidence = {}
+    for one in facts.members:
+        if ids := [labels["member"] for labels, _ in one.seen.after.samples("raftkv_strangers")]:
+            history = "".join(labels["id"] for labels, _ in one.seen.after.samples("raftkv_history"))
+            strangers = listed(names.get(member, f"member {member}") for member in ids)
+            evidence[one.name] = f"{one.name} has the history {history or 'of a new cluster'}, unlike {strangers}."
+    if evidence:
+        summary = "Members of different histories are running: the cluster was restored, forced or founded again."
+        advice = advise(Remedy.STOP_STRANGERS, Remedy.ADD_STRANGERS)
+        commands = ["raftctl snapshot salvage DATA_DIR FILE"]
+        yield Finding("warning", "strangers", list(evidence), summary, list(evidence.values()), advice, commands)
+
+
 def silent_members(facts: Facts) -> Iterator[Finding]:
     """Report members that do not respond."""
     for one in facts.members:

@@ -36,6 +36,11 @@ class Remedy(Enum):
         "directions. It catches up by itself afterwards."
     )
     RESTART = "Check its log, disk and processor load. Restart it if it does not recover."
+    STOP_STRANGERS = (
+        "Delete nothing yet, because each side may have writes that the other lacks. Decide which history to keep. "
+        "Stop the members of the other one, and salvage their data."
+    )
+    ADD_STRANGERS = "To reuse one, move its data directory away, remove it if it is still listed, and add it again."
     PROMOTE = "Promote it once it has caught up."
     FINISH_UPGRADE = "Finish the upgrade."
     CORRECT_ENDPOINTS = "Correct the endpoints of your clients."

@@ -50,6 +50,7 @@ def blind_spots(facts: Facts) -> Iterator[Finding]:
 
 RULES = (
     availability.quorum,
+    availability.other_histories,
     data.missing_space,
     repairs.absent_members,
     repairs.shortened_logs,

@@ -25,6 +25,9 @@ TO = "x-raftkv-to"
 URLS = "x-raftkv-peer-urls"
 URLS_AS_OF = "x-raftkv-peer-urls-index"
 REFUSAL_LOG_SECONDS = 60.0
+STRANGER_SECONDS = 5.0
+"""Time for which a stranger is reported after its last refusal. A running one tries again within 2 s."""
+MAX_STRANGERS = 16
 OTHER_CLUSTER_REMEDY = "check --initial-cluster and --initial-cluster-token of both"
 REMOVED = "raftkv: the member has been permanently removed from the cluster"
 """Response to a member that has been removed, from which it learns of its removal."""
@@ -32,8 +35,9 @@ STRANGER = "raftkv: the members belong to different histories"
 """Start of the response to a member of another history."""
 STRANGER_REMEDY = (
     "The cluster was restored, forced or founded again without one of them, or they were restored from different "
-    "snapshots. No data was changed. Stop the old member, and save any writes that only it has (`raftctl snapshot "
-    "salvage DATA_DIR FILE`). To use it again, move its data directory away and add it as a new member"
+    "snapshots or with different flags. No data was changed. Stop the old member, and save any writes that only it has "
+    "(`raftctl snapshot salvage DATA_DIR FILE`). To use it again, move its data directory away, remove it if it is "
+    "still listed, and add it as a new member"
 )
 FOUNDED, RESTORED, FORCED = "founded-", "restored-", "forced-"
 """Prefixes of history IDs, which tell how a history began."""
@@ -96,6 +100,10 @@ class PeerAuthenticator:
         self.member_id = member_id
         self._history = history
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
+        self._strangers: dict[NodeId, float] = {}
+        """Time of the last refusal (seconds) by stranger, oldest first."""
+        self.refused_strangers = 0
+        """Number of refused calls from members of other histories or clusters."""
 
     @property
     def history(self) -> str:
@@ -115,6 +123,22 @@ class PeerAuthenticator:
         """Return whether a caller or a response with these IDs belongs to this member's cluster and history."""
         return cluster_id == self.cluster_id and same_history(history, self.history)
 
+    def strangers(self) -> list[NodeId]:
+        """Return the members of other histories or clusters that were refused recently, or have refused this one."""
+        since = asyncio.get_running_loop().time() - STRANGER_SECONDS
+        return sorted(member for member, met in self._strangers.items() if met > since)
+
+    def note_stranger(self, member: NodeId) -> None:
+        """Add a member to `strangers`."""
+        self._strangers.pop(member, None)
+        self._strangers[member] = asyncio.get_running_loop().time()
+        if len(self._strangers) > MAX_STRANGERS:
+            del self._strangers[next(iter(self._strangers))]
+
+    def _count_refusal(self, stranger: NodeId) -> None:
+        self.refused_strangers += 1
+        self.note_stranger(stranger)
+
     def check_history(self, history: str, sender: NodeId, address: str) -> None:
         """Refuse a stranger: the member `sender` at `address`, if its `history` is not this member's.
 
@@ -123,6 +147,7 @@ class PeerAuthenticator:
         """
         if same_history(history, self.history):
             return
+        self._count_refusal(sender)
         problem = (
             f"member {sender:x} has {_describe(history)}, but member {self.member_id:x} has {_describe(self.history)}"
         )
@@ -149,6 +174,8 @@ class PeerAuthenticator:
             self.check_history(claimed_history(context), sender, context.peer)
             if to == self.member_id and (or_itself or sender != self.member_id):
                 return sender
+        elif sender and claimed_history(context):
+            self._count_refusal(sender)
         refusal: StatusError
         if cluster != self.cluster_id or not sender:
             refusal = errors.ClusterIDMismatch()

@@ -405,7 +405,7 @@ class _Stream:
         self._turned_away = False
         """Whether the peer accepted the last connection but refused the stream."""
         self.to_stranger = False
-        """Whether the peer has refused the stream because of its history, and has not accepted one since."""
+        """Whether the peer has refused the stream as that of a stranger, and has not accepted one since."""
         self._sent_history = ""
         """This member's history ID, as the peer knows it from the current stream."""
         self.forwarded_at = self._committed_at = -math.inf
@@ -612,15 +612,18 @@ class _Stream:
             # A stranger may have said this before it knew our history. A peer repeats it to the next stream.
             if opened_with == transport.authenticator.history:
                 transport.on_removed()
-        elif details.startswith(STRANGER):
-            self.to_stranger = True
-            if self._refusals.allows((target, details)):
-                logger.warning(
-                    "member %x at %s refuses this member: %s. %s", self.peer, target, details, STRANGER_REMEDY
-                )
-        elif code == Code.FAILED_PRECONDITION and self._refusals.allows((target, details)):
-            remedy = f"; {OTHER_CLUSTER_REMEDY}" if details == errors.ClusterIDMismatch.TEXT else ""
-            logger.warning("member %x at %s refuses this member's messages: %s%s", self.peer, target, details, remedy)
+        elif code == Code.FAILED_PRECONDITION:
+            self._note_refusal(target, details)
         if code == Code.OK:
             return "the member closed it, as members do when they stop"
         return details if code is None else f"{Code(code).name}: {details}"
+
+    def _note_refusal(self, target: str, details: str) -> None:
+        other_history = details.startswith(STRANGER)
+        self.to_stranger = other_history or details == errors.ClusterIDMismatch.TEXT
+        remedy = ""
+        if self.to_stranger:
+            self._transport.authenticator.note_stranger(self.peer)
+            remedy = f". {STRANGER_REMEDY}" if other_history else f"; {OTHER_CLUSTER_REMEDY}"
+        if self._refusals.allows((target, details)):
+            logger.warning("member %x at %s refuses this member's messages: %s%s", self.peer, target, details, remedy)

@@ -18,8 +18,6 @@ from pyrage.x25519 import Identity
 from raftkv.backup.archive import Catalog, RestorePoint, format_time, open_bucket
 from raftkv.backup.archive.manifests import read_manifests
 from raftkv.client import Client, Put
-from raftkv.client.rpcs import MEMBER_ADD
-from raftkv.pb.rpc_pb2 import MemberAddRequest
 from raftkv.testing import until
 from tests.support import secrets, zygote
 from tests.support.interceptor import Interceptor, Send
@@ -428,8 +426,6 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original]:
             with original.restarted(directory / "data", "--backup-url", url) as keys:
                 if value == "early":
                     archived(url, 1)
-                    # --force-new-cluster has no effect on a cluster of one.
-                    keys.client.call(MEMBER_ADD, MemberAddRequest(peerURLs=["http://127.0.0.1:1"], isLearner=True))
                 archived(url, keys.put(key=value))
             shutil.copytree(directory / "data", directory / value)
         (timeline,) = Catalog.read(open_bucket(url)).timelines

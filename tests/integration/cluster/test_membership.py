@@ -100,8 +100,7 @@ def remove_leader_after_transfer(running: Cluster) -> Process:
         client.admin.remove_member(leader.member_id)
     assert leader.wait() == 0
     assert leader.log().splitlines()[-1] == (
-        f"raftkv: member {leader.member_id:x} has been permanently removed from the cluster; "
-        "its data can be deleted, unless another member was started with --force-new-cluster by mistake"
+        f"raftkv: member {leader.member_id:x} has been permanently removed from the cluster; its data can be deleted"
     )
     running.members.remove(leader)
     [successor] = re.findall(r"transferring leadership to member (\w+)", leader.log())
@@ -203,10 +202,10 @@ def test_force_new_cluster_keeps_all_acknowledged_writes(three: Cluster, tmp_pat
         assert [member.name for member in client.admin.members()] == [survivor.name]
         assert client.admin.status().cluster_id == cluster_id
         client.put("key-100", "v")
-    # The lost members learn of their removal when they return, and do not disturb the survivor.
+    # The lost members are refused as strangers when they return, and do not disturb the survivor.
     lost[0].start()
-    assert lost[0].wait() == 0
-    assert "permanently removed" in lost[0].log()
+    wait_log(lost[0], "different histories")
+    lost[0].stop()
     # If the flag is left in place, it has no effect, and later acknowledged writes are kept.
     survivor.kill()
     survivor.start()

@@ -39,24 +39,19 @@ def restore(running: Cluster, place: int, path: Path, *flags: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.parametrize("mistake", ["older copy", "restored alone"])
-def test_a_member_with_older_data_is_told_to_be_replaced(tmp_path: Path, mistake: str) -> None:
+def test_a_member_with_older_data_is_told_to_be_replaced(tmp_path: Path) -> None:
     # A new leader would not know what the member had acknowledged, so elections must not happen by chance.
     with cluster(tmp_path, 3, "--election-timeout", "3000") as running:
         leader = running.leader()
         member = running.serving_members(leader)[0]
-        save(member, tmp_path / "s.db")
         member.stop()
         shutil.copytree(member.data, tmp_path / "copy")
         member.start()
         running.wait_ready(member)
         write(member, 10)
         member.stop()
-        if mistake == "older copy":
-            shutil.rmtree(member.data)
-            shutil.copytree(tmp_path / "copy", member.data)
-        else:
-            restore(running, running.members.index(member), tmp_path / "s.db")
+        shutil.rmtree(member.data)
+        shutil.copytree(tmp_path / "copy", member.data)
         member_id = member.member_id
         member.start()
         assert "this member has lost data" in last_words(member)
@@ -64,10 +59,15 @@ def test_a_member_with_older_data_is_told_to_be_replaced(tmp_path: Path, mistake
         write(leader, 1)
 
 
-def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete_nothing(tmp_path: Path) -> None:
+def test_two_equal_restores_that_meet_are_told_to_delete_nothing(tmp_path: Path) -> None:
+    """They share their history ID, so only their logs show the conflict."""
     with cluster(tmp_path, 3) as running:
         *restored, old = running.members
         save(old, tmp_path / "s.db")
+        running.kill()
+        for place in range(3):
+            restore(running, place, tmp_path / "s.db")
+        running.start()
         write(old, 50)
         with old.client() as client:
             old_term = client.admin.status().raft_term
@@ -121,11 +121,11 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
             assert client.get("k").value == b"49"
 
 
-def test_members_restored_with_different_bumps_are_told_to_restore_again(tmp_path: Path) -> None:
+def test_members_restored_with_different_bumps_are_strangers(tmp_path: Path) -> None:
     (tmp_path / "old").mkdir()
     with cluster(tmp_path / "old", 1) as old:
         save(old.members[0], tmp_path / "s.db")
-    running = Cluster(tmp_path, 3, "--snapshot-count", "5", "--snapshot-catchup-entries", "1")
+    running = Cluster(tmp_path, 3)
     *majority, bumped = running.members
     try:
         for place, member in enumerate(majority):
@@ -134,11 +134,8 @@ def test_members_restored_with_different_bumps_are_told_to_restore_again(tmp_pat
         restore(running, 2, tmp_path / "s.db", "--bump-revision", "1000", "--mark-compacted")
         for member in majority:
             running.wait_ready(member)
-        write(majority[0], 20)
-        for member in majority:
-            wait_log(member, "compacted the log")
         bumped.start()
-        assert "different values of --bump-revision" in last_words(bumped)
+        wait_log(bumped, "restored from different snapshots or with different flags")
         restore_all(running, tmp_path / "s.db")
         write(bumped, 1)
     finally:

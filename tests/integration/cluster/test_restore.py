@@ -281,22 +281,6 @@ def test_a_backup_without_a_hash_is_restored_with_skip_hash_check(files: Path, s
     assert f"Restored {len(saved.keys)} keys at revision {saved.revision} ".encode() in done.stdout
 
 
-def test_member_ids_equal_to_the_saved_ones_cause_a_warning(saved: Saved, tmp_path: Path) -> None:
-    running = Cluster(tmp_path, 1)
-    flags = restore_flags(running, 0, "etcd-cluster")
-    file = tmp_path / "again.db"
-    assert raftctl("snapshot", "restore", str(saved.file), *flags).stderr == b""
-    running.start()
-    try:
-        raftctl("--endpoints", running.endpoints, "snapshot", "save", str(file))
-    finally:
-        running.close()
-    flags[3] = str(tmp_path / "other")
-    done = raftctl("snapshot", "restore", str(file), *flags)
-    assert done.returncode == 0
-    assert b"Note: some members of the new cluster have the same IDs" in done.stderr
-
-
 def test_the_directory_of_an_interrupted_restore_is_rejected(saved: Saved, tmp_path: Path) -> None:
     """Neither a start nor another restore accepts the directory, whichever parts are in place."""
     running = Cluster(tmp_path, 1)
