@@ -298,7 +298,6 @@ async def _reporting_to_systemd(member: "MemberServer") -> AsyncIterator[None]:
             if not ended:
                 await asyncio.sleep(STATUS_SECONDS)
 
-    logger.addHandler(member.waiting_reason)
     reporting = asyncio.ensure_future(report())
     try:
         yield
@@ -306,7 +305,6 @@ async def _reporting_to_systemd(member: "MemberServer") -> AsyncIterator[None]:
         # systemd keeps showing the last status after the exit.
         ended = True
         await reporting
-        logger.removeHandler(member.waiting_reason)
 
 
 def _tune_interpreter() -> None:

@@ -42,7 +42,7 @@ def reconcile(listed: str, *more: str, allow_removal: bool, remove_only: bool, d
     """Change the members to those of a list.
 
     The list has the form of --initial-cluster, and names all members. Missing ones are added as learners, and promoted
-    once they have caught up; start them with --wait-to-join. A changed peer URL is updated once the member runs
+    once they have caught up; start them with --auto-rejoin. A changed peer URL is updated once the member runs
     only there. Unlisted voters are removed last, one at a time, and only while all listed members are healthy.
 
     The command is safe to interrupt and to repeat. It exits with 0 once exactly the listed members are voters.

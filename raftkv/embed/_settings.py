@@ -66,7 +66,6 @@ def plan(
         "auto-compaction-retention": _RETENTION,
         "listen-peer-urls": _listen_url(urls.get(name)),
         # A client sees only its own member, so it would not notice that the other copies are another cluster.
-        "strict-initial-cluster": "true",
     }
     fixed = {
         "name": name,

@@ -9,10 +9,6 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
-class RestoreOfferRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
-
 class RestoreOffer(_message.Message):
     __slots__ = ("name", "flags", "stage", "nonce", "state", "start_revision", "growing", "cluster_token")
     class Stage(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
@@ -132,14 +128,29 @@ class SnapshotInstalled(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
-class MembersRequest(_message.Message):
+class DescribeRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class Description(_message.Message):
+    __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore")
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    EMPTY_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_PEERS_FIELD_NUMBER: _ClassVar[int]
+    UNSURE_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_FIELD_NUMBER: _ClassVar[int]
+    identity: _log_pb2.Identity
+    empty: bool
+    known_peers: _containers.RepeatedScalarFieldContainer[int]
+    unsure: bool
+    known: KnownMembers
+    restore: RestoreOffer
+    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ...) -> None: ...
+
 class KnownMembers(_message.Message):
-    __slots__ = ("cluster_id", "cluster_token", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed", "history")
-    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
-    CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("changed_at", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed")
+    CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     INITIAL_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     LINEAGES_FIELD_NUMBER: _ClassVar[int]
@@ -148,9 +159,7 @@ class KnownMembers(_message.Message):
     HEALTHY_MAJORITY_FIELD_NUMBER: _ClassVar[int]
     AWAITED_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
-    HISTORY_FIELD_NUMBER: _ClassVar[int]
-    cluster_id: int
-    cluster_token: str
+    changed_at: int
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     initial_members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     lineages: _containers.RepeatedCompositeFieldContainer[_log_pb2.Lineage]
@@ -159,8 +168,7 @@ class KnownMembers(_message.Message):
     healthy_majority: bool
     awaited: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     removed: _containers.RepeatedScalarFieldContainer[int]
-    history: str
-    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., cluster_version: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., history: _Optional[str] = ...) -> None: ...
+    def __init__(self, changed_at: _Optional[int] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., cluster_version: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RejoinRequest(_message.Message):
     __slots__ = ("cluster_id", "name", "peer_urls", "former_id", "history")
@@ -265,26 +273,16 @@ class LeaseRenewResponse(_message.Message):
     def __init__(self, ttls: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Introduction(_message.Message):
-    __slots__ = ("has_data",)
-    HAS_DATA_FIELD_NUMBER: _ClassVar[int]
-    has_data: bool
-    def __init__(self, has_data: bool = ...) -> None: ...
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class Acquaintance(_message.Message):
-    __slots__ = ("empty", "took_part", "members", "changed_at", "unsure", "restoring")
-    EMPTY_FIELD_NUMBER: _ClassVar[int]
-    TOOK_PART_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("members", "changed_at")
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
-    UNSURE_FIELD_NUMBER: _ClassVar[int]
-    RESTORING_FIELD_NUMBER: _ClassVar[int]
-    empty: bool
-    took_part: bool
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     changed_at: int
-    unsure: bool
-    restoring: bool
-    def __init__(self, empty: bool = ..., took_part: bool = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., unsure: bool = ..., restoring: bool = ...) -> None: ...
+    def __init__(self, members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ...) -> None: ...
 
 class MessageBatch(_message.Message):
     __slots__ = ("messages", "history")

@@ -120,12 +120,10 @@ def assemble(
     )
 
 
-def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers:
-    """Return the response to a joining member: the cluster's identity and members."""
+def known_members(replica: Replica) -> peer_pb2.KnownMembers:
+    """Return the members as a replica describes them to one that starts."""
     return peer_pb2.KnownMembers(
-        cluster_id=identity.cluster_id,
-        cluster_token=identity.cluster_token,
-        history=identity.authenticator(replica.state.membership).history,
+        changed_at=replica.state.membership.changed_at,
         members=replica.state.membership.members,
         initial_members=replica.state.membership.initial_members,
         lineages=replica.state.membership.lineages.values(),
@@ -175,7 +173,7 @@ async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) ->
     except ReplacementRefused as refused:
         return peer_pb2.RejoinResponse(outcome=refused.outcome, reason=str(refused)).SerializeToString()
     return peer_pb2.RejoinResponse(
-        outcome=peer_pb2.RejoinResponse.REPLACED, member_id=member, known=known_members(identity, replica)
+        outcome=peer_pb2.RejoinResponse.REPLACED, member_id=member, known=known_members(replica)
     ).SerializeToString()
 
 

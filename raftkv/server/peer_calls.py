@@ -1,10 +1,7 @@
 """The unary calls that a replica answers for other members. `raftkv.transport.peer.client` makes them."""
 
-from collections.abc import Callable
-
 from raftkv import errors
 from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
-from raftkv.raft import NodeId
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
 from raftkv.server.api.messages import decode
@@ -12,20 +9,26 @@ from raftkv.transport.grpc import Context, Method
 from raftkv.transport.peer import PeerAuthenticator, paths
 
 
-def peer_methods(authenticator: PeerAuthenticator, replica: Callable[[], Replica | None]) -> dict[str, Method]:
-    """Return the methods by path. `replica` returns None while this member has none."""
+def absent_methods() -> dict[str, Method]:
+    """Return the refusals of a member without a replica, by path. After NotLeader, a caller may safely ask another."""
 
-    def as_member(context: Context) -> tuple[NodeId, Replica]:
-        sender, started = authenticator.sender(context), replica()
-        if started is None:
-            raise errors.Stopped
-        return sender, started
+    def refusing(error: type[Exception]) -> Method:
+        async def refuse(request: bytes, context: Context) -> bytes:
+            raise error
+
+        return Method.unary(refuse)
+
+    for_leader = (paths.LEASE_RENEW, paths.LEASE_TIME_TO_LIVE, paths.CHANGE_MEMBERS, paths.RECONCILE, paths.REJOIN)
+    for_member = (paths.PROBE, paths.HASH_STATE, paths.SEND_STORE, paths.READ_VALUE, paths.DESCRIBE_ARCHIVER)
+    return dict.fromkeys(for_leader, refusing(errors.NotLeader)) | dict.fromkeys(for_member, refusing(errors.Stopped))
+
+
+def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str, Method]:
+    """Return the methods of a replica by path."""
 
     def as_leader(context: Context) -> ReplicaApi:
         authenticator.sender(context)
-        if (started := replica()) is None:
-            raise errors.NotLeader
-        return started.api
+        return replica.api
 
     async def lease_renew(request: bytes, context: Context) -> bytes:
         ttls = await as_leader(context).leases.renew_here(decode(peer_pb2.LeaseRenewRequest, request).ids)
@@ -43,30 +46,27 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Callable[[], Replica
         return (await reconciler.answer(decode(members_pb2.ReconcileRequest, request))).SerializeToString()
 
     async def probe(request: bytes, context: Context) -> bytes:
-        # Check for a replica first: a member that waits to join may still have other IDs, but is no stranger.
-        if (started := replica()) is None:
-            raise errors.Stopped
-        sender, prober = authenticator.sender(context, or_itself=True), started.components.prober
+        sender, prober = authenticator.sender(context, or_itself=True), replica.components.prober
         return (await prober.answer(sender, decode(peer_pb2.ProbeRequest, request))).SerializeToString()
 
     async def hash_state(request: bytes, context: Context) -> bytes:
-        _, started = as_member(context)
+        authenticator.sender(context)
         index = decode(peer_pb2.StateHashRequest, request).index
-        return (await started.components.repairs.hash_at(index)).SerializeToString()
+        return (await replica.components.repairs.hash_at(index)).SerializeToString()
 
     async def send_store(request: bytes, context: Context) -> bytes:
-        sender, started = as_member(context)
+        sender = authenticator.sender(context)
         only_as_leader = decode(peer_pb2.StoreRequest, request).only_as_leader
-        return (await started.components.repairs.send_store(sender, only_as_leader=only_as_leader)).SerializeToString()
+        return (await replica.components.repairs.send_store(sender, only_as_leader=only_as_leader)).SerializeToString()
 
     async def read_value(request: bytes, context: Context) -> bytes:
-        sender, started = as_member(context)
+        sender = authenticator.sender(context)
         wanted = decode(peer_pb2.ValueRequest, request)
-        return (await started.components.repairs.read_value(sender, wanted)).SerializeToString()
+        return (await replica.components.repairs.read_value(sender, wanted)).SerializeToString()
 
     async def describe_archiver(request: bytes, context: Context) -> bytes:
-        _, started = as_member(context)
-        return started.components.archive_source.answer().SerializeToString()
+        authenticator.sender(context)
+        return replica.components.archive_source.answer().SerializeToString()
 
     return {
         paths.LEASE_RENEW: Method.unary(lease_renew),

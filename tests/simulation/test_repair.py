@@ -18,7 +18,6 @@ from raftkv.replica.integrity.repairs import Repairs
 from raftkv.replica.integrity.scrubber import RESULT_SECONDS, Scrubber
 from raftkv.replica.integrity.value_fetcher import ValueFetcher
 from raftkv.replica.state.alarms import CORRUPT
-from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.member.states import State
@@ -36,7 +35,7 @@ from raftkv.tools.simulation.options import REJOINS, REPAIRS, Options
 from raftkv.tools.simulation.repair_checks import MARK
 from raftkv.tools.simulation.run import Simulation
 from raftkv.tools.simulation.threads import THREADS
-from raftkv.transport.peer.paths import INTRODUCE
+from raftkv.transport.peer.client import PeerClient
 from tests.simulation.calls import begin, call, get, put
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim
@@ -306,16 +305,13 @@ def test_a_new_voter_starts_while_a_repair_needs_it(quiet: SimulatedCluster, unr
     assert get(quiet, number, b"key") == VALUE
 
 
-def introduce(cluster: SimulatedCluster, sender: Identity, receiver: Identity) -> asyncio.Task[bytes]:
-    """Ask member 0, the `receiver`, whether `sender` has taken part. Return the finished call."""
-    machine, metadata = cluster.machines[0], sender.authenticator().metadata(receiver.member_id)
-
-    async def ask() -> bytes:
-        return await machine.call_url(cluster.caller(-1))(machine.url, INTRODUCE, b"", metadata, timeout=1.0)
-
-    asking = cluster.client_loop.create_task(ask())
+def describe(cluster: SimulatedCluster) -> peer_pb2.Description:
+    """Return what member 0 answers to a survey."""
+    machine = cluster.machines[0]
+    peers = PeerClient(machine.call_url(cluster.caller(-1)))
+    asking = cluster.client_loop.create_task(peers.describe(machine.url, timeout=1.0))
     cluster.run_for(2.0)
-    return asking
+    return asking.result()
 
 
 @pytest.mark.parametrize("damaged_list", [False, True])
@@ -323,29 +319,28 @@ def test_a_member_in_repair_does_not_vouch_for_a_wiped_one(quiet: SimulatedClust
     move_leader(quiet, 1)
     put(quiet, 0, b"other", b"1")
     machine = quiet.machines[0]
-    own, wiped = running(machine).identity, running(quiet.machines[1]).identity
+    wiped = running(quiet.machines[1]).identity
     quiet.kill(1, power=False)
     if damaged_list:
         machine.disk.damage(f"{machine.data_dir.path}/known-peers", b"damaged")
     restart_damaged(quiet)
     quiet.run_for(1.0)
     assert quiet.repairing(0)
-    asking = introduce(quiet, wiped, own)
-    answer = peer_pb2.Acquaintance.FromString(asking.result())
-    assert answer == peer_pb2.Acquaintance(took_part=not damaged_list, unsure=damaged_list)
+    answer = describe(quiet)
+    assert (wiped.member_id in answer.known_peers, answer.unsure) == (not damaged_list, damaged_list)
 
 
 def test_a_member_in_repair_does_not_guess_who_took_part_while_its_list_is_unreadable(quiet: SimulatedCluster) -> None:
     machine = quiet.machines[0]
-    own, other = running(machine).identity, running(quiet.machines[1]).identity
     quiet.kill(1, power=False)
     quiet.kill(2, power=False)
     machine.disk.outage = DiskOutage(f"{machine.data_dir.path}/known-peers", ("read",), errno.EIO, 1.0, passing=True)
     restart_damaged(quiet)
     quiet.run_for(1.0)
     assert quiet.repairing(0)
-    asking = introduce(quiet, other, own)
-    assert peer_pb2.Acquaintance.FromString(asking.result()) == peer_pb2.Acquaintance(unsure=True)
+    answer = describe(quiet)
+    assert answer.unsure
+    assert not answer.known_peers
 
 
 def test_the_operator_returns_a_volume_although_the_vote_of_a_member_in_repair_elects_leaders() -> None:

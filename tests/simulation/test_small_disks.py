@@ -88,7 +88,7 @@ def add_learner(cluster: SimulatedCluster, leader: Machine) -> tuple[int, Machin
         call(cluster, leader.number, "/etcdserverpb.Cluster/MemberAdd", request)
     ).member.ID
     assert leader.process is not None
-    return member, cluster.machines[cluster.join(member, known_members(leader.process.identity, replica(leader)))]
+    return member, cluster.machines[cluster.join(member, known_members(replica(leader)))]
 
 
 def promote(cluster: SimulatedCluster, leader: Machine, member: int) -> None:

@@ -2,13 +2,12 @@
 
 import asyncio
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2
-from raftkv.server.recovery import rejoin_check
+from raftkv.server.start.survey import Survey, Surveyor
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.options import MEMBER_CHANGES, REJOINS, Options
 from tests.simulation.calls import call, put
@@ -58,14 +57,16 @@ def change_initial_members(cluster: SimulatedCluster, fate: str) -> None:
 def test_a_first_start_does_not_wait_for_voters_that_are_gone(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, fate: str
 ) -> None:
-    check_rejoin, changed = rejoin_check.check_rejoin, False
+    ask, changed = Surveyor.ask, False
 
-    async def after_the_changes(*arguments: Any) -> None:
+    async def delayed(self: Surveyor) -> Survey:
+        """Find the cluster before the changes, but decide only after them."""
+        await ask(self)
         while not changed:
             await asyncio.sleep(0.1)
-        await check_rejoin(*arguments)
+        return await ask(self)
 
-    monkeypatch.setattr(rejoin_check, "check_rejoin", after_the_changes)
+    monkeypatch.setattr(Surveyor, "ask", delayed)
     add_learner(cluster, "http://m3:2380")
     change_initial_members(cluster, fate)
     changed = True

@@ -24,12 +24,8 @@ class StateDiffers(Exception):
     """The replicated state of this member differs from that of a majority, although its checksums are valid."""
 
 
-class Replaced(Exception):
-    """Another process has rejoined the cluster in the place of this member."""
-
-
 class Removed(Exception):
-    """An operator has removed this member, which now waits to be added again."""
+    """An operator has removed this member, or another process has replaced it."""
 
 
 def replacement(member: NodeId) -> str:
@@ -63,10 +59,8 @@ def explain(error: BaseException, member: NodeId) -> str | None:
             "one, or its disk lost synced writes. A restart is not safe, because it may have forgotten votes too: "
             f"{replacement(member)}. {AUTO_REJOIN_HINT}"
         )
-    if isinstance(error, Replaced):
-        return "a process with its name has rejoined the cluster, and has replaced it"
     if isinstance(error, Removed):
-        return "it has been removed from its cluster, and waits to be added again (--wait-to-join)"
+        return "it has been removed from its cluster, and will rejoin or wait to be added again (--auto-rejoin)"
     if isinstance(error, ConflictingHistories | RevisionRegression):
         return explain_conflict(str(error))
     if isinstance(error, UnknownEntry):

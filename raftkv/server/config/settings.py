@@ -108,19 +108,14 @@ class Config:
     initial_cluster_token: str = _setting(
         DEFAULT_TOKEN, "Part of the cluster's ID; distinguishes clusters with the same URLs."
     )
-    strict_initial_cluster: bool = _setting(
-        False, "Refuse a data directory whose cluster lacks a majority of --initial-cluster."
-    )
     strict_reconfig_check: bool = _setting(True, "Refuse membership changes that could cost the quorum.")
     max_learners: int = _setting(1, "Maximum number of learners.", kinds.COUNT)
     auto_rejoin: bool = _setting(
-        False, "If this member's data or log is lost, rejoin the cluster with a new ID. This needs a healthy majority."
-    )
-    wait_to_join: bool = _setting(
-        False, "While the cluster does not list this member, wait until it is added, instead of exiting."
+        False,
+        "Rejoin with a new ID if the data is lost, and wait to be added while the cluster does not list this member.",
     )
     force_new_cluster: bool = _setting(
-        False, "Recover from the permanent loss of the majority: remove all other members."
+        False, "Recover from the permanent loss of the majority: remove all other members. It works for one start."
     )
     quota_backend_bytes: int = _setting(
         0,
@@ -348,8 +343,6 @@ def check(config: Config) -> None:
         raise ConfigError(
             f"--election-timeout[{election}ms] is too long, and should be set less than {MAX_ELECTION_TIMEOUT_MS}ms"
         )
-    if config.wait_to_join and not config.auto_rejoin:
-        raise ConfigError("--wait-to-join needs --auto-rejoin, which keeps empty members from founding a cluster")
     if config.backup_retention_seconds < 1:
         raise ConfigError("--backup-retention must be at least 1s; a week is 168h")
     if not 0.1 <= config.backup_interval_seconds <= 3600:

@@ -19,11 +19,8 @@ from raftkv.system import files, platforms
 from raftkv.system.disk import MORE_FILES, Disk, OsDisk
 
 MEMBER = "member"
-TOOK_PART = "took-part"
-"""Name of the marker file of a member that has run before, but has no data (`raftkv.server.recovery.markers`).
-
-A directory with only this file counts as empty.
-"""
+TOOK_PART, FORCE_USED = "took-part", "force-used"
+"""Names of two marker files (`raftkv.server.recovery.markers`). A directory with only these counts as empty."""
 VERIFICATION = "verification"
 """Name of the directory in which a leader restores its archive to verify it. It never counts as data."""
 PREPARED = "prepared"
@@ -170,7 +167,7 @@ class DataDir:
             raise StartError(self._etcd_problem(also_ours=os.path.lexists(self.store)))
 
     def _check_contents(self) -> None:
-        names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART, VERIFICATION}
+        names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART, FORCE_USED, VERIFICATION}
         self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
         self.was_empty = not names
         if MEMBER in names:

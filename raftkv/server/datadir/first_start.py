@@ -10,9 +10,10 @@ import logging
 import os
 import random
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.pb.peer_pb2 import KnownMembers
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.persistence.snapshot_files import open_backend
 from raftkv.replica.state.membership import Membership, encode_conf_state, stored_conf_state
@@ -24,7 +25,7 @@ from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
-from raftkv.store.wal import RefusedLog, Wal, WalContents, WalError
+from raftkv.store.wal import RefusedLog, Wal, WalContents, WalError, votes
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, with_retries
 from raftkv.transport.peer.authentication import FORCED, history_id
@@ -36,58 +37,43 @@ _REPLACE = (
 )
 
 
-class DamagedStore(StartError):
-    """The store cannot be used, but the log can. Other members may be able to repair it."""
-
-    def __init__(self, damage: StoreDamaged) -> None:
-        super().__init__(damage.message.removeprefix("raftkv: "))
-        self.damage = damage
-
-
 def bootstrap(
-    disk: Disk,
-    data_dir: DataDir,
-    store: Store,
-    identity: Identity,
-    members: Sequence[rpc_pb2.Member],
-    *,
-    introduced: Sequence[rpc_pb2.Member] = (),
-    segment_bytes: int = SEGMENT_BYTES,
-) -> Wal:
-    """Durably write a new member's identity and the cluster's initial members. Return the new log. Blocks.
+    disk: Disk, data_dir: DataDir, identity: Identity, known: KnownMembers, segment_bytes: int = SEGMENT_BYTES
+) -> None:
+    """Durably create the store and the log of a new member. Blocks.
 
     Args:
-        disk: the disk on which the log is created.
-        data_dir: the locked data directory.
-        store: an open store that has applied no entries.
+        disk: the disk on which they are created.
+        data_dir: the locked data directory, which passes `check_unused`.
         identity: the IDs to record in the log.
-        members: the members with which the cluster was created.
-        introduced: the current members, if this one joins a running cluster.
+        known: the initial members, and the current ones if this member joins a running cluster.
         segment_bytes: the size of a log segment.
 
     Raises:
-        DataLost: there is a used store or a vote, but no log.
-        StartError: the disk is full or not writable.
+        OSError: the disk is full or not writable.
     """
-    check_store_unused(data_dir, store)
-    Membership(store).bootstrap(members, introduced)
-    try:
+    store = open_store(disk, data_dir, None)
+    with contextlib.closing(store.backend):
+        Membership(store).bootstrap(known.initial_members, known.members)
         store.backend.tidy()
         store.flush()
-        return Wal.create(disk, data_dir.wal, identity.encode(), segment_bytes)
+    Wal.create(disk, data_dir.wal, identity.encode(), segment_bytes).close()
+
+
+def check_unused(disk: Disk, data_dir: DataDir) -> None:
+    """Raise DataLost if a directory without a log has a vote, or a used or damaged store. Blocks."""
+    try:
+        with contextlib.closing(open_store(disk, data_dir, None).backend) as backend:
+            index, _ = applied_position(backend)
+        if index:
+            problem = f"{data_dir.store} contains entries up to {index}, but the log is missing"
+            remedy = f"if {data_dir.wal} was only moved, put it back, but never an older copy. Otherwise {_REPLACE}"
+            raise DataLost(problem, f"{problem}, and with it this member's votes: {remedy}")
+        votes.check_unused(disk, data_dir.wal)
+    except StoreDamaged as damage:
+        raise DataLost(f"{damage.problem}, and the log is missing", damage.message.removeprefix("raftkv: ")) from damage
     except RefusedLog as error:
         raise _refusal(error) from error
-    except OSError as error:
-        raise disk_error(error, data_dir.path) from error
-
-
-def check_store_unused(data_dir: DataDir, store: Store) -> None:
-    """Raise DataLost if a store without a log has applied entries."""
-    index, _ = applied_position(store.backend)
-    if index:
-        problem = f"{data_dir.store} contains entries up to {index}, but the log is missing"
-        remedy = f"if {data_dir.wal} was only moved, put it back, but never an older copy. Otherwise {_REPLACE}"
-        raise DataLost(problem, f"{problem}, and with it this member's votes: {remedy}")
 
 
 def open_log(disk: Disk, data_dir: DataDir, segment_bytes: int = SEGMENT_BYTES) -> tuple[Wal, WalContents]:
@@ -118,7 +104,7 @@ def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, b
         batch_keys: the number of keys that the store handles in one step of a cooperative task.
 
     Raises:
-        DamagedStore: the store is damaged, or is missing although there is a log.
+        StoreDamaged: the store is damaged, or is missing although there is a log.
         StartError: it has another format, or cannot be read.
     """
     try:
@@ -126,13 +112,11 @@ def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, b
             check_store_exists(disk, data_dir)
         index = 0 if contents is None else contents.snapshot[0]
         backend = with_retries(disk, lambda: open_backend(disk, data_dir.store, index))
-    except StoreDamaged as error:
-        raise DamagedStore(error) from error
     except UnsupportedFormat as error:
         raise StartError(str(error)) from error
     except OSError as error:
         if error.errno == errno.EIO and contents is not None:
-            raise DamagedStore(StoreDamaged(error.filename or data_dir.store, "cannot be read")) from error
+            raise StoreDamaged(error.filename or data_dir.store, "cannot be read") from error
         raise disk_error(error, data_dir.store) from error
     return Store(backend, batch_keys=batch_keys)
 
@@ -161,22 +145,22 @@ def etcd_import_command(config: Config) -> str:
 
 
 def check_store_exists(disk: Disk, data_dir: DataDir) -> None:
-    """Raise DamagedStore if the store's manifest is missing. Without this check, the store would open as empty."""
+    """Raise StoreDamaged if the store's manifest is missing. Without this check, the store would open as empty."""
     if MANIFEST not in disk.list(data_dir.store):
-        raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), "is missing"))
+        raise StoreDamaged(os.path.join(data_dir.store, MANIFEST), "is missing")
 
 
 def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) -> None:
-    """Raise StartError if a store and a log do not belong together.
+    """Check that a store and a log belong together.
 
-    If the store ends before the start of the log, the store is an older copy: a `DamagedStore`. If the store is ahead
+    If the store ends before the start of the log, the store is an older copy: `StoreDamaged`. If the store is ahead
     of the log, the log has lost acknowledged entries or is an older copy: `DataLost`. The exception is a recovering
     member, which already knows that its log may have lost its end: see `continue_from_store`.
     """
     index, term = applied_position(store.backend)
     if index < contents.compacted():
         problem = f"contains entries up to {index}, but the log begins after {contents.compacted()}"
-        raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), problem))
+        raise StoreDamaged(os.path.join(data_dir.store, MANIFEST), problem)
     if _log_leads_to(contents, index, term):
         return
     own_term, _, commit = contents.hard_state
@@ -185,7 +169,7 @@ def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) 
         return
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
     problem = f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs"
-    raise DataLost(problem, f"{problem}: {_REPLACE}", Identity.decode(contents.identity))
+    raise DataLost(problem, f"{problem}: {_REPLACE}")
 
 
 def _log_leads_to(contents: WalContents, index: int, term: int) -> bool:

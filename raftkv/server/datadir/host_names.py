@@ -1,12 +1,11 @@
 """Comparing peer URLs at the first start: as in etcd, a host name and its address stand for the same member.
 
-Other code compares URLs as text. The functions here therefore return settings whose URLs are spelled like those that
-they are compared with, and leave URLs without a counterpart unchanged.
+Other code compares URLs as text, so those in the settings are first spelled like those they are compared with.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from urllib.parse import urlsplit
 
@@ -26,45 +25,24 @@ LookUp = Callable[[str], Awaitable[list[str]]]
 async def with_listed_urls(config: Config, resolve: LookUp = look_up) -> Config:
     """Spell --initial-advertise-peer-urls like this member's URLs in --initial-cluster."""
     listed = dict(config.initial_cluster).get(config.name, ())
-    return _respelled(config, await _counterparts(config.initial_advertise_peer_urls, listed, RESOLVE_SECONDS, resolve))
+    own = config.initial_advertise_peer_urls
+    spelling = await counterparts(own, listed, RESOLVE_SECONDS, resolve)
+    return replace(config, initial_advertise_peer_urls=tuple(spelling.get(url, url) for url in own))
 
 
-async def with_known_urls(config: Config, known: Iterable[str], seconds: float, resolve: LookUp = look_up) -> Config:
-    """Return the settings with each peer URL replaced by the equivalent URL that the cluster knows.
+async def counterparts(given: Iterable[str], known: Iterable[str], seconds: float, resolve: LookUp) -> dict[str, str]:
+    """Return the known URL with the same scheme, address and port for each given URL that is not known as it is.
 
     Args:
-        config: the settings of a joining member.
-        known: the peer URLs in the cluster's member list.
+        given: URLs from the settings.
+        known: the URLs that they are compared with.
         seconds: how long to retry host names that do not resolve.
         resolve: returns the addresses of a host name.
     """
-    listed = [url for _, urls in config.initial_cluster for url in urls]
-    return _respelled(config, await _counterparts(listed, known, seconds, resolve))
-
-
-async def spelled_like(urls: Sequence[str], known: Sequence[str], resolve: LookUp = look_up) -> Sequence[str]:
-    """Spell the URLs of one member like those that the cluster knows, without waiting for names to resolve."""
-    spelling = await _counterparts(urls, known, 0, resolve)
-    return [spelling.get(url, url) for url in urls]
-
-
-def _respelled(config: Config, spelling: Mapping[str, str]) -> Config:
-    def spell(urls: Iterable[str]) -> tuple[str, ...]:
-        return tuple(spelling.get(url, url) for url in urls)
-
-    return replace(
-        config,
-        initial_advertise_peer_urls=spell(config.initial_advertise_peer_urls),
-        initial_cluster=tuple((name, spell(urls)) for name, urls in config.initial_cluster),
-    )
-
-
-async def _counterparts(given: Iterable[str], known: Iterable[str], seconds: float, resolve: LookUp) -> dict[str, str]:
-    """Return the known URL with the same scheme, address and port for each given URL that is not known as it is."""
     first, second = set(given), set(known)
-    ours, theirs = sorted(first - second), sorted(second - first)
-    if sorted(map(_without_host, ours)) != sorted(map(_without_host, theirs)):
-        return {}
+    ports = {*map(_without_host, first - second)} & {*map(_without_host, second - first)}
+    ours = sorted(url for url in first - second if _without_host(url) in ports)
+    theirs = sorted(url for url in second - first if _without_host(url) in ports)
     clock = asyncio.get_running_loop().time
     deadline = clock() + seconds
     while True:

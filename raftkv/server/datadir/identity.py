@@ -7,7 +7,6 @@ durable as the log.
 After the first start, the data directory determines the identity, and the --initial-... settings are ignored: members
 come and go, clusters are restored and machines are replaced. Settings that differ cause a warning. Only the name and
 URL of another member of the same cluster are refused, because two processes would then act as one member.
---strict-initial-cluster also refuses a list whose other members could found a second cluster.
 """
 
 import hashlib
@@ -17,10 +16,9 @@ from dataclasses import asdict, dataclass
 from typing import NamedTuple
 
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.replica.runtime.failures import AUTO_REJOIN_HINT
 from raftkv.replica.state.membership import Membership
 from raftkv.server.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN, Config, StartError, check_first_start
-from raftkv.transport.peer.authentication import PeerAuthenticator
+from raftkv.transport.peer.authentication import PeerAuthenticator, same_history
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,7 +34,11 @@ class Identity:
     @classmethod
     def decode(cls, encoded: bytes) -> "Identity":
         """Decode the identity in a log."""
-        found = log_pb2.Identity.FromString(encoded)
+        return cls.from_message(log_pb2.Identity.FromString(encoded))
+
+    @classmethod
+    def from_message(cls, found: log_pb2.Identity) -> "Identity":
+        """Return the identity that a peer has sent."""
         return cls(
             cluster_id=found.cluster_id,
             member_id=found.member_id,
@@ -46,7 +48,20 @@ class Identity:
 
     def encode(self) -> bytes:
         """Encode the identity for the log."""
-        return log_pb2.Identity(**asdict(self)).SerializeToString()
+        return self.message().SerializeToString()
+
+    def message(self) -> log_pb2.Identity:
+        """Return the identity as it is sent to a peer."""
+        return log_pb2.Identity(**asdict(self))
+
+    @property
+    def given_token(self) -> str:
+        """The --initial-cluster-token with which the cluster was founded or restored."""
+        return RestoredToken.decode(self.cluster_token).given
+
+    def shares_history(self, other: "Identity | log_pb2.Identity") -> bool:
+        """Return whether another member belongs to the same cluster and history."""
+        return self.cluster_id == other.cluster_id and same_history(self.history, other.history)
 
     def authenticator(self, membership: Membership | None = None) -> PeerAuthenticator:
         """Return an authenticator with these IDs. A founder's takes the history from `membership` once it is there."""
@@ -84,24 +99,23 @@ class RestoredToken(NamedTuple):
 class DataLost(StartError):
     """The member has forgotten its votes or acknowledgements, and can only continue with a new ID."""
 
-    def __init__(self, problem: str, refusal: str = "", former: Identity | None = None) -> None:
-        """`refusal` is the message for an operator, with the remedy. `former` is the identity in a readable log."""
-        super().__init__(f"{refusal or problem}. {AUTO_REJOIN_HINT}")
-        self.problem = problem
-        self.former = former
-
-
-class TookPart(DataLost):
-    """The member has no data, but another member knows that it has run before."""
-
-
-class NotAMember(StartError):
-    """The cluster has removed this member, or has not added it yet. With --wait-to-join, the member waits for that."""
-
     def __init__(self, problem: str, refusal: str = "") -> None:
         """`refusal` is the message for an operator, with the remedy."""
         super().__init__(refusal or problem)
         self.problem = problem
+
+
+def derived_identity(config: Config) -> Identity:
+    """Return the identity that this member would have as a founder. Its ID is 0 if --initial-cluster lacks it."""
+    token = config.initial_cluster_token
+    ids = {name: member_id(urls, token) for name, urls in config.initial_cluster}
+    return Identity(cluster_id=cluster_id(ids.values()), member_id=ids.get(config.name, 0), cluster_token=token)
+
+
+def founded_with(config: Config, cluster: Identity) -> bool:
+    """Return whether a cluster was founded or restored with this --initial-cluster and --initial-cluster-token."""
+    of_flags = RestoredToken.decode(cluster.cluster_token).cluster_id_of_flags
+    return derived_identity(config).cluster_id == (of_flags or cluster.cluster_id)
 
 
 def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
@@ -112,62 +126,53 @@ def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
     """
     check_first_start(config)
     token = config.initial_cluster_token
-    ids = {name: member_id(urls, token) for name, urls in config.initial_cluster}
-    members = [rpc_pb2.Member(ID=ids[name], peerURLs=urls) for name, urls in config.initial_cluster]
-    identity = Identity(cluster_id=cluster_id(ids.values()), member_id=ids[config.name], cluster_token=token)
-    return identity, members
+    members = [rpc_pb2.Member(ID=member_id(urls, token), peerURLs=urls) for _, urls in config.initial_cluster]
+    return derived_identity(config), members
 
 
-def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> list[str]:
-    """Return a warning for each setting of a later start that differs from the data directory.
+def ignored_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> list[str]:
+    """Return a warning for each setting that differs from a member's identity, or from its stored `members`, if any.
 
     Default values are not compared.
-
-    Raises:
-        StartError: the settings are those of another one of `members`, or fail --strict-initial-cluster.
     """
     ignored = f"is ignored: it only applies to the first start. According to {config.data_dir},"
     found = [f"ignored, because this is not the first start: {problem}" for problem in config.first_start_problems]
-    if config.initial_cluster_token not in (DEFAULT_TOKEN, RestoredToken.decode(identity.cluster_token).given):
-        found.append(
-            f"--initial-cluster-token {ignored} cluster {identity.cluster_id:x} has {identity.cluster_token!r}"
-        )
-    named = dict(config.initial_cluster)
-    if named == {config.name: DEFAULT_PEER_URLS} and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS:
+    if config.initial_cluster_token not in (DEFAULT_TOKEN, identity.given_token):
+        cluster = f"cluster {identity.cluster_id:x} has {identity.given_token!r}"
+        found.append(f"--initial-cluster-token is ignored: it only applies to a new cluster, and {cluster}")
+    if not members or _has_default_urls(config):
         return found
     known = sorted(url for member in members for url in member.peerURLs)
-    if sorted(url for urls in named.values() for url in urls) != known:
+    if sorted(url for _, urls in config.initial_cluster for url in urls) != known:
         found.append(f"--initial-cluster {ignored} the members are {', '.join(known)}")
-    given = {*named.get(config.name, ()), *config.initial_advertise_peer_urls}
+    if own := _listed_elsewhere(config, identity, members):
+        update = f"raftctl member update {own.ID:x} --peer-urls {','.join(config.initial_advertise_peer_urls)}"
+        moved = f"this member is at {', '.join(own.peerURLs)}. If it has moved, run `{update}`"
+        found.append(f"--initial-advertise-peer-urls {ignored} {moved}")
+    return found
+
+
+def mistaken_for(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> int:
+    """Return the ID of the other member whose URL the settings have, unless they keep this one's name; otherwise 0."""
+    own = _listed_elsewhere(config, identity, members)
+    if own is None or own.name == config.name or _has_default_urls(config):
+        return 0
+    return next((member.ID for member in members if not own_urls(config).isdisjoint(member.peerURLs)), 0)
+
+
+def own_urls(config: Config) -> set[str]:
+    """Return all peer URLs that the settings give to this member."""
+    return {*dict(config.initial_cluster).get(config.name, ()), *config.initial_advertise_peer_urls}
+
+
+def _listed_elsewhere(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> rpc_pb2.Member | None:
     # A member that has just joined does not find itself until it has caught up.
-    own = next((member for member in members if identity.member_id == member.ID), None)
-    if own is not None and config.strict_initial_cluster:
-        _check_no_second_cluster(config, identity, members)
-    if own is None or not given.isdisjoint(own.peerURLs):
-        return found
-    other = next((member for member in members if not given.isdisjoint(member.peerURLs)), None)
-    if other is not None and config.name != own.name and not config.force_new_cluster:
-        raise StartError(
-            f"{config.data_dir} belongs to member {own.ID:x}, but the flags name member {other.ID:x}: "
-            "use another --data-dir, or the --name and URLs it was created with"
-        )
-    update = f"raftctl member update {own.ID:x} --peer-urls {','.join(config.initial_advertise_peer_urls)}"
-    moved = f"this member is at {', '.join(own.peerURLs)}. If it has moved, run `{update}`"
-    return [*found, f"--initial-advertise-peer-urls {ignored} {moved}"]
+    urls = own_urls(config)
+    return next((one for one in members if identity.member_id == one.ID and urls.isdisjoint(one.peerURLs)), None)
 
 
-def _check_no_second_cluster(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> None:
-    """Raise StartError if --initial-cluster has changed, and most of it is unknown by both name and URL."""
-    listed = config.initial_cluster
-    if cluster_id(member_id(urls, config.initial_cluster_token) for _, urls in listed) == identity.cluster_id:
-        return
-    names, known = {member.name for member in members}, {url for member in members for url in member.peerURLs}
-    strangers = [name for name, urls in listed if name not in names and known.isdisjoint(urls)]
-    if 2 * len(strangers) > len(listed):
-        raise StartError(
-            f"{config.data_dir} belongs to a cluster without {', '.join(strangers)}, which could found a second one: "
-            f"list the current members ({', '.join(sorted(known))}), or use an empty data directory"
-        )
+def _has_default_urls(config: Config) -> bool:
+    return dict(config.initial_cluster).keys() == {config.name} and own_urls(config) == {*DEFAULT_PEER_URLS}
 
 
 def member_id(peer_urls: Iterable[str], cluster_token: str) -> int:

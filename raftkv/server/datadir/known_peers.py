@@ -4,7 +4,7 @@ Each is recorded durably before its first message is processed, and is never rem
 The record also lists the members that this one has witnessed (`raftkv.server.recovery.witnesses`).
 
 This record distinguishes a member that starts for the first time from one that has lost its data
-(`raftkv.server.recovery.rejoin_check`). It has a file of its own, written at most once for each other member: 16
+(`raftkv.server.start.decision`). It has a file of its own, written at most once for each other member: 16
 hexadecimal digits per line, then a line with their checksum. It is replaced as a whole. The first start creates it, so
 that its loss is noticed.
 """
@@ -92,8 +92,8 @@ class KnownPeers:
         self._durable, self._noted = members, set(members)
         return ""
 
-    def repair(self, membership: Membership, contents: WalContents | None) -> None:
-        """Write the file if it is missing or damaged. `contents` are those of the log; None for a new one. Blocks.
+    def repair(self, membership: Membership, contents: WalContents) -> None:
+        """Write the file if it is missing or damaged. `contents` are those of the log. Blocks.
 
         Every member that the store or the log names then counts as a known peer. At worst, one that has never started
         is refused, and must be added again. If a member without a term has no file, its first start was interrupted
@@ -101,7 +101,7 @@ class KnownPeers:
         """
         if not self._problem:
             return
-        if contents is not None and (contents.hard_state[0] or self._problem != "missing"):
+        if contents.hard_state[0] or self._problem != "missing":
             logger.warning("%s is %s: rewriting it with all known members", self._path, self._problem)
             # Use `peers`: unlike `members`, it includes the member list that this member received when it joined.
             self._noted.update(membership.peers)
@@ -111,6 +111,11 @@ class KnownPeers:
 
     def __contains__(self, member: NodeId) -> bool:
         return member in self._noted
+
+    @property
+    def members(self) -> list[NodeId]:
+        """The known peers in order, including those that are still being written."""
+        return sorted(self._noted)
 
     @property
     def complete(self) -> bool:

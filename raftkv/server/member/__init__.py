@@ -4,7 +4,8 @@
 - `states`, `lifecycle`: the state machine that real members and the simulation run.
 - `host`: what the lifecycle needs from its machine. `system_host` and `peer_network` provide it for a real member.
 - `resource_scope`: the resources that are closed together when a replica, a repair or a rejoin ends.
-- `launcher`: opens the data, and starts a replica. `first_election` speeds up the start of a new cluster.
+- `starter`: acts on the decisions of `raftkv.server.start` until the data is open.
+- `launcher`: starts a replica with it. `first_election` speeds up the start of a new cluster.
 - `peer_port`, `client_port`: what the ports serve. `listeners` binds them.
 - `memory_gauge`: compares the memory of the process with its limit.
 - `drain`: moves clients to other members while this one cannot serve them.

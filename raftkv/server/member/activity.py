@@ -1,33 +1,10 @@
 """Says in one line what a member is doing or waiting for. `systemctl status` shows that line."""
 
-import logging
 from collections.abc import Iterable
 
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
-from raftkv.server.member.states import CurrentState, State
-
-
-class WaitingReason(logging.Handler):
-    """Remembers why a member without a replica waits.
-
-    Each loop that waits for other members logs its reason in a message that begins with "waiting". The logger is shared
-    by the whole process, so only the `raftkv` command, which runs a single member, installs this handler. With
-    --log-level=error, these messages are not logged, and the status only names the state.
-    """
-
-    def __init__(self, current: CurrentState) -> None:
-        super().__init__()
-        self.text = ""
-        """The last such message since the state has changed."""
-        current.subscribe(self._forget)
-
-    def emit(self, record: logging.LogRecord) -> None:
-        if str(record.msg).startswith("waiting "):
-            self.text = record.getMessage()
-
-    def _forget(self) -> None:
-        self.text = ""
+from raftkv.server.member.states import State
 
 
 def describe(state: State, replica: Replica, *, ready: bool) -> str:

@@ -16,9 +16,9 @@ from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
+from raftkv.server.start.directory import Storage
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
-from raftkv.system.disk import Disk
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
@@ -76,22 +76,14 @@ class Network(Protocol):
         """Close all connections, including the streams of other members."""
 
 
-class Host(Protocol):
+class Host(Storage, Protocol):
     """The machine of one member.
 
     Threads, connections and replicas last until the end of the current `ResourceScope`.
     """
 
-    disk: Disk
-    """Holds the log and the small files."""
-    store_disk: Disk
-    """Holds the store. It is the same device as `disk`, but has its own timings and injected faults."""
     volume: Volume | None
     """The free space of that device; None: it is not watched."""
-    segment_bytes: int
-    """Size of a segment of the log."""
-    batch_keys: int
-    """Number of keys that the store handles in one step."""
     version: str
     """The version of raftkv that the member publishes."""
     rng: random.Random
@@ -120,7 +112,7 @@ class Host(Protocol):
         self,
         identity: Identity,
         wal: Wal,
-        contents: WalContents | None,
+        contents: WalContents,
         store: Store,
         membership: Membership,
     ) -> tuple[Replica, Network]:
@@ -129,7 +121,7 @@ class Host(Protocol):
         Args:
             identity: the IDs of the cluster and of this member.
             wal: the log, open for writing.
-            contents: what the log held when it was opened; None for a new log.
+            contents: what the log held when it was opened.
             store: the open store.
             membership: the members recorded in `store`.
         """

@@ -19,7 +19,7 @@ from raftkv.server.config.tls import check_files, make_files
 from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.first_start import etcd_import_command
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.member.activity import WaitingReason, describe
+from raftkv.server.member.activity import describe
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
 from raftkv.server.member.lifecycle import MemberLifecycle
@@ -64,8 +64,6 @@ class MemberServer:
         self._current = CurrentState()
         self._running: tuple[MemberLifecycle, asyncio.Task[BaseException]] | None = None
         self._listeners: dict[str, Listeners] = {}
-        self.waiting_reason = WaitingReason(self._current)
-        """A log handler. If it is installed, `activity` also says why a member without a replica waits."""
 
     @property
     def _lifecycle(self) -> MemberLifecycle:
@@ -91,7 +89,7 @@ class MemberServer:
             return "stopped"
         if lifecycle and lifecycle.replica:
             return describe(self.state, lifecycle.replica, ready=lifecycle.ready.is_set())
-        return self.waiting_reason.text or self._current.absence
+        return self._current.waiting or self._current.absence
 
     @property
     def identity(self) -> Identity:
@@ -166,7 +164,7 @@ class MemberServer:
         host = SystemHost(
             config, scope, peers, client_port, backup, clock=self._clock, collect_garbage=self._collect_garbage
         )
-        return MemberLifecycle(config, data_dir, host, scope, current, repairs)
+        return MemberLifecycle(config, host, scope, current, repairs)
 
     async def stop(self) -> None:
         """Transfer leadership, hand over the clients, finish their calls, flush and close. Safe to call twice."""

@@ -1,34 +1,31 @@
-"""What a member serves to the other members: with a replica, before it has one, and without an ID."""
+"""What a member serves to the other members: with a replica, and without one."""
 
-from collections.abc import Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 
-from raftkv import errors
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
 from raftkv.server.assembly import answer_rejoin, known_members
-from raftkv.server.datadir.identity import Identity, RestoredToken
+from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.gateway import Router, peer_pages
 from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.resource_scope import ResourceScope
-from raftkv.server.peer_calls import peer_methods
+from raftkv.server.peer_calls import absent_methods, peer_methods
+from raftkv.server.start.survey import Callers
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests
-from raftkv.transport.grpc.framing import decode
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.peer import PeerAuthenticator
 from raftkv.transport.peer import snapshot as peer_snapshot
-from raftkv.transport.peer.addresses import AddressBook, Announcement
+from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (
     announcement,
     claimed_cluster,
     claimed_history,
     claimed_sender,
-    same_history,
 )
-from raftkv.transport.peer.paths import INTRODUCE, MEMBERS, MESSAGES, REJOIN, SNAPSHOT, VOTE
+from raftkv.transport.peer.paths import DESCRIBE, INTRODUCE, MESSAGES, REJOIN, SNAPSHOT, VOTE
 
 PEER_MESSAGE_BYTES = 512 << 20
 """Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
@@ -43,81 +40,106 @@ MAX_ANNOUNCEMENTS = 64
 """Number of callers' announcements that are remembered. The one that was repeated longest ago is dropped first."""
 
 
+@dataclass(frozen=True, slots=True)
+class ReplicaCalls:
+    """The handlers that need both a replica and its network or its files."""
+
+    identity: Identity
+    replica: Replica
+    network: Network
+    known_peers: KnownPeers
+    record: Remember
+    """Durably adds a new member to the known peers, which makes this member its witness."""
+
+    async def describe(self, request: bytes, context: Context) -> bytes:
+        """Answer a survey, or a follower that asks whether the majority is healthy."""
+        if claimed_sender(context):
+            self.network.authenticator.sender(context)
+        return peer_pb2.Description(
+            identity=replace(self.identity, history=self.network.authenticator.history).message(),
+            empty=self.replica.empty,
+            known_peers=self.known_peers.members,
+            known=known_members(self.replica),
+        ).SerializeToString()
+
+    async def introduce(self, request: bytes, context: Context) -> bytes:
+        """Become the witness of a new member."""
+        await self.record(self.network.authenticator.sender(context))
+        membership = self.replica.state.membership
+        return peer_pb2.Acquaintance(members=membership.members, changed_at=membership.changed_at).SerializeToString()
+
+    async def rejoin(self, request: bytes, context: Context) -> bytes:
+        """Replace a member that has lost its data."""
+        return await answer_rejoin(self.identity, self.replica, request)
+
+    async def vote(self, batches: Requests, context: Context) -> bytes:
+        """Exchange votes with a member in repair."""
+        return await self.replica.components.votes.exchange(await self.network.admit(context), batches)
+
+    async def snapshot(self, parts: Requests, context: Context) -> bytes:
+        """Receive the leader's store."""
+        sender, replica = await self.network.admit(context), self.replica
+        checked = self.network.authenticator.checked(parts, context)
+        return await peer_snapshot.receive_snapshot(checked, sender, replica.node.id, replica.components.incoming.begin)
+
+
 class PeerPort:
-    """The peer port. Each `serve` lasts until the end of the resource scope."""
+    """The peer port. Each way of serving it lasts until the next one, or until the end of the resource scope."""
 
     def __init__(self, listeners: Listening, scope: ResourceScope) -> None:
         self._listeners = listeners
         self._scope = scope
-        self._replica: Replica | None = None
-        self._network: Network | None = None
-        self._record: Remember | None = None
         self._announcements: dict[tuple[NodeId, Announcement], None] = {}
         """Callers and their URLs, in the order of their last streams."""
 
-    @property
-    def announced(self) -> set[str]:
-        """The peer URLs that callers have announced, including callers whose streams were refused.
+    def callers(self) -> Callers:
+        """Return the recent callers, including refused ones. They may be the only trace of members that moved."""
+        return list(self._announcements)
 
-        They are hints about where to look for the cluster. If all other members have moved, there is no other trace.
-        """
-        return {url for _, announced in self._announcements for url in announced.urls}
+    async def serve(self, calls: ReplicaCalls) -> None:
+        """Pass the calls of other members to a replica."""
+        replica, authenticator = calls.replica, calls.network.authenticator
 
-    def moved(self, listed: Mapping[NodeId, Sequence[str]]) -> dict[NodeId, tuple[str, ...]]:
-        """Return the URLs of the callers that have announced other ones than those `listed`, by member."""
-        return AddressBook(listed).moved(self._announcements)
+        async def receive(batches: Requests, context: Context) -> bytes:
+            # A replica refuses a stream that is meant for its successor, but needs the caller's URLs to find out that
+            # it has been replaced.
+            if authenticator.is_own(claimed_cluster(context), claimed_history(context)):
+                self._note_urls(context)
+            return await calls.network.receive(batches, context)
 
-    def attach(self, replica: Replica, network: Network, record: Remember) -> None:
-        """Pass the calls of other members to a replica from now on.
-
-        When the resource scope ends, the port stops before the resources opened so far are closed. `record` durably
-        adds a new member to the known peers, which makes this member its witness.
-        """
-        self._replica, self._network, self._record = replica, network, record
-        self._scope.closing.callback(self._detach)
-        self._scope.closing.push_async_callback(self._listeners.stop)
-
-    def _detach(self) -> None:
-        self._replica = self._network = self._record = None
-
-    async def serve(
-        self, identity: Identity, known_peers: KnownPeers, instead: Mapping[str, Method] | None = None
-    ) -> None:
-        """Serve the calls of other members. The methods in `instead` replace the usual ones, by path.
-
-        Until `attach`, only those methods and `INTRODUCE` are answered.
-        """
-        cluster_id, member_id = identity.cluster_id, identity.member_id
-        authenticator = PeerAuthenticator(
-            cluster_id, member_id, lambda: (self._network.authenticator if self._network else identity).history
-        )
         methods = {
-            INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, known_peers)),
-            MEMBERS: Method.unary(partial(self._answer_members, identity)),
-            REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
-            MESSAGES: Method.client_stream(partial(self._receive, authenticator), PEER_MESSAGE_BYTES, limited=False),
-            VOTE: Method.client_stream(self._exchange_votes, PEER_MESSAGE_BYTES, limited=False),
-            SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
-            **peer_methods(authenticator, lambda: self._replica),
-            **(instead or {}),
+            DESCRIBE: Method.unary(calls.describe),
+            INTRODUCE: Method.unary(calls.introduce),
+            REJOIN: Method.unary(calls.rejoin),
+            MESSAGES: Method.client_stream(receive, PEER_MESSAGE_BYTES, limited=False),
+            VOTE: Method.client_stream(calls.vote, PEER_MESSAGE_BYTES, limited=False),
+            SNAPSHOT: Method.client_stream(calls.snapshot, limited=False),
+            **peer_methods(authenticator, replica),
         }
-        if not same_history("", identity.history):
-            of_flags = RestoredToken.decode(identity.cluster_token).cluster_id_of_flags or cluster_id
-            methods[INTRODUCE] = _recognising(of_flags, methods[INTRODUCE])
-        pages = peer_pages(cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
-        await self._serve(methods, Router(pages))
+        await self._serve(
+            methods, Router(peer_pages(calls.identity.cluster_id, lambda: replica.state.membership.members))
+        )
 
-    async def serve_without_identity(self, methods: Mapping[str, Method] | None = None) -> None:
-        """Answer only `methods`. Refuse the messages of other members, and note the URLs that they announce."""
+    async def serve_without_replica(
+        self, describe: Callable[[], peer_pb2.Description], methods: Mapping[str, Method] | None = None
+    ) -> None:
+        """Answer only surveys and `methods`. Refuse Raft messages, but note the URLs that their senders announce."""
+
+        async def answer(request: bytes, context: Context) -> bytes:
+            return describe().SerializeToString()
 
         async def refuse(batches: Requests, context: Context) -> bytes:
             self._note_urls(context)
-            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no data")
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no usable data")
 
-        await self._serve({MESSAGES: Method.client_stream(refuse), **(methods or {})}, Router({}))
+        own = {DESCRIBE: Method.unary(answer), MESSAGES: Method.client_stream(refuse, limited=False)}
+        await self._serve(
+            {**absent_methods(), **own, **(methods or {})}, Router(peer_pages(describe().identity.cluster_id, tuple))
+        )
 
     async def _serve(self, methods: Mapping[str, Method], pages: Router) -> None:
         load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
+        await self._listeners.stop()
         self._scope.closing.push_async_callback(self._listeners.stop)
         await self._listeners.serve(Multiplexer(App(methods, load=load, urgent=methods), pages), load)
 
@@ -127,69 +149,3 @@ class PeerPort:
         self._announcements[caller] = None
         if len(self._announcements) > MAX_ANNOUNCEMENTS:
             del self._announcements[next(iter(self._announcements))]
-
-    def _started(self) -> tuple[Replica, Network]:
-        if self._replica is None or self._network is None:
-            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not started yet")
-        return self._replica, self._network
-
-    async def _receive(self, authenticator: PeerAuthenticator, batches: Requests, context: Context) -> bytes:
-        # A replica refuses a stream that is meant for its successor, but needs the caller's URLs to find out that it
-        # has been replaced.
-        if self._replica is None or authenticator.is_own(claimed_cluster(context), claimed_history(context)):
-            self._note_urls(context)
-        return await self._started()[1].receive(batches, context)
-
-    async def _exchange_votes(self, batches: Requests, context: Context) -> bytes:
-        replica, network = self._started()
-        return await replica.components.votes.exchange(await network.admit(context), batches)
-
-    async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
-        replica, network = self._started()
-        sender = await network.admit(context)
-        checked = network.authenticator.checked(parts, context)
-        return await peer_snapshot.receive_snapshot(checked, sender, replica.node.id, replica.components.incoming.begin)
-
-    async def _answer_members(self, identity: Identity, request: bytes, context: Context) -> bytes:
-        """Return the member list to a joining member."""
-        if self._replica is None:
-            raise errors.Stopped
-        if claimed_sender(context):
-            self._started()[1].authenticator.sender(context)
-        return known_members(identity, self._replica).SerializeToString()
-
-    async def _answer_rejoin(self, identity: Identity, request: bytes, context: Context) -> bytes:
-        if self._replica is None:
-            raise errors.Stopped
-        return await answer_rejoin(identity, self._replica, request)
-
-    async def _answer_introduction(
-        self, authenticator: PeerAuthenticator, known_peers: KnownPeers, request: bytes, context: Context
-    ) -> bytes:
-        """Tell a member without data whether it has taken part before, or become the witness of a new member."""
-        sender = authenticator.sender(context)
-        if decode(peer_pb2.Introduction, request).has_data:
-            if self._replica is None or self._record is None:
-                raise errors.Stopped
-            membership = self._replica.state.membership
-            await self._record(sender)
-            answer = peer_pb2.Acquaintance(members=membership.members, changed_at=membership.changed_at)
-            return answer.SerializeToString()
-        empty = self._replica is None or self._replica.empty
-        return peer_pb2.Acquaintance(empty=empty, took_part=sender in known_peers).SerializeToString()
-
-
-def _recognising(cluster_id_of_flags: int, introduce: Method) -> Method:
-    """Return `introduce` for a restored or forced cluster, whose IDs an empty member cannot derive from its flags.
-
-    If that member were refused as a stranger, it could found a second cluster with other empty members.
-    """
-
-    async def answer(request: bytes, context: Context) -> bytes:
-        founder = claimed_cluster(context) == cluster_id_of_flags and not claimed_history(context)
-        if founder and not decode(peer_pb2.Introduction, request).has_data:
-            return peer_pb2.Acquaintance(took_part=True).SerializeToString()
-        response: bytes = await introduce.handler(request, context)
-        return response
-
-    return Method.unary(answer)

@@ -1,14 +1,22 @@
 """The states of a member, and the transitions between them.
 
-`raftkv.server.member.lifecycle` makes the transitions. docs/explanations/lifecycle.md has a diagram, and a table of
+`lifecycle` and `starter` make the transitions. docs/explanations/lifecycle.md has a diagram, and a table of
 what each state answers to clients and probes.
 """
 
+import logging
 from collections.abc import Callable
 from enum import Enum
 
+from raftkv.server.datadir.identity import DataLost
 from raftkv.server.gateway.metrics import gauge
+from raftkv.store.engine import StoreDamaged
+from raftkv.transport.peer.authentication import LogThrottle
 
+logger = logging.getLogger(__name__)
+
+LOG_SECONDS = 10.0
+"""Interval at which an unchanged reason for waiting is logged."""
 START_WAIT_SECONDS = 3.0
 """Time for which connections wait for a new process that is starting or joining.
 
@@ -35,22 +43,22 @@ class State(Enum):
     REJOINING = "rejoining"
     """It has no replica, and asks the leader for a new ID, because its log or its votes are lost."""
     WAITING = "waiting"
-    """It has no replica, and waits until it is added to its cluster, because of --wait-to-join."""
+    """It has no replica, and waits until it is added to its cluster."""
     STOPPED = "stopped"
     """It has been stopped, has failed, or has refused to start."""
 
 
 _AFTER_A_PROBLEM = frozenset({State.REPAIRING, State.REJOINING, State.WAITING, State.STOPPED})
-_AFTER_OPENING = _AFTER_A_PROBLEM | {State.JOINING, State.SERVING}
+_WITHOUT_REPLICA = _AFTER_A_PROBLEM | {State.RESTORING, State.JOINING, State.SERVING}
 TRANSITIONS = {
-    State.STARTING: _AFTER_OPENING | {State.RESTORING},
-    State.RESTORING: _AFTER_OPENING,
+    State.STARTING: _WITHOUT_REPLICA,
+    State.RESTORING: _WITHOUT_REPLICA,
     State.JOINING: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING},
     State.SERVING: _AFTER_A_PROBLEM | {State.DRAINING},
     State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING},
-    State.REPAIRING: _AFTER_OPENING,
-    State.REJOINING: _AFTER_OPENING,
-    State.WAITING: _AFTER_OPENING,
+    State.REPAIRING: _WITHOUT_REPLICA,
+    State.REJOINING: _WITHOUT_REPLICA,
+    State.WAITING: _WITHOUT_REPLICA,
     State.STOPPED: frozenset(),
 }
 """The states that may follow each state."""
@@ -63,6 +71,7 @@ _ABSENCES = {
     State.WAITING: "this member is waiting to be added to its cluster",
     State.STOPPED: "this member has stopped",
 }
+_GOALS = {State.RESTORING: "to restore", State.REJOINING: "to rejoin", State.WAITING: "to be added"}
 
 
 class CurrentState:
@@ -74,14 +83,17 @@ class CurrentState:
         """Why the member serves no data, for errors and probes. Empty while it serves its data."""
         self.cause: BaseException | None = None
         """The problem that has led to this state, if one has."""
+        self.waiting = ""
+        """What a member without a replica waits for, if it has said so in this state."""
+        self._log = LogThrottle(LOG_SECONDS)
         self._listeners: list[Callable[[], None]] = []
 
     def subscribe(self, listener: Callable[[], None]) -> None:
         """Call `listener` after each `enter` and `withhold_data`."""
         self._listeners.append(listener)
 
-    def enter(self, state: State, cause: BaseException | None = None, problem: str = "") -> None:
-        """Change to a state, or enter the current one again. `problem` describes `cause` for clients.
+    def enter(self, state: State, cause: BaseException | None = None) -> None:
+        """Change to a state, or enter the current one again.
 
         Raises:
             RuntimeError: `TRANSITIONS` does not allow this, which is a bug.
@@ -90,9 +102,18 @@ class CurrentState:
             raise RuntimeError(f"a member that is {self.state.value} cannot become {state.value}")
         if state is not self.state:
             # Within one state, clients keep seeing the first problem, because later ones follow from it.
-            self.absence = ": ".join(filter(None, (_ABSENCES.get(state), problem)))
-        self.state, self.cause = state, cause
+            problem = cause.problem if isinstance(cause, StoreDamaged | DataLost) else str(cause or "")
+            self.absence = ": ".join(filter(None, (_ABSENCES.get(state), "" if state is State.STOPPED else problem)))
+            if state is State.REJOINING:
+                logger.warning("%s; this member will rejoin its cluster with a new ID", problem)
+        self.state, self.cause, self.waiting = state, cause, ""
         self._notify()
+
+    def wait_for(self, reason: str) -> None:
+        """Record why a member without a replica waits, and log that occasionally."""
+        self.waiting = f"waiting {_GOALS.get(self.state, 'for other members')}: {reason}"
+        if self._log.allows(self.waiting):
+            logger.warning("%s", self.waiting)
 
     def withhold_data(self, reason: str) -> None:
         """Serve no data until the next change of state. `reason` is shown to clients."""

@@ -127,7 +127,7 @@ class SystemHost:
         self,
         identity: Identity,
         wal: Wal,
-        contents: WalContents | None,
+        contents: WalContents,
         store: Store,
         membership: Membership,
     ) -> tuple[Replica, Network]:
@@ -136,7 +136,7 @@ class SystemHost:
         Args:
             identity: the IDs of the cluster and of this member.
             wal: the log, open for writing.
-            contents: what the log held when it was opened; None for a new log.
+            contents: what the log held when it was opened.
             store: the open store.
             membership: the members recorded in `store`.
         """

@@ -15,39 +15,37 @@ import asyncio
 import contextlib
 import logging
 import os
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from raftkv import errors
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
-from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
+from raftkv.raft import ConflictingHistories, InstallSnapshot, NodeId, SnapshotMetadata
 from raftkv.replica.persistence.disk_space import REPAIR, DiskSpace
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.runtime.background import Blocking, in_thread
-from raftkv.replica.runtime.failures import removal
+from raftkv.replica.runtime.failures import Removed, removal
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.state.changes import hash_state
-from raftkv.replica.state.membership import decode_conf_state, encode_conf_state, stored_members
-from raftkv.replica.state.state_machine import applied_position
-from raftkv.server.config import Config, StartError
+from raftkv.replica.state.membership import encode_conf_state
+from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.identity import DataLost, Identity
+from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, Quarantine
-from raftkv.server.recovery.contacts import Contacts
 from raftkv.server.recovery.log_voter import LogVoter
-from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables, unused_generation
+from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, unused_generation
 from raftkv.store.wal import Log, WalContents
 from raftkv.system.backoff import Backoff
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 from raftkv.system.timeouts import SEND_STORE_CALL_SECONDS, SILENCE_SECONDS
 from raftkv.transport.grpc import Context, Method, Requests
-from raftkv.transport.grpc.framing import decode
 from raftkv.transport.peer.authentication import REMOVED
 from raftkv.transport.peer.client import CallUrl, PeerClient
-from raftkv.transport.peer.paths import INTRODUCE, MESSAGES, SNAPSHOT
+from raftkv.transport.peer.paths import INTRODUCE, SNAPSHOT
 from raftkv.transport.peer.snapshot import receive_snapshot
 
 logger = logging.getLogger(__name__)
@@ -71,28 +69,6 @@ def quarantine_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> st
     return Quarantine(disk, data_dir.path).add(DIFFERED, (os.path.join(data_dir.store, name) for name in names), reason)
 
 
-def other_urls(disk: Disk, config: Config, data_dir: DataDir, contents: WalContents) -> list[str] | None:
-    """Return the peer URLs of other members as far as flags and files tell; None for a cluster of one. Blocks.
-
-    Args:
-        disk: the disk that holds the store.
-        config: provides the URLs of --initial-cluster.
-        data_dir: the data directory. The store's manifest lists the members, if it is readable.
-        contents: the contents of the log, which may show that other members exist even if no URL is known.
-    """
-    member_id = Identity.decode(contents.identity).member_id
-    urls = [url for name, listed in config.initial_cluster if name != config.name for url in listed]
-    changed_at = max((index for _, index, kind, _ in contents.entries if kind == EntryKind.CONF_CHANGE), default=0)
-    try:
-        tables = read_tables(disk, os.path.join(data_dir.store, MANIFEST))
-    except (OSError, StoreDamaged):
-        logged = {*decode_conf_state(contents.snapshot[2]).members()} - {member_id}
-        return urls if urls or logged or changed_at else None
-    (members, _), (applied, _) = stored_members(tables), applied_position(tables)
-    stored = [url for member in members if member_id != member.ID for url in member.peerURLs]
-    return [*stored, *urls] if stored or changed_at > applied else None
-
-
 class StoreRepair:
     """One attempt to repair the store. The peer port must serve `methods` during `run`."""
 
@@ -105,7 +81,7 @@ class StoreRepair:
         contents: WalContents,
         *,
         known_peers: KnownPeers,
-        urls: list[str],
+        ask: Callable[[], Awaitable[Mapping[str, peer_pb2.Description]]],
         call: CallUrl,
         thread: Blocking,
         volume: Volume | None,
@@ -119,7 +95,7 @@ class StoreRepair:
             wal: the log, open for writing.
             contents: what the log held when it was opened.
             known_peers: the record of the members that have taken part.
-            urls: the peer URLs to ask first, from `other_urls`.
+            ask: makes a survey, and returns the answers from this member's cluster by URL.
             call: calls another member by its URL.
             thread: the thread for all disk access.
             volume: reports and frees disk space; None: space is not checked.
@@ -131,9 +107,9 @@ class StoreRepair:
         self._contents = contents
         self._thread = thread
         self._identity = Identity.decode(contents.identity)
-        authenticator = self._identity.authenticator()
+        self._authenticator = authenticator = self._identity.authenticator()
         self._peers = PeerClient(call, authenticator.metadata)
-        self._contacts = Contacts(authenticator, urls, call)
+        self._ask = ask
         self._quarantine = Quarantine(disk, data_dir.path)
         self._known_peers = known_peers
         self._voter = LogVoter(wal, contents, peers=self._peers, remember=known_peers.remember_now, thread=thread)
@@ -141,7 +117,7 @@ class StoreRepair:
         self._request: _Request | None = None
         self._confirmed = peer_pb2.StateHash()
         """The hash that the store being received must have."""
-        self.space = DiskSpace(volume, None, confirm=self._contacts.confirm_majority, thread=thread)
+        self.space = DiskSpace(volume, None, confirm=self._confirm_majority, thread=thread)
         """Checks that another member's store fits on the disk, and remembers if the last one did not."""
         self._incoming = IncomingSnapshots(
             accept=self._accept,
@@ -160,7 +136,6 @@ class StoreRepair:
         """
         self.methods = {
             INTRODUCE: Method.unary(self._answer_introduction),
-            MESSAGES: Method.client_stream(self._refuse_messages, limited=False),
             SNAPSHOT: Method.client_stream(self._receive, limited=False),
         }
 
@@ -168,7 +143,7 @@ class StoreRepair:
         """Replace the store. Return False if no member has provided one for `REPAIR_TIMEOUT_SECONDS`.
 
         Raises:
-            DataLost: this member was removed from its cluster.
+            Removed: this member was removed from its cluster.
             ConflictingHistories: it has committed entries that the others lack.
             StartError: it has differed before, or is too old for the others.
             OSError, WalError: the disk fails.
@@ -179,6 +154,18 @@ class StoreRepair:
         finally:
             for task in self._voting.values():
                 task.cancel()
+
+    async def _sources(self) -> list[tuple[str, NodeId]]:
+        """Return the other members that have a replica, each with the listed URL at which it has answered."""
+        return [
+            (url, member.ID)
+            for url, answer in (await self._ask()).items()
+            for member in answer.known.members
+            if url in member.peerURLs and self._identity.member_id != member.ID
+        ]
+
+    async def _confirm_majority(self) -> bool:
+        return any(answer.known.healthy_majority for answer in (await self._ask()).values())
 
     async def _vote(self, url: str, candidate: NodeId) -> None:
         try:
@@ -192,7 +179,7 @@ class StoreRepair:
         backoff = Backoff(*PAUSE_SECONDS)
         problem = "no other member responds"
         while clock() < deadline:
-            sources = [(url, member.ID) for url, member in await self._contacts.find()]
+            sources = await self._sources()
             for one in sources:
                 if one not in self._voting:
                     self._voting[one] = asyncio.ensure_future(self._vote(*one))
@@ -243,10 +230,7 @@ class StoreRepair:
             return None
         except OSError as error:
             if str(error) == REMOVED:
-                # Report lost data, so that --auto-rejoin asks the leader: a member that was replaced, not just removed,
-                # may return.
-                problem = f"{self._damage.problem}, and {REMOVED.removeprefix('raftkv: ')}"
-                raise DataLost(problem, problem, self._identity) from error
+                raise Removed from error
             return f"member {source:x}: {str(error) or 'its store has not arrived'}"
         finally:
             self._request = None
@@ -255,30 +239,26 @@ class StoreRepair:
 
     # The peer port
 
-    async def _answer_introduction(self, request: bytes, context: Context) -> bytes:
-        """Tell a member without data whether it has taken part before, or become the witness of a new member.
-
-        A member in repair answers too, because the majority that its repair needs may depend on the caller.
-        """
-        sender, empty = self._contacts.called(context), self._voter.empty
-        if decode(peer_pb2.Introduction, request).has_data:
-            try:
-                recorded = await in_thread(self._thread, lambda: self._known_peers.remember_now(sender))
-            except OSError as error:
-                raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot record member {sender:x}: {error}") from error
-            if not recorded:
-                raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
+    def describe(self) -> peer_pb2.Description:
+        """Return the answer to a survey. The majority that this repair needs may depend on the caller's first start."""
         # Read `complete` first, because another thread may load the known peers between the two reads. In the opposite
         # order, we could miss a known peer and still claim to be sure.
-        unsure, took_part = not self._known_peers.complete, sender in self._known_peers
-        return peer_pb2.Acquaintance(empty=empty, took_part=took_part, unsure=unsure).SerializeToString()
+        empty, unsure, known = self._voter.empty, not self._known_peers.complete, self._known_peers.members
+        return peer_pb2.Description(identity=self._identity.message(), empty=empty, known_peers=known, unsure=unsure)
 
-    async def _refuse_messages(self, batches: Requests, context: Context) -> bytes:
-        self._contacts.called(context)
-        raise StatusError(Code.UNAVAILABLE, "raftkv: this member is repairing its store")
+    async def _answer_introduction(self, request: bytes, context: Context) -> bytes:
+        """Become the witness of a new member."""
+        sender = self._authenticator.sender(context)
+        try:
+            recorded = await in_thread(self._thread, lambda: self._known_peers.remember_now(sender))
+        except OSError as error:
+            raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot record member {sender:x}: {error}") from error
+        if not recorded:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
+        return b""
 
     async def _receive(self, parts: Requests, context: Context) -> bytes:
-        sender, request = self._contacts.called(context), self._request
+        sender, request = self._authenticator.sender(context), self._request
         if request is not None and request.source == sender:
             await request.answered.wait()
             return await receive_snapshot(parts, sender, self._identity.member_id, self._incoming.begin)

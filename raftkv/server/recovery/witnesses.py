@@ -1,6 +1,6 @@
 """Witnesses: the voters that durably record a new member's start before it takes part.
 
-`raftkv.server.recovery.rejoin_check` lets a member without data start if enough voters deny knowing it. But votes and
+`raftkv.server.start.decision` lets a member without data start if enough voters deny knowing it. But votes and
 acknowledgements go only to the candidate or the leader, so the rest of a majority need never hear from this member. It
 therefore asks voters to record it, as its witnesses, and accepts no Raft message until they have.
 """
@@ -13,19 +13,24 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from raftkv.pb.peer_pb2 import Acquaintance, Introduction
 from raftkv.raft import NodeId
 from raftkv.replica.state.membership import Membership
-from raftkv.server.recovery.contacts import ASK_SECONDS
-from raftkv.server.recovery.rejoin_check import LOG_SECONDS, PAUSE_SECONDS
 from raftkv.system.backoff import Backoff
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import CallUrl, NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
 
+ASK_SECONDS = 2.0
+"""Timeout of a call to another member that may simply be repeated."""
+PAUSE_SECONDS = (0.05, 1.0)
+"""Shortest and longest pause before a member is asked again."""
+LOG_SECONDS = (3.0, 10.0)
+"""Time before the first log line about missing answers, and between later ones."""
+
 
 def needs_witnesses(member: NodeId, membership: Membership) -> bool:
     """Return whether a member with neither a term nor a log needs witnesses.
 
-    With up to two other members it does not: `rejoin_check` then needs a denial from each of them.
+    With up to two other members it does not: a first start then needs a denial from each of them.
     """
     return len(_other_peers(member, membership)) > 2
 
@@ -41,7 +46,7 @@ def _other_peers(member: NodeId, membership: Membership) -> dict[NodeId, Sequenc
 def are_enough(others: Collection[NodeId], witnesses: Collection[NodeId]) -> bool:
     """Return whether a member and its witnesses are a majority of that member and the `others`.
 
-    Then every set of denials that `may_start` accepts would have to include a witness.
+    Then every set of denials that allows a first start would have to include a witness.
     """
     return sum(voter in witnesses for voter in others) >= (len(others) + 1) // 2
 
@@ -128,5 +133,5 @@ class Witnesses:
         # Try announced URLs first, because a copy of a member that has moved may still answer at its old address.
         for url in dict.fromkeys([*self._announced().get(peer, ()), *self._urls.get(peer, ())]):
             with contextlib.suppress(NoAnswer):
-                return await self._peers.introduce(peer, Introduction(has_data=True), timeout=ASK_SECONDS, url=url)
+                return await self._peers.introduce(peer, Introduction(), timeout=ASK_SECONDS, url=url)
         return None

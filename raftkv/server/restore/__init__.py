@@ -1,7 +1,7 @@
 """--restore-from: empty members found a new cluster from an archive or a snapshot file (docs/decisions/0036).
 
 - `restorer`: the protocol by which the initial members agree on one restore.
-- `peers`: what the other members answer.
+- `offers`: what the answers of the other members mean for a restore.
 - `source`: reads the flags, and rebuilds the store.
 - `history`: the records of earlier restores and the growth of timelines, which may call for a token.
 - `prepared`: the rebuilt store on disk, until it becomes the member's data.

@@ -13,7 +13,7 @@ import logging
 import random
 import re
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Protocol, TypeVar
@@ -21,30 +21,25 @@ from typing import Protocol, TypeVar
 from raftkv import errors
 from raftkv.backup.archive import ArchiveError, Bucket, Target, format_time
 from raftkv.backup.snapshot import OfflineError
-from raftkv.pb.peer_pb2 import Acquaintance, Introduction, KnownMembers, RestoreOffer
-from raftkv.replica.requests.replacement import listed_at
+from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.settings import check_first_start
-from raftkv.server.datadir.identity import DataLost, RestoredToken, first_members
-from raftkv.server.recovery.join import all_members
-from raftkv.server.recovery.rejoin import CALLERS_SECONDS, LOG_SECONDS
+from raftkv.server.datadir.identity import RestoredToken, first_members
 from raftkv.server.restore.history import RestoreHistory, Survey
-from raftkv.server.restore.peers import Answers, ask_peers
+from raftkv.server.restore.offers import Offers, decided_token
 from raftkv.server.restore.prepared import PreparedRestore
 from raftkv.server.restore.source import RestoreSource
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.wal import WalError
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
-from raftkv.transport.grpc import Context, Method
-from raftkv.transport.grpc.framing import decode
 from raftkv.transport.peer.authentication import LogThrottle
-from raftkv.transport.peer.client import CallUrl
-from raftkv.transport.peer.paths import INTRODUCE, OFFER_RESTORE
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
+Ask = Callable[[], Awaitable[Offers]]
+"""Asks all other members once."""
 
 POLL_SECONDS = 0.25
 """Pause between two rounds of calls to the other members."""
@@ -52,10 +47,8 @@ SURVEY_SECONDS = 2.0
 """Pause between two listings of the archive."""
 LINGER_SECONDS = 10.0
 """Longest time for which a member that refuses the restore still answers, so that the others find the reason too."""
-_CLUSTER_EXISTS = (
-    "To restore, stop all members and move their data away. To return to that cluster, put this member's data back, or "
-    "use --auto-rejoin. After `raftctl member add`, use --initial-cluster-state existing"
-)
+LOG_SECONDS = 10.0
+"""Interval at which progress is logged."""
 
 
 class RestoreHost(Protocol):
@@ -72,9 +65,6 @@ class RestoreHost(Protocol):
 
     def repair_thread(self) -> Blocking:
         """Start a thread for work that a stopping member abandons."""
-
-    def caller(self) -> CallUrl:
-        """Return a function that calls other members by their URL."""
 
 
 class Restorer:
@@ -93,16 +83,16 @@ class Restorer:
         prepared: PreparedRestore,
         offer: RestoreOffer | None,
         host: RestoreHost,
-        announced: Callable[[], Iterable[str]],
+        waiting: Callable[[str], None],
     ) -> None:
-        """Check the flags. The caller serves `methods` on the peer port, and calls `run`.
+        """Check the flags. The caller answers surveys with `shown`, and decides when to `restore`.
 
         Args:
             config: the member's settings.
             prepared: the directory for the rebuilt store.
             offer: what an earlier process has left there.
-            host: provides threads and the network.
-            announced: returns the URLs that calling members have announced.
+            host: provides threads, the disk and the archive.
+            waiting: called with each reason for a delay.
 
         Raises:
             StartError: the flags are invalid.
@@ -115,104 +105,59 @@ class Restorer:
             self._history = RestoreHistory(config, self._source, host.open_bucket)
         self._host = host
         self._clock = asyncio.get_running_loop().time
-        self._announced = announced
-        self._call, self._thread = host.caller(), host.repair_thread()
+        self._waiting = waiting
+        self._thread = host.repair_thread()
         self._coordinator = min(name for name, _ in config.initial_cluster)
         self._target = self._source.target
         """What the next replay rebuilds."""
         self._flags = _shared_flags(config, self._target)
-        self._recovered = offer
+        self.offer = offer
+        """The offer on disk, which may have been withdrawn."""
         decided = offer is not None and offer.cluster_token and dict(offer.flags) == self._flags
-        self._shown = self._without_offer(RestoreOffer.DECIDING if decided else RestoreOffer.WAITING)
+        self.shown = self._without_offer(RestoreOffer.DECIDING if decided else RestoreOffer.WAITING)
         """What the other members see."""
         self._log = LogThrottle(LOG_SECONDS)
         self._progress_at = self._clock()
         self._ended = threading.Event()
-        self.methods = {OFFER_RESTORE: Method.unary(self._answer), INTRODUCE: Method.unary(_answer_introduction)}
+        logger.info("this member has no data, and will restore %s if no other one has any", self._source.location)
 
-    async def run(self) -> None:
-        """Return once this member has its data, or should join a running cluster.
+    async def restore(self, token: str, ask: Ask) -> bool:
+        """Install the store for the cluster with a decided token. Without one, first make an offer, and agree on it.
+
+        Return False if the offer had to be withdrawn. Because of invariant 2, a call without a token must follow a new
+        survey, which has found no obstacle and no member that is deciding.
 
         Raises:
-            DataLost: a cluster runs, which this member may rejoin.
             StartError, OSError: the restore is refused, or the disk fails.
         """
-        logger.info("this member has no data, and will restore %s if no other one has any", self._source.location)
+        self._ended.clear()
         try:
             with self._explained():
-                await self._run(self._recovered)
+                if self.offer is None or not token:
+                    self.offer, survey = await self._prepare_or_refuse(ask)
+                    token = await self._agree(self.offer, survey, ask)
+                if token:
+                    await self._install(self.offer, token)
+                else:
+                    self.shown = self._without_offer(RestoreOffer.WAITING)
         finally:
             self._ended.set()
-
-    async def _run(self, offer: RestoreOffer | None) -> None:
-        if offer is not None and self._shown.stage == RestoreOffer.DECIDING:
-            await self._install(offer, offer.cluster_token)
-            return
-        if len(self._config.initial_cluster) == 1:
-            await asyncio.sleep(CALLERS_SECONDS)
-        while True:
-            self._shown = self._without_offer(RestoreOffer.WAITING)
-            answers = await self._ask()
-            token = self._decision(offer, answers.clusters)
-            deciding = any(one.stage == RestoreOffer.DECIDING for one in answers.offers.values())
-            if not answers.obstacles and not deciding:
-                offer, survey = await self._prepare_or_refuse()
-                token = await self._agree(offer, survey)
-            if offer is not None and token:
-                await self._install(offer, token)
-                return
-            if await self._joins(answers.clusters):
-                return
-            await self._wait(answers.obstacles, _CLUSTER_EXISTS if answers.clusters else "")
-
-    # Waiting
+        return bool(token)
 
     def _without_offer(self, stage: RestoreOffer.Stage) -> RestoreOffer:
         return RestoreOffer(name=self._config.name, flags=self._flags, stage=stage)
 
-    async def _answer(self, request: bytes, context: Context) -> bytes:
-        return self._shown.SerializeToString()
-
-    async def _ask(self) -> Answers:
-        return await ask_peers(self._config, self._call, self._shown, self._announced())
-
-    async def _wait(self, reasons: list[str], advice: str = "") -> None:
-        if reasons and self._log.allows(text := "; ".join(reasons)):
-            logger.warning("waiting to restore: %s%s", text, advice and f". {advice}")
-        await asyncio.sleep(POLL_SECONDS)
-
-    async def _joins(self, clusters: list[KnownMembers]) -> bool:
-        """Return whether this member was added to a running cluster. Raise DataLost if it may rejoin one.
-
-        A rejoin needs a leader. Without one, the operator may be about to delete the remaining data, in order to
-        restore. An added member cannot wait for a leader, because the election may need its vote.
-        """
-        config = self._config
-        urls, exists = config.initial_advertise_peer_urls, config.initial_cluster_state == "existing"
-        running = (one for one in clusters if one.leading or (exists and _has_added(one, urls)))
-        if (known := next(running, None)) is None:
-            return False
-        own = listed_at(known.members, urls)
-        joins = exists and (own is None or not own.name)
-        if not joins and not config.auto_rejoin:
-            return False
-        await self._host.blocking(self._prepared.discard)
-        logger.warning("--restore-from is ignored, because cluster %x is running", known.cluster_id)
-        if not joins:
-            raise DataLost(f"there is no data in {config.data_dir}, but cluster {known.cluster_id:x} is running")
-        return True
-
     # Preparing
 
-    async def _prepare_or_refuse(self) -> tuple[RestoreOffer, Survey]:
-        self._shown = self._without_offer(RestoreOffer.PREPARING)
+    async def _prepare_or_refuse(self, ask: Ask) -> tuple[RestoreOffer, Survey]:
+        self.shown = self._without_offer(RestoreOffer.PREPARING)
         try:
             return await self._prepare()
         except Exception:
             await self._host.blocking(self._prepared.discard)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LINGER_SECONDS):
-                    while any(one.stage == RestoreOffer.WAITING for one in (await self._ask()).offers.values()):
+                    while any(one.stage == RestoreOffer.WAITING for one in (await ask()).by_name.values()):
                         await asyncio.sleep(POLL_SECONDS)
             raise
 
@@ -266,28 +211,30 @@ class Restorer:
 
     # Agreeing
 
-    async def _agree(self, offer: RestoreOffer, survey: Survey) -> str:
+    async def _agree(self, offer: RestoreOffer, survey: Survey, ask: Ask) -> str:
         """Show an offer. Return the token of the new cluster, or an empty one to withdraw the offer."""
-        self._shown, surveyed_at = offer, self._clock()
+        self.shown, surveyed_at = offer, self._clock()
         while True:
-            answers = await self._ask()
-            if answers.clusters:
-                return self._decision(offer, answers.clusters)
+            answers = await ask()
+            if answers.running:
+                return decided_token(self._config, offer, answers)
             reasons = answers.disagreements(offer.state)
             decides = not reasons and self._config.name == self._coordinator
             if decides or self._clock() - surveyed_at >= SURVEY_SECONDS:
                 if not await self._still_holds(offer, survey):
                     return ""
                 surveyed_at = self._clock()
-            if decides and (token := await self._decide(offer)):
+            if decides and (token := await self._decide(offer, ask)):
                 return token
-            leading = answers.offers.get(self._coordinator, offer)
+            leading = answers.by_name.get(self._coordinator, offer)
             ahead = leading.state.index - offer.state.index
             if ((ahead > 0 and offer.growing) or (ahead < 0 and leading.growing)) and not answers.obstacles:
                 # Members that read a growing timeline at different moments would never agree on its end.
                 self._target = Target(timeline=leading.state.timeline, index=leading.state.index)
                 return ""
-            await self._wait(reasons)
+            if reasons:
+                self._waiting("; ".join(reasons))
+            await asyncio.sleep(POLL_SECONDS)
 
     async def _still_holds(self, offer: RestoreOffer, first: Survey) -> bool:
         """Return whether the archive still allows an offer, and update the offer if a token lets timelines grow."""
@@ -297,34 +244,22 @@ class Restorer:
         offer.growing, offer.start_revision = last.ends != first.ends, self._history.start_revision(last, offer.state)
         return True
 
-    async def _decide(self, offer: RestoreOffer) -> str:
+    async def _decide(self, offer: RestoreOffer, ask: Ask) -> str:
         """As the coordinator, return the token of the new cluster; an empty one if an offer has been withdrawn."""
         offer.stage = RestoreOffer.DECIDING
-        answers = await self._ask()
+        answers = await ask()
         if answers.disagreements(offer.state):
             offer.stage = RestoreOffer.PREPARING
             return ""
-        offers = [offer, *answers.offers.values()]
+        offers = [offer, *answers.by_name.values()]
         revision, nonces = max(one.start_revision for one in offers), [one.nonce for one in offers]
         of_flags, _ = first_members(self._config)
         return RestoredToken(of_flags.cluster_token, of_flags.cluster_id, revision, nonces).encode()
 
-    def _decision(self, offer: RestoreOffer | None, clusters: list[KnownMembers]) -> str:
-        """Return the token of the cluster that was founded with an offer, and still awaits this member; or none."""
-        nonce = "" if offer is None else offer.nonce
-        founded = [one for one in clusters if nonce in RestoredToken.decode(one.cluster_token).nonces]
-        for known in founded:
-            identity, _ = first_members(replace(self._config, initial_cluster_token=known.cluster_token))
-            # A published name shows that this directory is an old copy, from before the member voted.
-            awaited = any(identity.member_id == one.ID and not one.name for one in known.members)
-            if identity.cluster_id != known.cluster_id or not awaited:
-                return ""
-        return founded[0].cluster_token if founded else ""
-
     # Installing
 
     async def _install(self, offer: RestoreOffer, token: str) -> None:
-        self._shown = self._without_offer(RestoreOffer.DECIDING)
+        self.shown = self._without_offer(RestoreOffer.DECIDING)
         identity, members = first_members(replace(self._config, initial_cluster_token=token))
         revision, offer.cluster_token = RestoredToken.decode(token).start_revision, token
         await self._host.blocking(partial(self._prepared.save, offer))
@@ -362,12 +297,6 @@ class Restorer:
             raise StartError(f"{error.problem}: check the disk, and delete {self._prepared.path}") from error
 
 
-def _has_added(known: KnownMembers, urls: Sequence[str]) -> bool:
-    """Return whether a cluster has added a member at these peer URLs, which has never started."""
-    own = listed_at(all_members(known), urls)
-    return own is not None and not own.name and all(own.ID != one.ID for one in known.initial_members)
-
-
 def _shared_flags(config: Config, target: Target) -> dict[str, str]:
     """Return the flags that must be the same on all members. Paths may differ, so the hash compares the sources."""
     members = sorted(f"{name}={url}" for name, urls in config.initial_cluster for url in urls)
@@ -380,10 +309,3 @@ def _shared_flags(config: Config, target: Target) -> dict[str, str]:
         "--restore-timeline": target.timeline or "",
         "--restore-start-revision": str(config.restore_start_revision or ""),
     }
-
-
-async def _answer_introduction(request: bytes, context: Context) -> bytes:
-    """Keep members that lack --restore-from from founding an empty cluster. Without data, this one is no witness."""
-    if decode(Introduction, request).has_data:
-        raise errors.Stopped
-    return Acquaintance(unsure=True, restoring=True).SerializeToString()

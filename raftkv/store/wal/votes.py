@@ -202,6 +202,15 @@ class VoteFiles:
             self._files.popitem()[1].close()
 
 
+def check_unused(disk: Disk, directory: str) -> list[Copy]:
+    """Return the copies in a directory without a log. The errors are those of `create`."""
+    copies = read_copies(disk, directory)
+    for copy in copies:
+        if copy.vote is not None and copy.vote.sequence:
+            raise LostVote(f"{copy.path} has term {copy.vote.term}, but the log beside it is missing")
+    return copies
+
+
 def create(disk: Disk, directory: str, identity: bytes) -> VoteFiles:
     """Durably create the copies for a new log. Those of an interrupted first start are replaced.
 
@@ -210,10 +219,7 @@ def create(disk: Disk, directory: str, identity: bytes) -> VoteFiles:
         UnsupportedLog: another version of raftkv wrote a copy.
         OSError: the disk is full or read-only.
     """
-    copies = read_copies(disk, directory)
-    for copy in copies:
-        if copy.vote is not None and copy.vote.sequence:
-            raise LostVote(f"{copy.path} has term {copy.vote.term}, but the log beside it is missing")
+    copies = check_unused(disk, directory)
     files = VoteFiles(disk, [Copy(copy.path, None) for copy in copies], Vote(0, 0, 0, identity))
     files.repair()
     return files

@@ -8,18 +8,19 @@ from functools import partial
 from raftkv.backup.archive import ArchiveError, Bucket
 from raftkv.pb import peer_pb2
 from raftkv.raft import ConfState, Message, NodeId, RaftNode, Role
-from raftkv.replica.runtime.failures import StateDiffers
+from raftkv.replica.runtime.failures import Removed, StateDiffers
 from raftkv.replica.state.changes import EntryChanges
 from raftkv.server.config import Config
 from raftkv.server.datadir import known_peers
 from raftkv.server.datadir.identity import DataLost, member_id
+from raftkv.server.member.starter import Refused
 from raftkv.server.member.states import State
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.archivers import Archivers
 from raftkv.tools.simulation.calls import Server, SimulatedCaller
 from raftkv.tools.simulation.copies import lost_change
 from raftkv.tools.simulation.invariants import VOTES, Invariants
-from raftkv.tools.simulation.machine import Machine, Process
+from raftkv.tools.simulation.machine import LOSSES, Machine, Process
 from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.options import BACKUP, REJOINS, Options
 from raftkv.tools.simulation.repair_checks import RepairChecks
@@ -298,8 +299,9 @@ class SimulatedCluster:
                     checks.differs(node.id)
                 elif process.has_chosen_to_leave:
                     checks.leaves(node.id, node.conf_state)
-            # A member may have been replaced before its first start, or while it was cut off.
-            replaced = isinstance(cause, DataLost) and (not machine.starts or self._was_removed(cause))
+            # A member may have been removed or replaced before its first start, or while it was cut off.
+            removed = any(self.members.get(member) == machine.number for member in self.invariants.removed)
+            replaced = isinstance(cause, DataLost | Removed) and (not machine.starts or removed)
             if not (replaced or isinstance(cause, StateDiffers) or machine.explains(cause)):
                 raise Violation(f"I24: member {machine.number} is {state.value} without a reason: {cause}")
         except Violation as violation:
@@ -307,12 +309,15 @@ class SimulatedCluster:
         if state is State.REPAIRING:
             # A crash in the middle of a repair leaves a store that cannot be opened.
             machine.needs_repair = True
-        else:
+        elif state is State.WAITING and self._is_retired(machine.number):
+            # The member would wait to be added again. Its operator stops it.
+            self.scheduler.after(0.0, self.member_stopped, machine.number, "it was removed", None)
+        elif state is State.REJOINING:
             machine.rejoining = True
             machine.repair_store()
 
-    def _was_removed(self, lost: DataLost) -> bool:
-        return lost.former is not None and lost.former.member_id in self.invariants.removed
+    def _is_retired(self, number: int) -> bool:
+        return any(self.members.get(member) == number for member in self.invariants.removed - self.replaced)
 
     def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
         """Record that a member has stopped by itself, which only a removal or a failed disk may cause."""
@@ -320,10 +325,11 @@ class SimulatedCluster:
         if machine.process is not None:
             # Check the member once more, because its last iteration may have applied its own removal.
             self.after_iteration(machine.process)
-        if any(self.members.get(member) == number for member in self.invariants.removed - self.replaced):
+        lost = isinstance(error, Refused) and error.case in LOSSES
+        if self._is_retired(number):
             if number in self.in_service:
                 self.in_service.remove(number)
-        elif isinstance(error, DataLost) and not machine.starts and self._has_lost_a_known_peers_file():
+        elif lost and not machine.starts and self._has_lost_a_known_peers_file():
             # This member has never started, but a peer that lost its `known-peers` file must assume that it has. Enable
             # --auto-rejoin, as the error advises the operator.
             machine.config = replace(machine.config, auto_rejoin=True)

@@ -31,19 +31,17 @@ from raftkv.server.assembly import (
 )
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.first_start import (
-    DamagedStore,
-)
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.member.host import Network
 from raftkv.server.member.lifecycle import MemberLifecycle
+from raftkv.server.member.starter import Refused
 from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
-from raftkv.server.recovery.join import JoinRefused
-from raftkv.server.recovery.rejoin import Rejoiner, RejoinRefused
+from raftkv.server.recovery.rejoin import RejoinRefused
 from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.server.start.cases import Case
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents, WalError
@@ -65,6 +63,9 @@ from raftkv.transport.peer.connection import Metadata
 from raftkv.transport.peer.paths import VOTE
 
 T = TypeVar("T")
+
+LOSSES = (Case.LOST, Case.RAN_BEFORE, Case.TOOK_PART)
+"""The refusals of a member that has lost its data."""
 
 
 class MachineOwner(Peers, Protocol):
@@ -244,11 +245,6 @@ class Machine(Hardware):
         super().remount()
         self.rolled_back = 0
 
-    def rejoiner(self, caller: SimulatedCaller) -> Rejoiner:
-        """Return the member's side of a rejoin, with this machine's flags. Its calls come from `caller`."""
-        config = replace(self.config, initial_advertise_peer_urls=(self.url,))
-        return Rejoiner(config, self.call_url(caller), self.owner.urls)
-
     def snapshot_received(self, process: "Process") -> None:
         """Record that the process has received a snapshot completely."""
         self.snapshots += 1
@@ -267,13 +263,20 @@ class Machine(Hardware):
     def explains(self, error: BaseException | None) -> bool:
         """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
         store = self.data_dir.store
-        if isinstance(error, (RejoinRefused, JoinRefused)):
+        case = error.case if isinstance(error, Refused) else None
+        if isinstance(error, RejoinRefused) or case in (Case.NO_PEERS, Case.UNREACHABLE, Case.OTHER_MEMBERS):
             # A refusal is always allowed, because the membership may have changed since the process got its flags. The
             # final checks notice a member that never joins.
             return True
-        if isinstance(error, (DataLost, LostEntries)) and (self.unmounted is not None or self.rejoining):
+        if (isinstance(error, (DataLost, LostEntries)) or case in LOSSES) and (
+            self.unmounted is not None or self.rejoining
+        ):
             return True
-        if self.process is None and self.needs_repair and isinstance(error, (DamagedStore, StoreDamaged)):
+        if (
+            self.process is None
+            and self.needs_repair
+            and (isinstance(error, StoreDamaged) or case is Case.DAMAGED_ALONE)
+        ):
             return True
         if self.process is None:
             faulty = self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
@@ -334,9 +337,7 @@ class Process(SimulatedHost):
 
         self._repairs = RepairStatus()
         self._current.subscribe(self._state_changed)
-        self._lifecycle = MemberLifecycle(
-            self._config, machine.data_dir, self, self._scope, self._current, self._repairs
-        )
+        self._lifecycle = MemberLifecycle(self._config, self, self._scope, self._current, self._repairs)
 
     # Control and observation by the simulation
 
@@ -362,7 +363,7 @@ class Process(SimulatedHost):
 
     def known_members(self) -> peer_pb2.KnownMembers:
         """Return the members as this one describes them to a member that joins."""
-        return known_members(self.identity, self.replica)
+        return known_members(self.replica)
 
     def _job_began(self, thread: str) -> None:
         self.machine.jobs[thread] += 1
@@ -400,10 +401,10 @@ class Process(SimulatedHost):
         if self.replacements is not None:
             self.replacements.received(message)
 
-    def _check_known_peers(self, membership: Membership, contents: WalContents | None) -> None:
+    def _check_known_peers(self, membership: Membership, contents: WalContents) -> None:
         """Check that the file `known-peers` has every current member whose messages were ever accepted (I37)."""
         machine, member = self.machine, self.identity.member_id
-        if contents is not None and contents.hard_state[0] and not machine.rolled_back:
+        if contents.hard_state[0] and not machine.rolled_back:
             known = KnownPeers(machine.disk.copy(machine.data_dir.path), machine.data_dir.path)
             for peer in sorted(machine.known_peers.get(member, set()) & membership.peers.keys()):
                 if peer not in known:
@@ -455,7 +456,7 @@ class Process(SimulatedHost):
         self,
         identity: Identity,
         wal: Wal,
-        contents: WalContents | None,
+        contents: WalContents,
         store: Store,
         membership: Membership,
     ) -> tuple[Replica, Network]:

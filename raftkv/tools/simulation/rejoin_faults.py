@@ -4,18 +4,20 @@ The simulation keeps every lost volume, and mounts it again if the cluster has n
 number of members may therefore lose their volumes.
 """
 
+import asyncio
 import contextlib
 import errno
 import random
 
 from raftkv.raft import NodeId
-from raftkv.server.datadir.identity import DataLost
+from raftkv.server.recovery import rejoin
 from raftkv.server.recovery.rejoin import RejoinRefused
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.tools.simulation.log_faults import LogFaults
 from raftkv.tools.simulation.machine import Machine, Process
 from raftkv.tools.simulation.scheduler import SECOND
 from raftkv.tools.simulation.staged import fault
+from raftkv.transport.peer.client import PeerClient
 
 REMOUNT_AFTER_ELECTIONS = 4
 """Election timeouts without a leader that can commit, after which the operator brings lost volumes back."""
@@ -161,11 +163,18 @@ class RejoinFaults(LogFaults):
         off, and then the leader too, before the replacement is allowed.
         """
         cluster, number = self._cluster, self._any(rng)
-        rejoiner = cluster.machines[number].rejoiner(cluster.caller(_ENDPOINT))
+        machine = cluster.machines[number]
+        peers = PeerClient(machine.call_url(cluster.caller(_ENDPOINT)))
 
         async def ask() -> None:
             with contextlib.suppress(RejoinRefused):
-                await rejoiner.replace(DataLost("this is a second process"))
+                while True:
+                    if (asked := cluster.leader()) is not None:
+                        request = rejoin.request(machine.config, asked.identity, None, [machine.url])
+                        url = asked.machine.url
+                        if (await rejoin.ask_leader(machine.config, peers, url, request, lambda _: None)).member_id:
+                            return
+                    await asyncio.sleep(self._election / 2)
 
         def start() -> None:
             task = cluster.client_loop.create_task(ask())

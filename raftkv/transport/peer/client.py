@@ -57,9 +57,9 @@ class PeerClient:
 
     # Calls without IDs
 
-    async def members(self, url: str, *, timeout: float) -> peer_pb2.KnownMembers:
-        """Return the members that the process at a URL knows. It may belong to any cluster."""
-        return await self._call(NOBODY, paths.MEMBERS, b"", peer_pb2.KnownMembers.FromString, timeout, url)
+    async def describe(self, url: str, *, timeout: float) -> peer_pb2.Description:
+        """Return what the process at a URL knows. It may belong to any cluster."""
+        return await self._call(NOBODY, paths.DESCRIBE, b"", peer_pb2.Description.FromString, timeout, url)
 
     async def rejoin(self, url: str, request: peer_pb2.RejoinRequest, *, timeout: float) -> peer_pb2.RejoinResponse:
         """Ask the leader for a new ID, for a member that has lost its data."""
@@ -70,7 +70,8 @@ class PeerClient:
 
     async def has_healthy_majority(self, peer: NodeId, *, timeout: float) -> bool:
         """Return whether a member leads, and a healthy majority of the voters holds every committed entry."""
-        return (await self._call(peer, paths.MEMBERS, b"", peer_pb2.KnownMembers.FromString, timeout)).healthy_majority
+        answer = await self._call(peer, paths.DESCRIBE, b"", peer_pb2.Description.FromString, timeout)
+        return answer.known.healthy_majority
 
     async def change_members(
         self, peer: NodeId, request: peer_pb2.MemberChange, *, timeout: float
@@ -104,7 +105,7 @@ class PeerClient:
     async def introduce(
         self, peer: NodeId, request: peer_pb2.Introduction, *, timeout: float, url: str | None = None
     ) -> peer_pb2.Acquaintance:
-        """Return what a member knows about this one, or make it a witness of this one's first start.
+        """Make a member a witness of this one's first start.
 
         Args:
             peer: the member's ID.

@@ -8,31 +8,26 @@ import socket
 import socketserver
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.pb.peer_pb2 import Acquaintance
+from raftkv.pb.peer_pb2 import KnownMembers
 from raftkv.raft import EntryKind
 from raftkv.replica.state.membership import Membership
-from raftkv.server.config import StartError
 from raftkv.server.config.flags import parse
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import bootstrap
 from raftkv.server.datadir.identity import first_members
 from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
-from raftkv.server.recovery.rejoin_check import check_rejoin, may_bootstrap, may_join, may_start
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import WalContents
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
-from raftkv.transport.peer.connection import Dialer
-from raftkv.transport.peer.unary import ConnectionPool
-from tests.support import virtual
 from tests.support.disk import WrappedDisk
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
 from tests.support.restoring import raftctl
@@ -72,7 +67,7 @@ def test_a_member_that_lost_its_data_does_not_start(three: Cluster) -> None:
     wiped.start()
     assert wiped.wait() == 1
     line = wiped.log().splitlines()[-1]
-    assert line.startswith(f"raftkv: member {wiped.name} (")
+    assert line.startswith(f"raftkv: there is no data in {wiped.data}")
     assert "it took part in this cluster" in line
     assert "remove the member" in line
     assert [path.name for path in (wiped.data / "member").iterdir()] == ["took-part"]
@@ -144,100 +139,8 @@ def create_initial_data(member: Process) -> None:
     identity, members = first_members(parse(member.arguments, {}))
     directory = DataDir(str(member.data))
     directory.lock()
-    backend = Backend(directory.store)
-    backend.tidy()
-    bootstrap(OsDisk(), directory, Store(backend), identity, members).close()
-    backend.close()
+    bootstrap(OsDisk(), directory, identity, KnownMembers(initial_members=members))
     directory.close()
-
-
-EMPTY, STRANGER = Acquaintance(empty=True), Acquaintance()
-
-
-@pytest.mark.parametrize(
-    ("voters", "answers", "allowed"),
-    [
-        (1, [], True),
-        (2, [], False),
-        (2, [STRANGER], True),
-        (3, [], False),
-        (3, [EMPTY], True),
-        (3, [STRANGER], False),
-        (3, [EMPTY, STRANGER], True),
-        (3, [STRANGER, STRANGER], True),
-        (4, [EMPTY], False),
-        (4, [EMPTY, STRANGER], True),
-        (5, [EMPTY], False),
-        (5, [EMPTY, EMPTY], True),
-        (5, [EMPTY, STRANGER], False),
-        (5, [EMPTY, STRANGER, STRANGER], True),
-        (5, [Acquaintance(empty=True, took_part=True), STRANGER, STRANGER], False),
-        (5, [Acquaintance(empty=True, took_part=True), EMPTY], True),
-    ],
-)
-def test_a_member_starts_after_enough_answers(voters: int, answers: list[Acquaintance], allowed: bool) -> None:
-    assert may_start(voters, answers) is allowed
-
-
-@pytest.mark.parametrize(
-    ("voters", "answers", "allowed"),
-    [
-        (1, [], True),
-        (2, [], False),
-        (2, [EMPTY], True),
-        (2, [STRANGER], True),
-        (3, [EMPTY], False),
-        (3, [EMPTY, EMPTY], True),
-        (3, [EMPTY, STRANGER], False),
-        (3, [STRANGER, STRANGER], True),
-        (5, [EMPTY] * 3, False),
-        (5, [EMPTY] * 4, True),
-        (5, [EMPTY, EMPTY, STRANGER, STRANGER], False),
-        (5, [STRANGER] * 3, True),
-    ],
-)
-def test_with_auto_rejoin_empty_answers_count_only_if_all_members_are_empty(
-    voters: int, answers: list[Acquaintance], allowed: bool
-) -> None:
-    assert may_bootstrap(voters, answers) is allowed
-
-
-@pytest.mark.parametrize("enough", [may_start, may_join, may_bootstrap])
-def test_a_member_that_is_unsure_does_not_count(enough: Callable[[int, list[Acquaintance]], bool]) -> None:
-    unsure = Acquaintance(unsure=True)
-    assert not enough(3, [unsure, STRANGER])
-    assert not enough(3, [unsure, EMPTY])
-    assert enough(5, [unsure, *[STRANGER] * 3])
-
-
-def test_empty_members_do_not_let_each_other_into_an_existing_cluster() -> None:
-    """Both may have lost their data before they could publish their names."""
-    answers = {"http://b:1": iter([EMPTY, EMPTY, STRANGER]), "http://c:1": iter([None, STRANGER, STRANGER])}
-
-    async def call(url: str, *arguments: object, timeout: float) -> bytes:
-        if (answer := next(answers[url])) is None:
-            raise ConnectionRefusedError
-        return answer.SerializeToString()
-
-    members = "--initial-cluster=default=http://localhost:2380,b=http://b:1,c=http://c:1"
-    config = parse([members, "--initial-cluster-state=existing"], {})
-    virtual.run(check_rejoin(config, *first_members(parse([members], {})), call))
-    assert not any(list(left) for left in answers.values())
-
-
-def test_a_quick_empty_answer_does_not_overtake_a_slow_one_that_knows_the_member(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def call(pool: ConnectionPool, url: str, *arguments: object, timeout: float) -> bytes:
-        if url == "http://empty:1":
-            return EMPTY.SerializeToString()
-        await asyncio.sleep(0.9 * timeout)
-        return Acquaintance(took_part=True).SerializeToString()
-
-    monkeypatch.setattr(ConnectionPool, "call", call)
-    config = parse(["--initial-cluster=default=http://localhost:2380,b=http://empty:1,c=http://slow:1"], {})
-    with pytest.raises(StartError, match="it took part in this cluster"):
-        virtual.run(check_rejoin(config, *first_members(config), ConnectionPool(Dialer()).call))
 
 
 def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
@@ -262,12 +165,12 @@ def test_lost_known_peers_are_replaced_by_all_members(tmp_path: Path, caplog: py
     added = log_pb2.ConfChange(add=rpc_pb2.Member(ID=5)).SerializeToString()
     contents = WalContents(b"", (1, 0, 0), [(1, 1, EntryKind.CONF_CHANGE, added)])
 
-    def known_peers(contents: WalContents | None) -> list[int]:
+    def known_peers(contents: WalContents) -> list[int]:
         KnownPeers(OsDisk(), str(tmp_path)).repair(membership, contents)
         peers = KnownPeers(OsDisk(), str(tmp_path))
         return [member for member in range(9) if member in peers]
 
-    assert known_peers(None) == known_peers(contents) == [], "the first start did not create the file"
+    assert known_peers(WalContents(b"")) == known_peers(contents) == [], "the first start did not create the file"
     write_known_peers(OsDisk(), str(tmp_path), [3, 4])
     assert known_peers(contents) == [3, 4]
     intact = path.read_bytes()

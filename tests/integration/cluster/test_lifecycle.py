@@ -120,7 +120,7 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
         found[state] = answers(member)
         wait_for(member, state)
 
-    with Cluster(tmp_path, 3, "--auto-rejoin", "--wait-to-join", *SMALL_LOG) as three:
+    with Cluster(tmp_path, 3, "--auto-rejoin", *SMALL_LOG) as three:
         member, *others = three.members
         points = Failpoints(member)
         three.start()

@@ -23,7 +23,7 @@ from raftkv.protocol.status import Code
 from raftkv.testing import until
 from raftkv.transport.http import frames
 from raftkv.transport.peer.connection import Dialer
-from raftkv.transport.peer.paths import MEMBERS
+from raftkv.transport.peer.paths import DESCRIBE
 from raftkv.transport.peer.unary import ConnectionPool
 from tests.integration.cluster.audit_log import await_line, lines, of
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
@@ -386,7 +386,7 @@ def test_the_metrics_port_accepts_the_documented_size_of_large_headers(tmp_path:
 
 def test_the_peer_port_accepts_the_documented_number_of_incomplete_requests(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as running, contextlib.ExitStack() as opened:
-        accepted = hold_open(running.members[0].peer_url, MEMBERS, GRPC, opened)
+        accepted = hold_open(running.members[0].peer_url, DESCRIBE, GRPC, opened)
         assert f" {accepted:,} incomplete requests" in SECURITY.partition("on peer ports:")[2].partition(" - ")[0]
 
 
@@ -477,12 +477,12 @@ def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) ->
 
     The limit is a multiple of the size of one body, and they fill it to the last byte.
     """
-    output = unfinished(MEMBERS, GRPC, body=b"\0" + (4 << 20).to_bytes(4, "big") + bytes((4 << 20) - 5))
+    output = unfinished(DESCRIBE, GRPC, body=b"\0" + (4 << 20).to_bytes(4, "big") + bytes((4 << 20) - 5))
 
     async def ask(url: str) -> bytes:
         pool = ConnectionPool(Dialer())
         try:
-            return await pool.call(url, MEMBERS, b"", timeout=60)
+            return await pool.call(url, DESCRIBE, b"", timeout=60)
         finally:
             pool.close()
 
@@ -493,12 +493,12 @@ def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) ->
             connection = connect(first.peer_url, opened)
             with contextlib.suppress(ConnectionError):
                 connection.sendall(output)
-        hold_open(first.peer_url, MEMBERS, GRPC, opened)
+        hold_open(first.peer_url, DESCRIBE, GRPC, opened)
         for name in ("Messages", "Snapshot"):
             assert status_of_stream(first, name) is grpc.StatusCode.FAILED_PRECONDITION, (
                 "the caller is checked before the number of open streams"
             )
-        assert peer_pb2.KnownMembers.FromString(asyncio.run(ask(first.peer_url))).cluster_id
+        assert peer_pb2.Description.FromString(asyncio.run(ask(first.peer_url))).identity.cluster_id
         # Members of the cluster can still connect, and their messages are accepted.
         second.kill()
         second.start()

@@ -1,4 +1,4 @@
-"""`raftctl member reconcile` and --wait-to-join resize a cluster of real processes, while a client writes."""
+"""`raftctl member reconcile` and --auto-rejoin resize a cluster of real processes, while a client writes."""
 
 import contextlib
 import itertools
@@ -25,7 +25,7 @@ from tests.support.remedies import advised
 from tests.support.users import CHEAP, PASSWORD
 from tests.support.zygote import Result, raftctl
 
-FLAGS = ("--auto-rejoin", "--wait-to-join", *FAST)
+FLAGS = ("--auto-rejoin", *FAST)
 WAITS = "waiting to be added: cluster"
 
 

@@ -222,23 +222,24 @@ def test_the_data_of_a_replaced_member_is_replaced_when_it_returns(three: Cluste
     check_rejoined(three, member, members)
 
 
-def test_a_member_that_an_operator_removed_is_refused(three: Cluster) -> None:
+def test_a_member_that_an_operator_removed_waits_and_changes_nothing(three: Cluster) -> None:
     leader = three.leader()
     member = three.serving_members(leader)[0]
     with leader.client() as client:
         client.admin.remove_member(member.id)
-    assert member.wait() == 0
+    wait_log(member, f"has no member at {member.peer_url}")
+    member.stop()
     for lose in (damage_the_log, wipe):
         lose(member)
-        found = files(member)
+        found, logged = files(member), len(member.log())
         member.start()
-        assert member.wait() == 1
-        assert f"the cluster has no member {member.name} at {member.peer_url}" in member.log().splitlines()[-1]
+        until(lambda start=logged: "has no member at" in member.log()[start:], "the member waits")
+        member.stop()
         assert files(member) == found
     assert member.name not in listed(leader)
 
 
-def test_a_second_process_with_the_name_of_a_live_member_exits(three: Cluster) -> None:
+def test_a_second_process_with_the_name_of_a_live_member_does_not_replace_it(three: Cluster) -> None:
     live = three.leader()
     before = listed(live)
     elsewhere, same = three.new_member("elsewhere"), three.new_member("same")
@@ -250,8 +251,8 @@ def test_a_second_process_with_the_name_of_a_live_member_exits(three: Cluster) -
         second.set_flag("--name", live.name)
         second.set_flag("--initial-cluster-state", "new")
         second.start()
-    assert (elsewhere.wait(), same.wait()) == (1, 1)
-    assert f"the cluster has no member {live.name} at {elsewhere.peer_url}" in elsewhere.log().splitlines()[-1]
+    wait_log(elsewhere, f"has no member at {elsewhere.peer_url}")
+    assert same.wait() == 1
     assert "another process has its --name and URLs" in same.log().splitlines()[-1]
     assert listed(live) == before
 

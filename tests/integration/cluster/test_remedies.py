@@ -298,28 +298,6 @@ def test_a_new_cluster_that_may_rejoin_gets_all_its_members(tmp_path: Path) -> N
 
 
 @soak
-@pytest.mark.parametrize("remedy", ["list the current members", "use an empty data directory"])
-def test_a_list_of_strangers_is_corrected_or_gets_new_data(one: Cluster, remedy: str) -> None:
-    member, alone = one.members[0], one.members[0].flag("--initial-cluster")
-    member.stop()
-    member.arguments.append("--strict-initial-cluster")
-    *_, last = (one.new_member(name) for name in ("b", "c"))
-    for listed in one.members:
-        listed.set_flag("--initial-cluster", last.flag("--initial-cluster"))
-        listed.set_flag("--initial-cluster-state", "new")
-    assert remedy in refusal(member)
-    if remedy == "list the current members":
-        member.set_flag("--initial-cluster", alone)
-        member.start()
-        check_healthy(one, [member])
-    else:
-        member.set_flag("--data-dir", str(member.directory / "empty"))
-        one.start()
-        write(one)
-        check_healthy(one)
-
-
-@soak
 @pytest.mark.parametrize("remedy", ["use another --data-dir", "the --name and URLs it was created with"])
 def test_a_member_with_the_directory_of_another_gets_its_own_or_becomes_the_other(three: Cluster, remedy: str) -> None:
     first, second = three.serving_members(three.leader())

@@ -26,6 +26,7 @@ from raftkv.server.recovery import markers
 from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.server.recovery.repair import StoreRepair
 from raftkv.store.engine.files import SegmentFile
+from raftkv.store.wal import WalContents
 from tests.simulation.mutants.registry import replaces, searched, staged
 
 # Rejoining
@@ -256,4 +257,4 @@ def repairs_repeated_differences(original: Any) -> Any:
 @replaces(KnownPeers, "repair")
 def forgets_known_peers(original: Any) -> Any:
     """A damaged list of known peers is replaced by an empty one."""
-    return lambda self, membership, contents: original(self, membership, None)
+    return lambda self, membership, contents: original(self, membership, WalContents(b""))

@@ -101,7 +101,7 @@ terminationMessagePolicy: FallbackToLogsOnError
   {{- if hasPrefix "--force-new-cluster" . -}}
     {{- fail "extraArgs has --force-new-cluster, which would split the members into separate clusters: use restore.from instead" -}}
   {{- end -}}
-  {{- if regexMatch "^--(name|data-dir|auto-rejoin|wait-to-join|initial-cluster.*|.*-urls|auto-compaction-.*)(=|$)" . -}}
+  {{- if regexMatch "^--(name|data-dir|auto-rejoin|initial-cluster.*|.*-urls|auto-compaction-.*)(=|$)" . -}}
     {{- fail (printf "extraArgs has %s, but the chart sets this flag: remove it" .) -}}
   {{- end -}}
 {{- end -}}

@@ -18,7 +18,6 @@
 # Also keeps members with empty volumes from founding a cluster while another member may have data.
 - --auto-rejoin=true
 # In a resize, pods start before they are added, and stop after they are removed.
-- --wait-to-join=true
 - --auto-compaction-mode={{ .Values.compaction.mode }}
 - --auto-compaction-retention={{ ternary $retention (int64 $retention) (kindIs "string" $retention) }}
 - --quota-backend-bytes={{ int64 .Values.quotaBytes }}

@@ -12,9 +12,9 @@ from raftkv.replica.state.state_machine import set_applied_position
 from raftkv.server.config import StartError
 from raftkv.server.config.flags import parse
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.first_start import DamagedStore, check_store_follows, continue_from_store, force_new_cluster
+from raftkv.server.datadir.first_start import check_store_follows, continue_from_store, force_new_cluster
 from raftkv.server.datadir.identity import DataLost, Identity
-from raftkv.store.engine import Backend
+from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
 from raftkv.system.disk import OsDisk
@@ -68,7 +68,7 @@ def test_an_older_store_that_ends_before_the_log_begins_is_damaged(tmp_path: Pat
         set_applied_position(store, 5, 1)
         check_store_follows(DataDir(str(tmp_path)), store, contents)
         set_applied_position(store, 4, 1)
-        with pytest.raises(DamagedStore, match="up to 4, but the log begins after 5"):
+        with pytest.raises(StoreDamaged, match="up to 4, but the log begins after 5"):
             check_store_follows(DataDir(str(tmp_path)), store, contents)
 
 
@@ -82,7 +82,7 @@ def test_an_older_store_is_damaged_if_only_the_commit_index_shows_what_the_log_h
         set_applied_position(store, 8, 1)
         check_store_follows(DataDir(str(tmp_path)), store, contents)
         set_applied_position(store, applied, 1)
-        with pytest.raises(DamagedStore, match=f"up to {applied}, but the log begins after 8"):
+        with pytest.raises(StoreDamaged, match=f"up to {applied}, but the log begins after 8"):
             check_store_follows(DataDir(str(tmp_path)), store, contents)
 
 

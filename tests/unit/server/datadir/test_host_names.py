@@ -8,7 +8,8 @@ import pytest
 
 from raftkv.server.config.flags import parse
 from raftkv.server.datadir import host_names
-from raftkv.server.datadir.host_names import with_known_urls, with_listed_urls
+from raftkv.server.datadir.host_names import counterparts, with_listed_urls
+from raftkv.transport.peer.resolver import look_up
 
 
 @pytest.fixture(autouse=True)
@@ -43,14 +44,10 @@ def test_the_advertised_url_may_have_the_address_of_the_listed_host(listed: str,
 
 
 def test_a_new_member_takes_the_spelling_of_the_cluster() -> None:
-    listed = "a=http://10.0.0.1:1,b=http://10.0.0.1:2,default=http://six:1"
-    config = parse([f"--initial-cluster={listed}", "--initial-advertise-peer-urls=http://six:1"], {})
+    given = ["http://10.0.0.1:1", "http://10.0.0.1:2", "http://six:1"]
     known = ["http://late:1", "http://late:2", "http://[fd00::1]:1"]
-    spelled = asyncio.run(with_known_urls(config, known, 60))
-    assert [url for _, (url,) in spelled.initial_cluster] == known
-    assert spelled.initial_advertise_peer_urls == (known[2],)
+    assert asyncio.run(counterparts(given, known, 60, look_up)) == dict(zip(given, known, strict=True))
 
 
 def test_a_name_that_never_resolves_is_given_up() -> None:
-    config = parse(["--initial-advertise-peer-urls=http://10.0.0.1:1"], {})
-    assert asyncio.run(with_known_urls(config, ["http://never:1"], 0)) == config
+    assert not asyncio.run(counterparts(["http://10.0.0.1:1"], ["http://never:1"], 0, look_up))

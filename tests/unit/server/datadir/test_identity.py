@@ -3,9 +3,8 @@
 import pytest
 
 from raftkv.pb.rpc_pb2 import Member
-from raftkv.server.config import StartError
 from raftkv.server.config.flags import parse
-from raftkv.server.datadir.identity import Identity, check_settings, cluster_id, member_id
+from raftkv.server.datadir.identity import Identity, cluster_id, ignored_settings, member_id, mistaken_for
 
 
 def test_the_default_member_has_the_same_ids_as_in_etcd() -> None:
@@ -30,33 +29,9 @@ def test_only_the_name_and_url_of_another_member_are_refused() -> None:
     identity = Identity(cluster_id=9, member_id=1, cluster_token="")
     own, other = (Member(ID=n, name=f"m{n}", peerURLs=[f"http://h{n}:1"]) for n in (1, 2))
     moved = "--initial-advertise-peer-urls=http://h2:1"
-    with pytest.raises(StartError, match="belongs to member 1, but the flags name member 2"):
-        check_settings(parse(["--name=m2", moved], {}), identity, [own, other])
+    assert mistaken_for(parse(["--name=m2", moved], {}), identity, [own, other]) == 2
     # Two pods have swapped their addresses.
-    assert "member update 1 " in check_settings(parse(["--name=m1", moved], {}), identity, [own, other])[-1]
+    assert not mistaken_for(parse(["--name=m1", moved], {}), identity, [own, other])
+    assert "member update 1 " in ignored_settings(parse(["--name=m1", moved], {}), identity, [own, other])[-1]
     # A new member has the URL of a removed one, and has applied neither change yet.
-    assert check_settings(parse(["--name=m3", moved], {}), identity, [other]) == []
-
-
-@pytest.mark.parametrize(
-    ("listed", "refused"),
-    [
-        ("a=http://h:1,b=http://h:2,c=http://h:3", False),  # the founders, of which b and c were replaced
-        ("a=http://h:1,d=http://h:7,e=http://h:8", False),  # d has moved
-        ("a=http://h:1,x=http://h:4,e=http://h:8", False),  # d has another name
-        ("a=http://h:1,x=http://h:7", False),
-        ("a=http://h:1,x=http://h:7,y=http://h:8", True),
-    ],
-)
-def test_a_strict_initial_cluster_has_no_majority_of_strangers(listed, refused):
-    founded = cluster_id(member_id([f"http://h:{port}"], "etcd-cluster") for port in (1, 2, 3))
-    identity = Identity(cluster_id=founded, member_id=1, cluster_token="etcd-cluster")
-    members = [Member(ID=n, name=name, peerURLs=[f"http://h:{n}"]) for n, name in ((1, "a"), (4, "d"))]
-    flags = ["--name=a", "--initial-advertise-peer-urls=http://h:1", f"--initial-cluster={listed}"]
-    warnings = check_settings(parse(flags, {}), identity, members)
-    strict = parse([*flags, "--strict-initial-cluster"], {})
-    if refused:
-        with pytest.raises(StartError, match="without x, y"):
-            check_settings(strict, identity, members)
-    else:
-        assert check_settings(strict, identity, members) == warnings
+    assert not mistaken_for(parse(["--name=m3", moved], {}), identity, [other])

@@ -1,26 +1,22 @@
 """What counts as lost data, and what a crash leaves while the old files are moved aside."""
 
-import asyncio
 import contextlib
 import itertools
-from typing import Any
 
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.replica.runtime.failures import StateDiffers
-from raftkv.server.config import Config, StartError
+from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.first_start import open_log
-from raftkv.server.datadir.identity import DataLost, Identity, TookPart
+from raftkv.server.datadir.first_start import bootstrap, open_log
+from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.quarantine import DIFFERED, LIMIT, LOST, Quarantine
 from raftkv.server.recovery.markers import write_marker
-from raftkv.server.recovery.rejoin import Rejoiner, check_not_interrupted, start_anew
+from raftkv.server.recovery.rejoin import check_not_interrupted, quarantine_old_files
 from raftkv.store.engine import MANIFEST
 from raftkv.store.wal import format as wal_format
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
-from raftkv.transport.peer.paths import MEMBERS
-from tests.support.replica.alone import in_virtual_time
 
 DATA = DataDir("/data")
 KNOWN = peer_pb2.KnownMembers(initial_members=[rpc_pb2.Member(ID=1)])
@@ -30,7 +26,8 @@ SEGMENT = f"{DATA.store}/00000001-000000000001.seg"
 
 def rejoin_as(disk: FaultyDisk, member: int, known: peer_pb2.KnownMembers = KNOWN) -> None:
     identity = Identity(cluster_id=1, member_id=member, cluster_token="")
-    start_anew(disk, DATA, DataLost("a test"), identity, known, 4096)
+    quarantine_old_files(disk, DATA, "a test", known, 4096)
+    bootstrap(disk, DATA, identity, known, 4096)
 
 
 def member_in(disk: FaultyDisk) -> int:
@@ -133,20 +130,3 @@ def test_a_rejoin_on_a_full_disk_continues_after_a_power_failure() -> None:
         rejoin_as(disk, 3, HEALTHY)
         assert member_in(disk) == 3
     assert operations > 20
-
-
-@in_virtual_time
-async def test_a_removed_member_waits_if_its_successor_has_started_but_has_no_name_yet() -> None:
-    leader, own = "http://a:2380", "http://b:2380"
-    members = [rpc_pb2.Member(ID=1, name="a", peerURLs=[leader]), rpc_pb2.Member(ID=2, peerURLs=[own], isLearner=True)]
-    cluster = (("a", (leader,)), ("b", (own,)))
-
-    async def call(url: str, path: str, *_: Any, **__: Any) -> bytes:
-        known = peer_pb2.KnownMembers(members=members, leading=True)
-        return (known if path == MEMBERS else peer_pb2.Acquaintance(took_part=True)).SerializeToString()
-
-    rejoiner = Rejoiner(Config(name="b", initial_advertise_peer_urls=(own,), initial_cluster=cluster), call)
-    with pytest.raises(TimeoutError):
-        await asyncio.wait_for(rejoiner.wait_until_added(has_data=True), 60)
-    with pytest.raises(TookPart):
-        await rejoiner.wait_until_added(has_data=False)

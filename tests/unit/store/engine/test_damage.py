@@ -289,7 +289,7 @@ def test_a_lasting_read_error_at_a_start_is_reported_as_damage(
         # Only the manifest is read as a whole.
         monkeypatch.setattr(disk, "read", disk.copy(data_dir.store).read)
     disk.outage = DiskOutage(data_dir.store, ("read",), errno.EIO, 1.0)
-    with pytest.raises(first_start.DamagedStore, match="cannot be read"):
+    with pytest.raises(StoreDamaged, match="cannot be read"):
         first_start.open_store(disk, data_dir, WalContents(b"", (1, 0, 0)))
 
 

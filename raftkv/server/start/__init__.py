@@ -1,0 +1,8 @@
+"""The one way into a cluster: look, ask, decide, act (docs/explanations/start.md).
+
+- `directory`: `look` reads the data directory into a record.
+- `survey`: asks the peers, and groups their answers by cluster.
+- `decision`: `decide`, a pure function, chooses one of the `cases`.
+
+`raftkv.server.member.starter` acts on the decision.
+"""
