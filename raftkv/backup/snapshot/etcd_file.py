@@ -12,7 +12,6 @@ read if the check is skipped; a changed bit in a value then goes unnoticed.
 """
 
 import contextlib
-import re
 import struct
 from collections.abc import Iterator
 from typing import NamedTuple, TypeVar
@@ -36,7 +35,6 @@ _TOMBSTONE = b"t"
 _KEY, _LEASE, _META = b"key", b"lease", b"meta"
 _COMPACTIONS = (b"scheduledCompactRev", b"finishedCompactRev")
 _ID = struct.Struct(">q")
-_MEMBER = re.compile(rb"[0-9a-f]{1,16}")
 _INT64_MAX = (1 << 63) - 1
 _SUB_MAX = (1 << 32) - 1
 
@@ -87,8 +85,6 @@ class EtcdFile:
         self._version = meta.get(b"storageVersion", b"").decode("ascii", "replace")
         self.leases = [_lease(key, value) for key, value in self._small(_LEASE).items()]
         """The leases, ordered by ID with positive IDs first."""
-        self.members = [_member(name) for name in self._small(b"members")]
-        """IDs of the members of the cluster that was backed up."""
         auth = self._small(b"auth")
         self.auth_enabled = auth.get(b"authEnabled") == b"\1"
         self.auth_revision = int.from_bytes(auth.get(b"authRevision", b"\1")[:8], "big")
@@ -191,12 +187,6 @@ def _named(kind: type[N], name: bytes, encoded: bytes) -> N:
     if not name or found.name != name:
         raise DamagedFile(f"{kind.__name__.lower()} {name!r} is malformed")
     return found
-
-
-def _member(name: bytes) -> int:
-    if not _MEMBER.fullmatch(name):
-        raise DamagedFile(f"member ID {name!r} is malformed")
-    return int(name, 16)
 
 
 def _lease(packed: bytes, encoded: bytes) -> LeaseRecord:

@@ -77,7 +77,7 @@ def explain(error: BaseException, member: NodeId) -> str | None:
         )
     if isinstance(error, StateDiffers):
         return (
-            f"{error}. It was restored from another backup than the others, its memory is faulty, or raftkv has a bug. "
+            f"{error}. Its memory is faulty, or raftkv has a bug. "
             "Its store may have writes that the others lack, so it is kept"
         )
     if isinstance(error, WalError | OSError) and _lacks_descriptors(error):

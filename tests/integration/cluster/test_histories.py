@@ -76,6 +76,8 @@ def test_an_old_member_does_not_disturb_a_new_cluster(tmp_path: Path, origin: st
         raise_term(running, 8 if higher_term == "old" else 0)
         put(old, "old", 60)
         old_term = term(old)
+        # Kill it first, or the leader's death could raise its term.
+        old.kill()
         running.kill()
         (before,) = set(map(logged_history, running.members))
         for member in new:

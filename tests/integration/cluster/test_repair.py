@@ -412,37 +412,7 @@ def test_a_member_that_lacks_a_lease_is_repaired(tmp_path: Path) -> None:
             ]
 
 
-def test_a_member_that_was_restored_from_a_newer_backup_is_repaired_and_keeps_its_store(tmp_path: Path) -> None:
-    with cluster(tmp_path / "source", 1) as one, one.client() as client:
-        client.txn(then=[Put("bad", VALUE), Put("key", "old")])
-        client.admin.save_snapshot(tmp_path / "old.db")
-        client.put("key", "new")
-        client.admin.save_snapshot(tmp_path / "new.db")
-    with closing(Cluster(tmp_path / "restored", 3)) as members:
-        for member, backup in zip(members.members, ("old.db", "old.db", "new.db"), strict=True):
-            flags = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
-            given = [f"{flag}={member.flag(flag)}" for flag in flags]
-            done = raftctl(
-                "snapshot", "restore", str(tmp_path / backup), *given, "--bump-revision=1000", "--mark-compacted"
-            )
-            assert done.returncode == 0, done.stderr
-        members.start()
-        odd = members.members[2]
-        check_returned(members, odd)
-        with odd.client() as client:
-            assert [item.value for item in client.range(prefix="key").items] == [b"old"]
-        done = raftctl(
-            "snapshot",
-            "restore",
-            str(odd.data / "member/quarantine/0001-differed"),
-            f"--data-dir={tmp_path}/kept",
-            "--skip-hash-check",
-        )
-        assert done.returncode == 0, done.stderr
-        assert any(b"new" in path.read_bytes() for path in tmp_path.glob("kept/member/store/*.seg"))
-
-
-def test_a_learner_that_differs_is_repaired(tmp_path: Path) -> None:
+def test_a_learner_that_differs_is_repaired_and_its_old_store_can_be_restored(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *FAST, *PERIODIC_CHECK) as one, one.client() as client:
         learner, _ = add(one, client, "m1", learner=True)
         client.txn(then=[Put("bad", VALUE), Put("good", "value")])
@@ -452,6 +422,10 @@ def test_a_learner_that_differs_is_repaired(tmp_path: Path) -> None:
         learner.start()
         wait_log(learner, REPAIRED)
         assert not client.admin.alarms()
+        kept = learner.data / "member/quarantine/0001-differed"
+        done = raftctl("snapshot", "restore", str(kept), f"--data-dir={tmp_path}/kept")
+        assert done.returncode == 0, done.stderr
+        assert any(b"good" in path.read_bytes() for path in tmp_path.glob("kept/member/store/*.seg"))
 
 
 def test_without_a_majority_that_agrees_all_members_get_the_alarm(tmp_path: Path) -> None:
