@@ -78,6 +78,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/python scripts/proto.py --check
 	@$(BIN)/python scripts/sync_client.py --check
 	@$(BIN)/python scripts/settings.py --check
+	@$(BIN)/python scripts/start_table.py --check
 	@$(BIN)/python -m scripts.simulation --check
 	@$(BIN)/python -m scripts.kubernetes.generate --check
 
@@ -89,6 +90,7 @@ generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous clie
 	@$(BIN)/python scripts/proto.py
 	@$(BIN)/python scripts/sync_client.py
 	@$(BIN)/python scripts/settings.py
+	@$(BIN)/python scripts/start_table.py
 	@$(BIN)/python -m scripts.simulation
 	@if command -v go >/dev/null; then $(BIN)/python -m scripts.kubernetes.generate; \
 	else echo "Kubernetes' types are not regenerated: Go is not installed"; fi

@@ -10,5 +10,6 @@ Each part imports only parts that are listed before it. To follow a start from t
 - `peer_calls`: the unary calls that a replica answers for other members.
 - `recovery`: gets a member without usable data into the cluster.
 - `restore`: founds a cluster from a backup, with --restore-from.
+- `start`: decides what a member does with its directory.
 - `member`: the ports, and the state machine that runs all of the above.
 """

@@ -50,8 +50,6 @@ class RestoreSource:
         self.archive = open_bucket(self.location) if "://" in self.location else None
         """The archive; None if `location` is the path of a file."""
         self.target = Target(config.restore_rev or None, _time_us(config), config.restore_timeline or None)
-        if config.force_new_cluster:
-            raise StartError("--force-new-cluster would split the cluster that --restore-from founds: remove one")
         if config.restore_rev and config.restore_time:
             raise StartError("--restore-rev and --restore-time cannot be used together: remove one")
         if config.restore_start_revision >= REVISION_LIMIT:

@@ -64,7 +64,7 @@ class Case(Enum):
     NO_LEADER = Action.WAIT, "It has lost the data of a current member, but there is no leader."
     REPLACEABLE = Action.REPLACE, "It has lost the data of a current member, and there is a leader."
     OTHER_MEMBERS = Action.REFUSE, "With `existing` and no --auto-rejoin, the members stay unlike --initial-cluster."
-    NOT_ADDED = Action.WAIT, "No member has its URL, or the members differ and --auto-rejoin is not set."
+    NOT_ADDED = Action.WAIT, "No member has its URL, or that difference may still pass."
     TAKEN = Action.WAIT, "The member at its URL has started, but is another one."
     UNCONFIRMED = Action.WAIT, "Too few voters confirm that the member at its URL has never started."
     ADDED = Action.JOIN, "Enough voters confirm it."

@@ -247,11 +247,10 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
         return Decision(Case.REPLACEABLE, problem, cluster.identity, leader=cluster.leader)
 
     # etcd's check of --initial-cluster. A member that lags may not know of the addition yet, so it is given time.
-    is_founder = own is not None and own.ID in {one.ID for one in known.initial_members}
-    founds = is_founder and config.initial_cluster_state == "new" and founded_with(config, cluster.identity)
-    if not config.auto_rejoin and not founds and (difference := _difference(config, survey, cluster)):
-        gives_up = config.initial_cluster_state == "existing" and _overdue(config, survey)
-        return Decision(Case.OTHER_MEMBERS if gives_up else Case.NOT_ADDED, difference)
+    # Without a leader, a listed member skips the check, because the election may need its vote.
+    is_new, is_needed = config.initial_cluster_state == "new", own is not None and not cluster.leader
+    if not (is_new or is_needed or config.auto_rejoin) and (difference := _difference(config, survey, cluster)):
+        return Decision(Case.OTHER_MEMBERS if _overdue(config, survey) else Case.NOT_ADDED, difference)
     if own is None:
         remedy = "Add one with `raftctl member reconcile`, or stop this process"
         return Decision(Case.NOT_ADDED, f"{name} has no member at {','.join(urls)}. {remedy}")
@@ -264,7 +263,8 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
     # denial counts only among founders whose directories an operator has looked at.
     others = [one for one in known.members if not one.isLearner and one.ID != own.ID]
     answers = survey.answers_of(others, cluster.identity, may_have_moved=not cluster.leader)
-    trusted = [one for one in answers if not one.unsure and (not one.empty or (founds and not config.auto_rejoin))]
+    attended = is_new and not config.auto_rejoin and own.ID in {one.ID for one in known.initial_members}
+    trusted = [one for one in answers if not one.unsure and (attended or not one.empty)]
     if sum(own.ID not in one.known_peers for one in trusted) <= len(others) // 2:
         reason = f"too few voters confirm that this is a first start: {_missing(survey, cluster.identity)}"
         return Decision(Case.UNCONFIRMED, reason)
@@ -296,14 +296,10 @@ def _proof_of_start(directory: Directory, cluster: Cluster, known: KnownMembers,
 
 
 def _difference(config: Config, survey: Survey, cluster: Cluster) -> str:
-    """Return how the members differ from --initial-cluster, in etcd's words; empty if they do not.
-
-    They may differ while an election waits for this member, because no change can be applied until it has voted.
-    """
+    """Return how the members differ from --initial-cluster, in etcd's words; empty if they do not."""
     given = sorted(survey.spelled(urls) for _, urls in config.initial_cluster)
     listed = sorted(sorted(one.peerURLs) for one in cluster.known.members)
-    urls = survey.spelled(config.initial_advertise_peer_urls)
-    if given == listed or any(listed_at(one.awaited, urls) for one in cluster.lists):
+    if given == listed:
         return ""
     count = " member count is unequal," if len(given) != len(listed) else ""
     return (

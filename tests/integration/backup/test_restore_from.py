@@ -384,10 +384,8 @@ def check_restores(group: Cluster, value: bytes) -> None:
 
 @pytest.mark.soak
 def test_the_flags_for_a_file_are_corrected(from_file: tuple[str, ...], tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1, "--restore-from", f"file://{from_file[1]}", "--force-new-cluster") as one:
+    with Cluster(tmp_path, 1, "--restore-from", f"file://{from_file[1]}") as one:
         (member,) = one.members
-        refused(one, "would split the cluster .*: remove one")
-        member.arguments.remove("--force-new-cluster")
         member.arguments.append("--restore-rev=2")
         follow(refused(one, "is a file, but a URL names an archive"), one)
         refused(one, "remove --restore-rev")

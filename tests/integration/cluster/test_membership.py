@@ -210,7 +210,7 @@ def test_force_new_cluster_keeps_all_acknowledged_writes(three: Cluster, tmp_pat
     survivor.kill()
     survivor.start()
     three.wait_ready(survivor)
-    assert "--force-new-cluster has no effect" in survivor.log()
+    assert "--force-new-cluster is ignored" in survivor.log()
     survivor.arguments.remove("--force-new-cluster")
     three.members[:] = [survivor]
     with survivor.client() as client:

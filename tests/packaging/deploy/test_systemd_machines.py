@@ -162,7 +162,7 @@ def grow_to_five(servers: Sequence[Server]) -> None:
     for server in servers[3:]:
         server.boot()
         server.install(like=servers[0])
-        server.configure(block("WAIT_TO_JOIN"))
+        server.configure(block("STATE=existing"))
         server.enable()
         server.wait_for(ActiveState="activating", StatusText="waiting to be added")
     servers[0].shell(block("member reconcile"))

@@ -107,7 +107,6 @@ def test_an_old_copy_of_the_archive_is_not_taken_for_the_newest_point(bucket: Bu
     ("flags", "problem"),
     [
         ({"restore_time": "10m ago"}, r"use --restore-time 2\d+-"),
-        ({"force_new_cluster": True}, "would split"),
         ({"restore_time": "yesterday"}, "is not a time"),
         ({"restore_time": "2026-03-01T14:05:00Z", "restore_rev": 1}, "cannot be used together"),
         ({"restore_start_revision": REVISION_LIMIT}, "too large"),
