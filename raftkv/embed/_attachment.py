@@ -109,7 +109,7 @@ class Attachment:
             self._wait_for("/version", deadline, f"{late}: it has not started")
             if quorum:
                 peers = self._launch.settings["--initial-cluster"]
-                need = f"a majority of {peers} must be running, and reach each other"
+                need = f"a majority of {peers} must be running and reach each other; at the first start, all must"
                 self._wait_for("/readyz", deadline, f"{late}: {need}", f"waiting for a quorum: {need}")
         except Exception as error:
             self.ready.set_exception(error)

@@ -66,6 +66,8 @@ def plan(
         "auto-compaction-retention": _RETENTION,
         "listen-peer-urls": _listen_url(urls.get(name)),
         # A client sees only its own member, so it would not notice that the other copies are another cluster.
+        # With this flag, they found one only if all of them are empty.
+        "auto-rejoin": "true" if len(urls) > 1 else "false",
     }
     fixed = {
         "name": name,

@@ -200,7 +200,7 @@ def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):
                 await asyncio.wait_for(embedded("a").__aenter__(), 0.1)
             waiting = embedded("a")
             entering = asyncio.ensure_future(waiting.__aenter__())
-            async with embedded("b") as second:
+            async with embedded("c", wait_for_quorum=False), embedded("b") as second:
                 await (await entering).put("k", "v")
                 assert (await second.get("k")).value == b"v"
                 await waiting.__aexit__()
@@ -221,18 +221,24 @@ def test_the_example_of_the_readme(root):
     code = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda _: str(next(ports)), code)
     # Allow for a busy machine.
     code = code.replace("peers) as", f"peers, grace={LONG_GRACE}, client_options={{'timeout': {CALL_SECONDS}}}) as")
-    with application(root, "-c", code, "a") as first, application(root, "-c", code, "b") as second:
-        assert (first.wait(START_SECONDS), second.wait(START_SECONDS)) == (0, 0)
+    with contextlib.ExitStack() as stack:
+        copies = [stack.enter_context(application(root, "-c", code, name)) for name in "abc"]
+        assert [one.wait(START_SECONDS) for one in copies] == [0, 0, 0]
 
 
-def test_the_data_of_a_single_member_is_refused_as_one_of_three(root):
+def test_new_copies_found_no_second_cluster_whether_or_not_the_first_copy_runs(root):
     peers = three_peers()
-    with member(root / "a") as client:
-        client.put("k", "v")
-    with pytest.raises(EmbedError, match="cluster without b, c, which could found a second one"):
-        member(root / "a", peers).__enter__()
+
+    def new_copies_log(words):
+        until(lambda: all(words in RunDirectory.of(root / name).log.read_text() for name in "bc"), words)
+
     with member(root / "a", {"a": peers["a"]}) as client:
-        assert client.get("k").value == b"v"
+        client.put("k", "v")
+    with member(root / "b", peers, "b", wait_for_quorum=False), member(root / "c", peers, "c", wait_for_quorum=False):
+        new_copies_log("a new cluster needs 3 of its 3 initial members")
+        with member(root / "a", peers) as client:
+            assert client.get("k").value == b"v"
+            new_copies_log("waiting to be added")
 
 
 @pytest.mark.parametrize("name", ["long" * 50, "a b%2F?#é"], ids=["long", "odd"])
