@@ -92,7 +92,7 @@ def plan(
     config = _parse(arguments)
     if config.force_new_cluster:
         raise ValueError(
-            "flags has --force-new-cluster, which every automatic restart would repeat: remove it, and start `raftkv` "
+            "flags has --force-new-cluster, which every copy would carry out: remove it, and start `raftkv` "
             "with it once instead"
         )
     if not insecure_peers:

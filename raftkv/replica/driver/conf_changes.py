@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from raftkv.pb import log_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.raft import RaftNode
+from raftkv.raft import EntryKind, RaftNode
 from raftkv.replica.state.membership import Membership
 from raftkv.transport.peer.addresses import AddressBook
 
@@ -65,9 +65,15 @@ class ConfChanges:
     def refresh(self) -> None:
         """Act on the current members, after an entry or a snapshot has changed them."""
         self.learner = self._node.id not in self._node.conf_state.voters
-        if self._membership.is_removed(self._node.id):
+        if self._membership.is_removed(self._node.id) and not self._is_forced():
             self._on_removed()
         self.update_addresses()
+
+    def _is_forced(self) -> bool:
+        """Return whether an unapplied entry of --force-new-cluster takes this member's removal back."""
+        log = self._node.log
+        changes = [one for one in log.slice(log.applied + 1, log.last_index + 1) if one.kind is EntryKind.CONF_CHANGE]
+        return bool(changes) and self._node.id == log_pb2.ConfChange.FromString(changes[-1].data).sole.ID
 
     def update_addresses(self) -> None:
         """Pass on the addresses of the other members, including those in entries that are not applied yet."""

@@ -29,7 +29,7 @@ from raftkv.replica.state.state_machine import end_timeline, set_applied_positio
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.flags import parse
 from raftkv.server.config.settings import check_first_start
-from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.data_dir import FORCE_USED, DataDir
 from raftkv.server.datadir.host_names import with_listed_urls
 from raftkv.server.datadir.identity import Identity, first_members
 from raftkv.server.datadir.known_peers import FILE as KNOWN_PEERS
@@ -188,6 +188,9 @@ def install(disk: Disk, scratch: str, identity: Identity, members: Sequence[rpc_
         wal.close()
     write_known_peers(disk, scratch, [member.ID for member in members])
     data_dir = os.path.dirname(scratch)
+    if len(members) > 1:
+        # A forgotten --force-new-cluster would split the restored cluster.
+        disk.create(os.path.join(data_dir, FORCE_USED), 0).close()
     for part in ("store", KNOWN_PEERS, "wal"):
         disk.sync_directory(scratch)
         disk.rename(os.path.join(scratch, part), os.path.join(data_dir, part))

@@ -1,5 +1,6 @@
 """What a member serves to the other members: with a replica, and without one."""
 
+import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
@@ -36,6 +37,8 @@ PEER_INFLIGHT_BYTES = 64 << 20
 """Maximum bytes buffered for incomplete requests on the peer port."""
 PEER_STREAMS = 4096
 """Maximum number of incomplete requests on the peer port; the streams of members do not count."""
+ANNOUNCEMENT_SECONDS = 30.0
+"""Time for which a caller is remembered. A dead address would delay every survey."""
 MAX_ANNOUNCEMENTS = 64
 """Number of callers' announcements that are remembered. The one that was repeated longest ago is dropped first."""
 
@@ -89,12 +92,13 @@ class PeerPort:
     def __init__(self, listeners: Listening, scope: ResourceScope) -> None:
         self._listeners = listeners
         self._scope = scope
-        self._announcements: dict[tuple[NodeId, Announcement], None] = {}
-        """Callers and their URLs, in the order of their last streams."""
+        self._announcements: dict[tuple[NodeId, Announcement], float] = {}
+        """Callers and their URLs, in the order of their last streams, with the times of those."""
 
     def callers(self) -> Callers:
         """Return the recent callers, including refused ones. They may be the only trace of members that moved."""
-        return list(self._announcements)
+        oldest = asyncio.get_running_loop().time() - ANNOUNCEMENT_SECONDS
+        return [caller for caller, time in self._announcements.items() if time >= oldest]
 
     async def serve(self, calls: ReplicaCalls) -> None:
         """Pass the calls of other members to a replica."""
@@ -146,6 +150,6 @@ class PeerPort:
     def _note_urls(self, context: Context) -> None:
         caller = claimed_sender(context), announcement(context)
         self._announcements.pop(caller, None)
-        self._announcements[caller] = None
+        self._announcements[caller] = asyncio.get_running_loop().time()
         if len(self._announcements) > MAX_ANNOUNCEMENTS:
             del self._announcements[next(iter(self._announcements))]

@@ -177,8 +177,9 @@ class Starter:
         """Return what this member answers to the surveys of others while it decides."""
         if restorer is not None:
             return Description(restore=restorer.shown, unsure=True)
-        if directory.empty and not directory.took_part and self._config.initial_cluster_state == "new":
-            return Description(identity=derived_identity(self._config).message(), empty=True)
+        if directory.empty and not directory.took_part:
+            founds = self._config.initial_cluster_state == "new"
+            return Description(identity=derived_identity(self._config).message() if founds else None, empty=True)
         return Description(identity=directory.identity.message() if directory.identity else None, unsure=True)
 
     async def _note(self, decision: Decision, directory: Directory) -> None:

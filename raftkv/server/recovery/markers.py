@@ -75,7 +75,7 @@ def use_up_force(disk: Disk, data_dir: DataDir, *, given: bool) -> bool:
     """Durably record whether this start has --force-new-cluster. Return whether it has, and the last one had not."""
     used = FORCE_USED in disk.list(data_dir.path)
     if given and used:
-        warn_of_ignored_force(data_dir, "an earlier start has used it up")
+        warn_of_ignored_force(data_dir, "an earlier start or a restore has used it up")
     elif given:
         _write(disk, data_dir.path, FORCE_USED, "--force-new-cluster is ignored while this file exists")
     elif used:

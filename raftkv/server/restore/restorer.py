@@ -24,7 +24,6 @@ from raftkv.backup.snapshot import OfflineError
 from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.config import Config, StartError
-from raftkv.server.config.settings import check_first_start
 from raftkv.server.datadir.identity import RestoredToken, first_members
 from raftkv.server.restore.history import RestoreHistory, Survey
 from raftkv.server.restore.offers import Offers, decided_token
@@ -97,7 +96,6 @@ class Restorer:
         Raises:
             StartError: the flags are invalid.
         """
-        check_first_start(config)
         self._config = config
         self._prepared = prepared
         with self._explained():

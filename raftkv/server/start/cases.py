@@ -25,8 +25,8 @@ class Case(Enum):
 
     NOT_ASKED = Action.WAIT, "The decision depends on the peers, which have not been asked yet."
 
-    # With a log and an unused --force-new-cluster, unless a leader lists the member at the URL where it runs
-    FORCE_DELAYED = Action.WAIT, "A majority runs without it, and may be about to elect such a leader."
+    # With a log and an unused --force-new-cluster, unless a leader lists a member at its URL
+    FORCE_DELAYED = Action.WAIT, "A majority runs, and may elect such a leader. This wait is limited."
     FORCE_IMPOSSIBLE = Action.REFUSE, "The store is damaged, or does not match the log."
     FORCED = Action.OPEN, "Otherwise the member continues alone, in a new history."
 
@@ -49,22 +49,22 @@ class Case(Enum):
     RESTORE_READY = Action.RESTORE, "All initial members are empty, and have the same flags."
 
     # No peer answers for a cluster that the data or the settings point to
-    NEW_CLUSTER = Action.FOUND, "It is empty, its state is `new`, and enough initial members are empty too."
-    TOO_FEW_FOUNDERS = Action.WAIT, "It is empty and its state is `new`, but too few of the others are."
     RAN_BEFORE = Action.REFUSE, "Its state is `new`, but it has run before, and --auto-rejoin is not set."
+    NEW_CLUSTER = Action.FOUND, "It has never run, its state is `new`, and enough initial members are empty too."
+    TOO_FEW_FOUNDERS = Action.WAIT, "It could found a cluster, but too few are empty, or one has --restore-from."
     NO_PEERS = Action.REFUSE, "It knows of no peer."
-    UNREACHABLE = Action.REFUSE, "No cluster has answered in time, and --auto-rejoin is not set."
+    UNREACHABLE = Action.REFUSE, "No cluster has answered during a limited wait, and --auto-rejoin is not set."
     NO_ANSWER = Action.WAIT, "Otherwise, or if no answer has a member list."
 
     # Peers answer for such a cluster
     OTHER_TOKEN = Action.WAIT, "It has no log, its state is `new`, and the cluster has another token."
-    AMBIGUOUS = Action.WAIT, "Several clusters answer, and none alone has added the member or has a leader."
+    AMBIGUOUS = Action.WAIT, "Several clusters answer, and it is not clear which one expects this member."
     TOO_OLD = Action.REFUSE, "This release does not support the cluster version."
     TOOK_PART = Action.REFUSE, "It has lost the data of a current member, and --auto-rejoin is not set."
     NO_LEADER = Action.WAIT, "It has lost the data of a current member, but there is no leader."
     REPLACEABLE = Action.REPLACE, "It has lost the data of a current member, and there is a leader."
-    OTHER_MEMBERS = Action.REFUSE, "With `existing` and no --auto-rejoin, the members stay unlike --initial-cluster."
-    NOT_ADDED = Action.WAIT, "No member has its URL, or that difference may still pass."
-    TAKEN = Action.WAIT, "The member at its URL has started, but is another one."
+    OTHER_MEMBERS = Action.REFUSE, "The check of --initial-cluster still fails after a limited wait."
+    NOT_ADDED = Action.WAIT, "That check fails, or the cluster has no member at its URL."
+    TAKEN = Action.WAIT, "It was removed, and another member has since started at its URL."
     UNCONFIRMED = Action.WAIT, "Too few voters confirm that the member at its URL has never started."
     ADDED = Action.JOIN, "Enough voters confirm it."

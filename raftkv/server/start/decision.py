@@ -70,7 +70,7 @@ def decide(config: Config, directory: Directory, survey: Survey | None) -> Decis
 
     # The directory is empty. With --auto-rejoin, it may also hold lost data, or that of a removed member.
     restores = directory.empty and bool(config.restore_from)
-    if restores or not config.auto_rejoin:
+    if not config.auto_rejoin:
         check_first_start(config)
     if survey is None:
         return Decision(Case.NOT_ASKED)
@@ -92,7 +92,8 @@ def decide(config: Config, directory: Directory, survey: Survey | None) -> Decis
             f"{_named(survey.clusters)} has another token: check --initial-cluster and --initial-cluster-token. To "
             "enter that cluster, use --initial-cluster-state existing. To found a new one, stop its members first",
         )
-    chosen = [one for one in clusters if one.has_added(urls)] or [one for one in clusters if one.leader] or clusters
+    expecting = [one for one in clusters if one.has_added(urls) or (one.leader and listed_at(one.members, urls))]
+    chosen = expecting or [one for one in clusters if one.leader] or clusters
     if len(chosen) > 1:
         return Decision(Case.AMBIGUOUS, f"{_named(chosen)} answer: stop the members of all but one")
     return _with_cluster(config, directory, survey, chosen[0])
@@ -102,15 +103,13 @@ def _force(config: Config, directory: Directory, survey: Survey | None) -> Decis
     """Decide on --force-new-cluster. Return None to ignore the flag."""
     if survey is None:
         return Decision(Case.NOT_ASKED)
-    assert directory.identity is not None
-    member = directory.identity.member_id
     for cluster in survey.clusters:
         # A copy of the data at another URL may be forced at any time, because that takes no member from the cluster.
         urls = survey.spelled(config.initial_advertise_peer_urls)
+        # This process may also have answered itself, at a URL that its flags omit.
         urls += [url for url, answer in survey.answers.items() if answer == survey.own]
-        listed = [one for one in cluster.members if member == one.ID]
-        stored = [one for one in directory.members if member == one.ID]
-        if listed and listed_at([*listed, *stored], urls):
+        current = {one.ID for one in cluster.members}
+        if listed_at([*cluster.members, *(one for one in directory.members if one.ID in current)], urls):
             if cluster.leader:
                 return None
             voters = {one.ID for one in cluster.members if not one.isLearner}
@@ -167,6 +166,7 @@ def _restore(config: Config, directory: Directory, survey: Survey) -> Decision |
     # cannot wait for a leader, because the election may need its vote.
     if any(one.leader or one.has_added(survey.spelled(config.initial_advertise_peer_urls)) for one in survey.clusters):
         return None
+    check_first_start(config)
     if offers.obstacles or offers.deciding:
         remedy = ". To restore, stop all members and move their data away" if survey.clusters else ""
         return Decision(Case.RESTORE_BLOCKED, ("; ".join(offers.obstacles) or "another member is deciding") + remedy)
@@ -204,14 +204,15 @@ def _without_cluster(config: Config, directory: Directory, survey: Survey) -> De
 def _found(config: Config, survey: Survey) -> Decision:
     """Found a cluster if a majority is empty, because then nothing has ever been committed.
 
-    Empty members may all have lost their data, however. So all must be empty if a cluster has answered earlier, and
-    with --auto-rejoin, where no operator looks at an empty directory before the start.
+    Empty members may all have lost their data, however. So all must be empty if a cluster has answered earlier, if a
+    peer knows of its own loss, and with --auto-rejoin, where no operator looks at an empty directory before the start.
     """
     identity, members = first_members(config)
     others = [one for one in members if identity.member_id != one.ID]
     empty = 1 + len(survey.answers_of(others, identity, may_have_moved=False))
-    needed = len(members) if config.auto_rejoin or survey.saw_cluster else len(members) // 2 + 1
     answers = [survey.answers[url] for one in others for url in one.peerURLs if url in survey.answers]
+    existed = survey.saw_cluster or not all(one.empty for one in answers)
+    needed = len(members) if config.auto_rejoin or existed else len(members) // 2 + 1
     if restoring := [one.restore.name for one in answers if one.HasField("restore")]:
         return Decision(Case.TOO_FEW_FOUNDERS, f"member {restoring[0]} has --restore-from: give it to all members")
     if empty >= needed:
@@ -236,7 +237,7 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
         replaced = any(former in one.predecessors for one in known.lineages)
         has_place = replaced or (not directory.removed and any(former == one.ID for one in known.members))
     else:
-        has_place = own is not None and bool(started or directory.lost)
+        has_place = own is not None and bool(started or (directory.lost and not cluster.has_added(urls)))
     if has_place:
         problem = describe_loss(config, directory) + (f", but {started}" if directory.empty else "")
         if not config.auto_rejoin:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from raftkv.pb.log_pb2 import ConfChange
 from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.raft import EntryKind
@@ -160,8 +161,12 @@ def _read_members(found: Directory, config: Config, files: Files, tables: Tables
         return
     own, (_, contents) = found.identity.member_id, files.log
     found.removed |= own in removed
-    changed_at = max((index for _, index, kind, _ in contents.entries if kind == EntryKind.CONF_CHANGE), default=0)
-    if tables is None:
+    changes = [(index, data) for _, index, kind, data in contents.entries if kind == EntryKind.CONF_CHANGE]
+    changed_at, change = changes[-1] if changes else (0, b"")
+    if own == ConfChange.FromString(change).sole.ID:
+        # The store may not have applied this forced start yet.
+        found.alone, found.removed = True, False
+    elif tables is None:
         logged = {*decode_conf_state(contents.snapshot[2]).members()} - {own}
         found.alone = not (changed_at or logged or dict(config.initial_cluster).keys() - {config.name})
     else:

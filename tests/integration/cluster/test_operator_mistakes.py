@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.testing import until
 from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, wait_log
-from tests.support.remedies import KEY, check_healthy, follower, run, write
+from tests.support.remedies import KEY, check_healthy, follower, restore_all, run, write
 
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
 FORCE = "--force-new-cluster"
@@ -135,7 +135,7 @@ def test_a_force_beside_a_healthy_majority_is_ignored_and_used_up(tmp_path: Path
         assert "ignored, because the others have a leader that lists this member" in member.log()
         three.kill()
         member.start()
-        wait_log(member, "ignored, because an earlier start has used it up")
+        wait_log(member, "ignored, because an earlier start or a restore has used it up")
 
         # As in etcd's runbook, the flag works again after a start without it.
         member.kill()
@@ -148,9 +148,24 @@ def test_a_force_beside_a_healthy_majority_is_ignored_and_used_up(tmp_path: Path
         assert size(member) == 1
 
 
-def test_a_force_at_the_first_start_does_not_split_the_cluster_at_the_second(tmp_path: Path) -> None:
+def test_a_force_at_the_first_start_does_not_split_the_cluster_at_the_second_or_after_a_restore(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, FORCE, *FAST) as three:
         three.start()
         three.kill()
         three.start()
         assert [size(member) for member in three.members] == [3, 3, 3]
+        run(three, f"raftctl --endpoints {three.members[0].endpoint} snapshot save {tmp_path}/saved.db")
+        restore_all(three, tmp_path / "saved.db")
+        assert [size(member) for member in three.members] == [3, 3, 3]
+
+
+def test_the_data_of_a_removed_member_can_be_forced(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FAST) as three:
+        write(three)
+        removed = follower(three)
+        run(three, f"raftctl --endpoints {three.leader().endpoint} member remove {removed.id:x}")
+        assert removed.wait() == 0
+        three.kill()
+        removed.arguments.append(FORCE)
+        removed.start()
+        check_healthy(three, [removed])

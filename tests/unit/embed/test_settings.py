@@ -53,7 +53,7 @@ def test_the_spelling_of_settings_does_not_matter():
         ({"flags": ["--listen-client-http-urls=http://0.0.0.0:1"]}, "sets from its other arguments"),
         ({"flags": ["--max-txn-op", "1"]}, "did you mean --max-txn-ops"),
         ({"flags": ["--election-timeout", "1"]}, "--election-timeout"),
-        ({"flags": ["--force-new-cluster"]}, "every automatic restart"),
+        ({"flags": ["--force-new-cluster"]}, "every copy"),
         ({"flags": ["--help"]}, "remove --help"),
         ({"flags": "--log-level debug"}, "pass a list"),
         ({"peers": "b=127.0.0.1:1"}, "no member 'a'"),
