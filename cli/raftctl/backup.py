@@ -252,7 +252,7 @@ def _restore_command(path: str, done: "Exported") -> str:
     "--timeline", "named", multiple=True, metavar="ID", help="Timeline to delete; repeatable.  [default: superseded]"
 )
 @switch("--dry-run", help="Check and print what would be deleted, and change nothing.")
-@switch("--force", help="Delete a named timeline even if no other one has keys that can be restored.")
+@switch("--force", help="Delete a named timeline even if it is the last backup, or has replaced one that stays.")
 def prune_archive(url: str, *, named: tuple[str, ...], dry_run: bool, force: bool) -> None:
     """Delete old timelines, which no retention covers.
 

@@ -9,7 +9,7 @@ from raftkv.backup.archive import Bucket, Catalog, RestorePoint, Span, format_ti
 from raftkv.backup.archive.catalog import Timeline
 from raftkv.backup.archive.epochs import time_ahead
 from raftkv.backup.archive.errors import Damaged
-from raftkv.backup.archive.manifests import describe_writer, read_label, read_manifests
+from raftkv.backup.archive.manifests import describe_writer, read_label, read_manifests, replacements_of
 from raftkv.backup.archive.targets import successor
 from raftkv.pb.archive_pb2 import TimelineManifest
 from raftkv.tools.doctor.wording import plural
@@ -33,7 +33,7 @@ class Listing:
         except Damaged:
             self._label = None
         timelines = self._catalog.timelines
-        manifests = read_manifests(bucket, timelines)
+        manifests = self._manifests = read_manifests(bucket, timelines)
         self._default = successor([one for one in timelines.values() if one.end.index], manifests)
         self.timelines = [
             ListedTimeline(one, manifests.get(one.id), default=one is self._default) for one in timelines.values()
@@ -49,6 +49,9 @@ class Listing:
             yield "the label is missing or damaged, so members upload nothing: see `raftctl backup init`"
         if len(self.timelines) > 1 and self._default is None:
             yield "there is no default timeline, because none has superseded all the others: choose with --timeline"
+            for timeline in self._catalog.timelines:
+                if later := replacements_of(timeline, self._manifests):
+                    yield f"timeline {timeline} was replaced by {' and '.join(later)}"
 
     def record(self) -> dict[str, object]:
         """Return the listing for JSON."""

@@ -89,16 +89,18 @@ class TimelineMarker(_message.Message):
     def __init__(self, term: _Optional[int] = ..., timeline: _Optional[str] = ..., index: _Optional[int] = ..., elapsed_ms: _Optional[int] = ..., lacks_until: _Optional[int] = ..., exposed_ms: _Optional[int] = ..., url: _Optional[str] = ..., ancestry: _Optional[_Union[Ancestry, _Mapping]] = ...) -> None: ...
 
 class Ancestry(_message.Message):
-    __slots__ = ("root", "parent", "revision", "restored")
+    __slots__ = ("root", "parent", "revision", "restored", "forced")
     ROOT_FIELD_NUMBER: _ClassVar[int]
     PARENT_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FIELD_NUMBER: _ClassVar[int]
+    FORCED_FIELD_NUMBER: _ClassVar[int]
     root: str
     parent: str
     revision: int
     restored: bool
-    def __init__(self, root: _Optional[str] = ..., parent: _Optional[str] = ..., revision: _Optional[int] = ..., restored: bool = ...) -> None: ...
+    forced: bool
+    def __init__(self, root: _Optional[str] = ..., parent: _Optional[str] = ..., revision: _Optional[int] = ..., restored: bool = ..., forced: bool = ...) -> None: ...
 
 class Caller(_message.Message):
     __slots__ = ("user", "revision", "member")

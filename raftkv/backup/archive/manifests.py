@@ -70,6 +70,20 @@ def root_of(timeline: str, manifests: Manifests) -> str:
     return manifests.get(timeline, TimelineManifest()).ancestry.root or timeline
 
 
+def replacements_of(timeline: str, manifests: Manifests) -> list[str]:
+    """Return the timelines that have replaced one through a restore or a forced start, even if it has grown since.
+
+    A timeline that has not replaced its parent, as after a rollback, counts as replaced together with that parent.
+    """
+    continued: set[str] = set()
+    while timeline and timeline not in continued:
+        continued.add(timeline)
+        manifest = manifests.get(timeline, TimelineManifest())
+        if manifest.ancestry.parent not in manifest.supersedes:
+            timeline = manifest.ancestry.parent
+    return sorted(one for one, manifest in manifests.items() if not continued.isdisjoint(manifest.supersedes))
+
+
 def stopped_after_seconds(timeline: str, manifests: Manifests) -> float:
     """Return for how long a timeline must be seen not to grow, before its cluster counts as stopped."""
     return (manifests.get(timeline, TimelineManifest()).silence_ms / 1000 or UNKNOWN_SILENCE_SECONDS) + GRACE_SECONDS

@@ -11,7 +11,13 @@ from raftkv.backup.archive.block_codec import checked_blocks
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Timeline
 from raftkv.backup.archive.errors import ArchiveError, Damaged, ObjectMissing
-from raftkv.backup.archive.manifests import Manifests, describe_writer, read_manifests, stopped_after_seconds
+from raftkv.backup.archive.manifests import (
+    Manifests,
+    describe_writer,
+    read_manifests,
+    replacements_of,
+    stopped_after_seconds,
+)
 from raftkv.backup.archive.names import DAMAGED, LABEL, BaseBackup, ManifestName
 from raftkv.backup.archive.replay import Progress, no_progress
 from raftkv.backup.archive.revisions import preserve_highest_revision
@@ -43,7 +49,7 @@ class Pruning:
         Args:
             bucket: the storage of the archive.
             named: the IDs of the timelines to delete; none: those that a restorable timeline has superseded.
-            force: whether the last restorable timeline may be deleted.
+            force: whether the last restorable timeline may be deleted, or the successor of one that is kept.
             progress: called with the current stage, its processed bytes and its total bytes.
         """
         self._bucket = bucket
@@ -57,7 +63,7 @@ class Pruning:
         """List the archive, and choose what to delete.
 
         Raises:
-            ArchiveError: no named timeline exists, nothing restorable would be left, or the archive fails.
+            ArchiveError: no named timeline exists, the deletion needs `force`, or the archive fails.
         """
         url, listing = self._bucket.url, self._bucket.list()
         if LABEL not in listing:
@@ -83,6 +89,8 @@ class Pruning:
                 f"nothing could be restored from {url} without timeline {' and '.join(one.id for one in deleted)}: "
                 "wait until another timeline has keys and an intact base backup, or delete the last backup with --force"
             )
+        if not self._force:
+            _check_successors_stay({one.id for one in kept}, manifests)
         seconds = max((_watch_seconds(one, successors[one.id], manifests) for one in deleted), default=0.0)
         return PrunePlan(deleted, kept, catalog, manifests, seconds)
 
@@ -143,6 +151,17 @@ class Pruning:
             except (Damaged, ObjectMissing):
                 self._intact[base] = False
         return self._intact[base]
+
+
+def _check_successors_stay(kept: set[str], manifests: Manifests) -> None:
+    """Raise ArchiveError if a timeline would be kept without its latest successor, whose cluster may only be down."""
+    for old in sorted(kept):
+        for new in replacements_of(old, manifests):
+            if kept.isdisjoint([new, *replacements_of(new, manifests)]):
+                raise ArchiveError(
+                    f"timeline {new} has replaced {old}, so it may be the backup of the current cluster: check that "
+                    "with `raftctl backup list`. If it is only left from a drill or a mistake, add --force"
+                )
 
 
 def _deletion_order(timeline: Timeline) -> list[list[str]]:

@@ -48,6 +48,8 @@ class Problem(enum.StrEnum):
     """Objects have wrong checksums, or have vanished before they expired."""
     MISMATCH = "mismatch"
     """The last verification has failed."""
+    REPLACED = "replaced"
+    """A restore or a forced start has replaced this cluster, which still runs."""
     SECOND_WRITER = "second_writer"
     """Another timeline grows."""
     UNRELATED = "unrelated"
@@ -99,7 +101,8 @@ class ArchiveStatus:
         """Record a problem, or its end if `message` is None. Only the beginning and the end are logged."""
         if message is not None:
             if kind not in self.problems:
-                logger.warning("the backup has a problem (%s): %s", kind, message)
+                level = logging.ERROR if kind is Problem.REPLACED else logging.WARNING
+                logger.log(level, "the backup has a problem (%s): %s", kind, message)
             self.problems[kind] = message
         elif self.problems.pop(kind, None) is not None:
             logger.info("the backup's problem (%s) has ended", kind)

@@ -5,7 +5,7 @@ from collections import Counter
 
 from raftkv.backup.archive.catalog import Catalog, Timeline
 from raftkv.backup.archive.errors import ArchiveError
-from raftkv.backup.archive.manifests import read_manifests, root_of, write_message
+from raftkv.backup.archive.manifests import read_manifests, replacements_of, root_of, write_message
 from raftkv.backup.archive.names import ManifestName
 from raftkv.backup.archive.targets import describe_timeline
 from raftkv.backup.archiver.context import ArchiveContext
@@ -67,7 +67,7 @@ class TimelineSurvey:
         try:
             self._manifests |= read_manifests(self._context.bucket, [timeline])
         except ArchiveError:
-            # Another user's file may never become readable, and must not keep this cluster from taking base backups.
+            # The other cluster's files may never be readable for this one, which must still take base backups.
             self._failed_reads[timeline] += 1
             if self._failed_reads[timeline] < READ_ATTEMPTS:
                 raise
@@ -75,12 +75,8 @@ class TimelineSurvey:
     def _update_manifest(self, members: list[str], *, is_new: bool) -> None:
         context, own, ancestry = self._context, self._marker.timeline, self._marker.ancestry
         stored = read_manifests(context.bucket, [own]).get(own)
-        if (known := self._manifests.get(own) if stored is None else stored) is not None:
-            supersedes = dict(known.supersedes)
-        else:
-            # If the manifest was lost, a related timeline may have grown since, or may even have replaced this one.
-            related = [one for one in self._others.values() if root_of(one.id, self._manifests) == ancestry.root]
-            supersedes = {one.id: one.end.index for one in related if ancestry.restored and is_new}
+        known = self._manifests.get(own) if stored is None else stored
+        supersedes = self._superseded(is_new=is_new) if known is None else dict(known.supersedes)
         manifest = self._manifests[own] = TimelineManifest(
             cluster_id=context.source.cluster_id,
             members=members,
@@ -91,22 +87,51 @@ class TimelineSurvey:
         if manifest != stored:
             write_message(context.bucket, ManifestName(own).name, manifest)
 
+    def _superseded(self, *, is_new: bool) -> dict[str, int]:
+        """Return the field `supersedes` for a timeline without a manifest. `is_new`: it has no base backup either."""
+        ancestry, manifests = self._marker.ancestry, self._manifests
+        # Forcing the remains of a replaced cluster to start is no decision against its successor.
+        takes_over = ancestry.restored and not (ancestry.forced and replacements_of(ancestry.parent, manifests))
+        ends = {ancestry.parent: 0} if takes_over and ancestry.parent else {}
+        # If the manifest was lost, others may have grown since. A replaced timeline looks new once it has been pruned.
+        if takes_over and is_new and not replacements_of(self._marker.timeline, manifests):
+            for one in self._others.values():
+                if root_of(one.id, manifests) == ancestry.root:
+                    ends[one.id] = one.end.index
+                elif not ancestry.parent:
+                    # A snapshot file may come from any timeline.
+                    ends[one.id] = 0
+        # Include what those have replaced, because their manifests may be pruned before an old site returns.
+        earlier = [old for one in (ancestry.parent, *ends) if one in manifests for old in manifests[one].supersedes]
+        return dict.fromkeys(earlier, 0) | ends
+
     def problems(self) -> dict[Problem, str | None]:
         """Return the message for each problem with other timelines, or None if the last listing has shown none."""
         url, supersedes = self._context.bucket.url, self._manifests[self._marker.timeline].supersedes
         growing = [one for one in self._others.values() if self._grows(one.id)]
         rivals = [one for one in self._others.values() if one.end.index > supersedes.get(one.id, 0)]
-        found: dict[Problem, str | None] = dict.fromkeys((Problem.SECOND_WRITER, Problem.UNRELATED))
-        if growing:
+        replacements = replacements_of(self._marker.timeline, self._manifests)
+        found: dict[Problem, str | None] = dict.fromkeys((Problem.REPLACED, Problem.SECOND_WRITER, Problem.UNRELATED))
+        if successors := [one for one in self._others.values() if one.id in replacements]:
+            found[Problem.REPLACED] = (
+                "critical: this cluster was replaced. A restore or a forced start has begun "
+                f"{self._describe(successors)} in {url}, and writes to this cluster do not reach it. Move the clients "
+                "there, stop these members, and keep their data. If this cluster is meant to run, give it another "
+                "--backup-url"
+            )
+        elif growing:
             found[Problem.SECOND_WRITER] = (
                 f"another cluster writes to {url}: {self._describe(growing)}. Give each cluster its own --backup-url"
             )
         elif rivals:
-            found[Problem.UNRELATED] = (
+            message = (
                 f"{url} has a history that this cluster does not continue: {self._describe(rivals)}. If this cluster "
-                "has lost that data, restore it with --restore-from. If nobody needs it, delete it with "
-                f"`raftctl backup prune {url} --timeline {rivals[0].id}`"
+                "has lost that data, restore it with --restore-from"
             )
+            # A timeline without a manifest may be that of a successor.
+            if known := [one.id for one in rivals if one.id in self._manifests]:
+                message += f". If nobody needs it, delete it with `raftctl backup prune {url} --timeline {known[0]}`"
+            found[Problem.UNRELATED] = message
         return found
 
     def _grows(self, timeline: str) -> bool:

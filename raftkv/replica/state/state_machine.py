@@ -61,15 +61,22 @@ def ancestry_of_child(parent: log_pb2.TimelineMarker, revision: int, *, restored
     return log_pb2.Ancestry(root=root, parent=parent.timeline, revision=revision, restored=restored)
 
 
-def end_timeline(store: Store) -> None:
+def end_timeline(store: Store, *, forced: bool = False) -> None:
     """End the store's timeline, so that the archiver begins a child of it.
 
     This is needed when a new cluster starts from this store, because the original cluster may have gone further.
+    `forced` distinguishes --force-new-cluster from a restore.
     """
     marker = log_pb2.TimelineMarker.FromString(store.get_meta(TIMELINE_MARKER) or b"")
     if marker.timeline:
         ancestry = ancestry_of_child(marker, store.revision, restored=True)
-        store.set_meta(TIMELINE_MARKER, log_pb2.TimelineMarker(url=marker.url, ancestry=ancestry).SerializeToString())
+        ancestry.forced = forced
+    elif forced or marker.HasField("ancestry"):
+        return
+    else:
+        # A snapshot file does not name its timeline.
+        ancestry = log_pb2.Ancestry(restored=True)
+    store.set_meta(TIMELINE_MARKER, log_pb2.TimelineMarker(url=marker.url, ancestry=ancestry).SerializeToString())
 
 
 def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.LogIn, index: int) -> str:
@@ -323,7 +330,7 @@ class ReplicatedState:
             self.membership.apply(change, entry.index)
             self.alarms.drop_removed(self.membership.removed)
             if change.HasField("sole"):
-                end_timeline(self.store)
+                end_timeline(self.store, forced=True)
         except StatusError as refused:
             error = refused
         self._on_conf_change(change, entry.index, error)

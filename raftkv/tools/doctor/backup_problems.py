@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from raftkv.tools.doctor.remedies import Remedy
+from raftkv.tools.doctor.report import Severity
 
 
 class Diagnosis(NamedTuple):
@@ -14,10 +15,18 @@ class Diagnosis(NamedTuple):
     remedies: tuple[Remedy, ...]
     commands: tuple[str, ...] = ()
     """Templates with the fields `url` and `recipients`."""
+    severity: Severity = "warning"
 
 
 _LIST = "raftctl backup list {url}"
 DIAGNOSES = (
+    Diagnosis(
+        "cluster-replaced",
+        {"replaced": "This cluster was replaced by a restore or a forced start, but it still accepts writes."},
+        (Remedy.RETIRE_CLUSTER, Remedy.LEAVE_ARCHIVE),
+        (_LIST,),
+        "critical",
+    ),
     Diagnosis(
         "backup-missing",
         {"missing": "The archive is missing on {members}, or has lost its label."},

@@ -19,7 +19,7 @@ SKEW_SECONDS = 5
 WRONG_CLOCK_SECONDS = 300
 """Difference between the leader's clock and this machine's that is reported. It allows for a slow examination."""
 _AGE, _INFO, _PROBLEM = "raftkv_backup_age_seconds", "raftkv_backup_info", "raftkv_backup_problem"
-_OTHER_TIMELINES = {"unrelated", "second_writer"}
+_OTHER_TIMELINES = {"unrelated", "second_writer", "replaced"}
 _UNCHECKED = "raftkv_backup_unchecked_seconds"
 
 
@@ -63,7 +63,7 @@ def problems(facts: Facts) -> Iterator[Finding]:
                 # The listing cannot tell, because clusters with the same flags have the same ID.
                 sentences.append(f"This cluster's own timeline is {_setting(members[0].seen.after, 'timeline')}.")
             yield Finding(
-                "warning",
+                diagnosis.severity,
                 diagnosis.code,
                 sorted(names) if blamed else [],
                 sentences[0],

@@ -141,6 +141,8 @@ class Remedy(Enum):
     ROOM_TO_VERIFY = "If its log asks for disk space or memory, provide that. It tries again by itself."
     VERIFY_ELSEWHERE = "Otherwise set --backup-verify=false, and verify on another machine:"
     VERIFY_REGULARLY = "Verify it once in each check interval, with permission to write the result to the archive:"
+    RETIRE_CLUSTER = "Move its clients to the successor, stop its members, and keep their data."
+    LEAVE_ARCHIVE = "If this cluster is meant to run, give it another --backup-url. See which one has replaced it:"
     OWN_ARCHIVE = "Stop the other cluster, or give it a --backup-url of its own. See which one it is:"
     RESTORE_TIMELINE = (
         "If this cluster has lost that data, stop its members, move their data away, and start them with "

@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.backup.archive import Bucket, Catalog, open_bucket
 from raftkv.backup.archiver import Problem
+from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.backup.operating import (
     ExportRefused,
     check_backup_works,
@@ -15,6 +16,7 @@ from tests.integration.backup.operating import (
     flags,
     key_file,
     logged,
+    problems,
     reported,
     restart,
     timeline_of,
@@ -22,7 +24,8 @@ from tests.integration.backup.operating import (
 )
 from tests.integration.cluster.archives import put, wait_archived
 from tests.support.processes import Cluster, cluster
-from tests.support.remedies import attempt, quoted, run
+from tests.support.remedies import advised, attempt, quoted, run
+from tests.support.restoring import raftctl, restore_flags
 
 
 def test_a_restart_on_an_empty_volume_is_not_taken_for_the_cluster(bucket: Bucket, tmp_path: Path) -> None:
@@ -116,3 +119,70 @@ def test_a_copy_of_the_data_directory_does_not_write_to_the_same_timeline(bucket
             export(bucket)
         assert export(bucket, "--timeline", own).keys() == {b"shared", b"original"}
         assert export(bucket, "--timeline", other).keys() == {b"shared", b"copy"}
+
+
+@pytest.mark.parametrize("how", ["archive", "snapshot", "forced"])
+def test_a_site_that_returns_reports_that_it_was_replaced(tmp_path: Path, how: str) -> None:
+    bucket, file = open_bucket(f"file://{tmp_path}/archive"), tmp_path / "saved.db"
+    # A forced start waits for an election timeout.
+    settings = (*flags(bucket, None), "--election-timeout", "1000")
+    with (
+        cluster(tmp_path / "old", 1, *settings) as old,
+        Cluster(tmp_path / "new", 1, *settings) as new,
+    ):
+        (member,), (successor,) = old.members, new.members
+        own = wait_archived(bucket, put(old, "shared")).timeline
+        run(old, f"raftctl snapshot save {file}")
+        member.kill()
+        if how == "archive":
+            successor.set_flag("--restore-from", bucket.url)
+        elif how == "snapshot":
+            assert raftctl("snapshot", "restore", str(file), *restore_flags(new, 0)).returncode == 0
+        else:
+            shutil.copytree(member.data, successor.data)
+            successor.arguments.append("--force-new-cluster")
+        new.start()
+        other = wait_archived(bucket, put(new, "new"), other_than=own).timeline
+        # A successor that is down is in the greatest danger, because its timeline does not grow.
+        successor.kill()
+
+        old.start()
+        wait_checked(member, put(old, "late"))
+        assert "this cluster was replaced" in logged(member, Problem.REPLACED, other)
+        found = advised(old.endpoints, "cluster-replaced", Remedy.RETIRE_CLUSTER)
+        assert (found["severity"], problems(member)) == ("critical", {Problem.REPLACED})
+        assert f"{own} was replaced by {other}" in attempt(old, *found["commands"]).stderr
+        assert f"has replaced {own}" in attempt(old, f"raftctl backup prune {bucket.url} --timeline {other}").stderr
+
+        # Forcing the old site to start does not supersede its successor.
+        member.arguments.append("--force-new-cluster")
+        restart(member)
+        wait_checked(member, put(old, "forced"))
+        assert timeline_of(member) != own
+        logged(member, Problem.REPLACED, other)
+        assert "backup prune" not in member.log()
+        member.stop()
+        assert "Nothing to prune" in run(old, f"raftctl backup prune {bucket.url}")
+        assert export(bucket, "--timeline", other).keys() == {b"shared", b"new"}
+        assert export(bucket, "--timeline", own).keys() == {b"shared", b"late"}
+
+
+def test_a_cluster_keeps_serving_beside_a_deliberate_restore(tmp_path: Path) -> None:
+    bucket, separate = (open_bucket(f"file://{tmp_path}/{name}") for name in ("archive", "separate"))
+    with (
+        cluster(tmp_path / "old", 1, *flags(bucket)) as old,
+        key_file() as key,
+        Cluster(tmp_path / "new", 1, *flags(bucket), "--restore-from", bucket.url, f"--restore-identity={key}") as new,
+    ):
+        (member,), (copy,) = old.members, new.members
+        wait_archived(bucket, put(old, "shared"))
+        copy.start()
+        assert copy.wait() == 1
+        copy.set_flag("--restore-token", re.findall(r"\w+-live", copy.log())[-1])
+        new.start()
+        advised(old.endpoints, "cluster-replaced", Remedy.LEAVE_ARCHIVE)
+        put(old, "late")
+        logged(copy, Problem.SECOND_WRITER)
+        restart(member, "--backup-url", separate.url)
+        run(old, quoted(logged(member, Problem.URL), "raftctl backup init"))
+        check_backup_works(old, separate)

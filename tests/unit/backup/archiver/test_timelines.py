@@ -15,13 +15,29 @@ from raftkv.backup.archiver import ArchiveOptions, Problem
 from raftkv.backup.archiver.timelines import TimelineSurvey
 from raftkv.pb.log_pb2 import Ancestry, TimelineMarker
 from tests.support.replica.alone import in_virtual_time
-from tests.unit.backup.archive.listings import ONE, OTHER, THIRD, add_timeline
+from tests.unit.backup.archive.listings import ONE, OTHER, THIRD, add_timeline, archive
 from tests.unit.backup.archive.world import MemoryBucket, World
 
 
 def restored_leader(bucket: MemoryBucket) -> TimelineSurvey:
     """Return the survey of a new leader of OTHER, which was restored from ONE."""
-    marker = TimelineMarker(timeline=OTHER, ancestry=Ancestry(root=ONE, parent=ONE, restored=True))
+    return leader(bucket, OTHER, child_of(ONE))
+
+
+def child_of(parent: str, *, restored: bool = True, forced: bool = False) -> Ancestry:
+    return Ancestry(root=ONE, parent=parent, restored=restored, forced=forced)
+
+
+def begin(bucket: MemoryBucket, timeline: str, ancestry: Ancestry | None = None) -> TimelineSurvey:
+    """Let a leader write the manifest and the first objects of a timeline."""
+    survey = leader(bucket, timeline, ancestry)
+    survey.read(["a"])
+    bucket.objects |= dict.fromkeys(archive([1], 10, timeline), b"x")
+    return survey
+
+
+def leader(bucket: MemoryBucket, timeline: str, ancestry: Ancestry | None) -> TimelineSurvey:
+    marker = TimelineMarker(timeline=timeline, ancestry=ancestry)
     context: Any = SimpleNamespace(
         bucket=bucket,
         source=SimpleNamespace(marker=marker, cluster_id=7),
@@ -82,6 +98,38 @@ def test_a_new_leader_does_not_guess_what_a_lost_manifest_has_superseded() -> No
     add_timeline(bucket, OTHER, 1, 10)
     bucket.delete([ManifestName(OTHER).name])
     assert problems(restored_leader(bucket)) == [Problem.UNRELATED]
+
+
+@pytest.mark.parametrize("ancestry", [child_of(THIRD), child_of(THIRD, restored=False), Ancestry(restored=True)])
+def test_a_pruned_site_is_replaced_by_its_grandchild_and_does_not_supersede_it(ancestry: Ancestry) -> None:
+    begin(bucket := MemoryBucket(), OTHER, child_of(ONE))
+    begin(bucket, THIRD, child_of(OTHER))
+    bucket.delete([*bucket.list(OTHER)])
+    grandchild = begin(bucket, "4" * 16, ancestry)
+    bucket.delete([*bucket.list(THIRD)])
+    assert problems(begin(bucket, OTHER, child_of(ONE))) == [Problem.REPLACED]
+    assert Problem.REPLACED not in problems(grandchild)
+
+
+@pytest.mark.parametrize(
+    ("ancestry", "takes_over"),
+    [(child_of(ONE, restored=False), False), (child_of(ONE, forced=True), False), (child_of(ONE), True)],
+    ids=["rolled back", "forced", "restored"],
+)
+def test_only_a_restore_lets_a_replaced_site_take_over_again(ancestry: Ancestry, takes_over: bool) -> None:
+    begin(bucket := MemoryBucket(), ONE)
+    successor, returned = begin(bucket, OTHER, child_of(ONE)), begin(bucket, THIRD, ancestry)
+    assert [Problem.REPLACED in problems(one) for one in (successor, returned)] == [takes_over, not takes_over]
+
+
+def test_a_successor_without_a_manifest_is_not_offered_for_pruning() -> None:
+    begin(bucket := MemoryBucket(), ONE)
+    begin(bucket, OTHER, child_of(ONE))
+    bucket.delete([ManifestName(OTHER).name])
+    assert problems(old := leader(bucket, ONE, None)) == [Problem.UNRELATED]
+    assert "prune" not in str(old.problems())
+    restored_leader(bucket).read(["a"])
+    assert problems(old) == [Problem.REPLACED]
 
 
 def test_a_large_other_timeline_is_seldom_listed() -> None:

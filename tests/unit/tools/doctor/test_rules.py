@@ -559,13 +559,15 @@ def test_the_summary_says_only_what_was_checked(world: World) -> None:
 
 
 @pytest.mark.parametrize("kind", Problem)
-def test_each_problem_of_the_backup_is_a_warning_and_is_in_the_runbook(world: World, kind: Problem) -> None:
+def test_each_problem_of_the_backup_is_a_finding_and_is_in_the_runbook(world: World, kind: Problem) -> None:
     backup_ages(world, 0, 0, 0)
     world.metric(2, f'raftkv_backup_problem{{kind="{kind}"}}', 0, 1)
     (finding,) = world.findings()
-    assert finding.severity == "warning"
+    assert finding.severity == ("critical" if kind is Problem.REPLACED else "warning")
     assert "log of m2" in finding.evidence[-1]
-    assert ("own timeline is t." in finding.evidence[0]) == (kind in (Problem.UNRELATED, Problem.SECOND_WRITER))
+    assert ("own timeline is t." in finding.evidence[0]) == (
+        kind in (Problem.UNRELATED, Problem.SECOND_WRITER, Problem.REPLACED)
+    )
     assert f"`{kind}`" in (ROOT / "docs/guides/runbook.md").read_text()
     world.isolate(2)
     assert world.found() == ["warning isolated m2"]
