@@ -48,6 +48,7 @@ class PeerNetwork:
             self.authenticator,
             on_messages=lambda *messages: self._replica.inbox.receive(*messages),
             on_unreachable=lambda peer: self._replica.inbox.unreachable(peer),
+            on_connected=lambda: self._replica.components.wakeup.set(),
             on_down=lambda peer: self._replica.inbox.down(peer),
             admit=lambda peer: self._remember(peer),
             rng=rng,

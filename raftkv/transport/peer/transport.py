@@ -106,6 +106,7 @@ class PeerTransport:
         on_unreachable: Callable[[NodeId], None],
         admit: Callable[[NodeId], Awaitable[None]],
         rng: random.Random,
+        on_connected: Callable[[], None] = lambda: None,
         on_down: Callable[[NodeId], None] = lambda _: None,
         on_snapshot: Callable[[InstallSnapshot], None] = lambda _: None,
         is_removed: Callable[[NodeId], bool] = lambda _: False,
@@ -122,6 +123,7 @@ class PeerTransport:
             on_unreachable: called when messages to a peer may have been lost.
             admit: awaited before the first message of a peer's stream is accepted. Its error ends the stream.
             rng: the source of jitter for the backoff between attempts to connect.
+            on_connected: called when `is_connected` may have become true for a peer.
             on_down: called, perhaps repeatedly, while a peer is down.
             on_snapshot: called with each outgoing InstallSnapshot, which does not travel on these streams.
             is_removed: returns whether a member was removed. Its calls are then refused with that explanation.
@@ -134,6 +136,7 @@ class PeerTransport:
         """Whether the streams have yet to be checked against the history that this member will learn."""
         self._on_messages = on_messages
         self.on_unreachable = on_unreachable
+        self.on_connected = on_connected
         self._on_down = on_down
         self._admit = admit
         self.rng = rng
@@ -592,6 +595,7 @@ class _Stream:
                 self._call = call
                 self.refused = False
                 self.flush()
+                transport.on_connected()
                 if doubtful:
                     # Otherwise this line would follow the reason of a lasting refusal, once for each attempt.
                     await asyncio.wait((call.ended,), timeout=ACCEPTED_SECONDS)

@@ -305,13 +305,13 @@ def test_a_member_that_waits_for_the_others_answers_probes_and_logs_why(new_thre
 
 
 def test_the_first_election_does_not_wait_for_the_election_timeout(tmp_path: Path) -> None:
-    """An election after a timeout would be won by any member, and not within 50 seconds."""
-    with Cluster(tmp_path, 3, *STABLE_LEADER) as three:
+    """An election after a timeout would be won by any member, and not within 50 seconds. The first tick takes 10."""
+    with Cluster(tmp_path, 3, *STABLE_LEADER, "--heartbeat-interval", "10000") as three:
         for member in three.members:
             member.start()
         for member in three.members:
             member.wait_started()
-        leader = three.leader(timeout=45.0)
+        leader = three.leader(timeout=8.0)
         three.wait_ready()
         assert leader.id == min(member.id for member in three.members)
         assert leader.status().raft_term == 1
