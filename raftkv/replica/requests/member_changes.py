@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 READY_SHARE = 0.9
 """A learner may be promoted once its log is at least this fraction of the leader's, as in etcd."""
 PROMOTE_SECONDS = 1.0
-"""Pause after an automatic promotion, which may have failed."""
+"""Shortest time between two attempts to promote a learner automatically."""
 PROMOTE_LAG = 100
 """Maximum number of entries that a learner may lack to be promoted automatically."""
 _CANNOT_GROW = (
@@ -371,13 +371,16 @@ class MemberChanges:
 
     async def promote_learners(self) -> None:
         """As the leader, promote each learner that has replaced a voter once it has caught up. Runs until cancelled."""
+        logged: dict[NodeId, str] = {}
         while True:
             await self._until(lambda: any(map(self._awaits_promotion, self._node.conf_state.learners)), lazy=True)
             for learner in filter(self._awaits_promotion, self._node.conf_state.learners):
                 try:
                     await self.change_here(peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=learner)))
                 except StatusError as error:
-                    logger.info("could not promote learner %x, will retry: %s", learner, error.message)
+                    if logged.get(learner) != error.message:
+                        logged[learner] = error.message
+                        logger.info("could not promote learner %x, will retry: %s", learner, error.message)
             await asyncio.sleep(PROMOTE_SECONDS)
 
     def _awaits_promotion(self, learner: NodeId) -> bool:
