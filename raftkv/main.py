@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("raftkv")
 
-STATUS_SECONDS = 0.2
-"""Interval at which the status for systemd is checked for changes."""
+NOTIFY_RETRY_SECONDS = 0.2
+"""Pause after a notification has not reached systemd."""
 YOUNG_OBJECTS = 25_000
 """Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""
 
@@ -277,16 +277,22 @@ async def _reporting_to_systemd(member: "MemberServer") -> AsyncIterator[None]:
     if not systemd.expects_notifications():
         yield
         return
-    ended = False
+    ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    shown: tuple[str, bool] | None = None
+
+    def has_changed() -> bool:
+        return (member.activity(), member.is_ready) != shown
 
     async def report() -> None:
-        shown, failing = None, False
+        nonlocal shown
+        failing = False
         while True:
-            last = ended
-            if (now := (member.activity(), member.is_ready)) != shown:
+            last = ended.done()
+            if has_changed():
+                activity, ready = member.activity(), member.is_ready
                 try:
-                    await asyncio.to_thread(systemd.notify, now[0], ready=now[1])
-                    shown, failing = now, False
+                    await asyncio.to_thread(systemd.notify, activity, ready=ready)
+                    shown, failing = (activity, ready), False
                 except OSError as error:
                     if not failing:
                         logger.warning(
@@ -295,15 +301,16 @@ async def _reporting_to_systemd(member: "MemberServer") -> AsyncIterator[None]:
                     failing = True
             if last:
                 return
-            if not ended:
-                await asyncio.sleep(STATUS_SECONDS)
+            due = asyncio.ensure_future(asyncio.sleep(NOTIFY_RETRY_SECONDS) if failing else member.until(has_changed))
+            await _first(due, ended)
+            due.cancel()
 
     reporting = asyncio.ensure_future(report())
     try:
         yield
     finally:
         # systemd keeps showing the last status after the exit.
-        ended = True
+        ended.set_result(None)
         await reporting
 
 

@@ -8,7 +8,7 @@ from raftkv.pb import log_pb2, peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId, Role
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
-from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
+from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView, Until
 from raftkv.replica.state.changes import EntryChanges, StateHash
 from raftkv.replica.state.state_machine import TIMELINE_MARKER, ReplicatedState
 from raftkv.store.auth import MEMBER
@@ -38,6 +38,7 @@ class ArchiveSource:
         propose: Proposer,
         linearizable: Linearizable,
         flushed: Callable[[], Awaitable[None]],
+        until: Until,
         agreed_hash: Callable[[], Awaitable[StateHash | None]],
         peers: PeerClient,
         jobs: BackgroundJobs,
@@ -51,12 +52,14 @@ class ArchiveSource:
             propose: replicates an operation through the log.
             linearizable: waits until a read of the local state is linearizable.
             flushed: waits until the store's files hold everything that has been applied.
+            until: waits for a condition.
             agreed_hash: returns the hash of the state at a new entry; None unless a majority has the same.
             peers: calls other members.
             jobs: tracks work in threads, so that shutdown can wait for it.
             cluster_id: the ID of the cluster.
         """
         self.cluster_id = cluster_id
+        self.until = until
         self.agreed_hash = agreed_hash
         self._peers = peers
         self._describe: Callable[[], peer_pb2.ArchiverDescription] | None = None

@@ -179,6 +179,7 @@ def connect(
             propose=core.consensus.propose,
             linearizable=core.consensus.linearizable,
             flushed=persistence.flusher.flushed,
+            until=runtime.conditions.until,
             agreed_hash=integrity.consistency_checker.agreed_hash,
             peers=environment.peers,
             jobs=runtime.jobs,
@@ -459,7 +460,9 @@ def _build_persistence(
         thread=environment.wal_thread,
         fail_stop=runtime.fail_stop,
     )
-    compaction = CompactionTask(state.store, runtime.timings, clock=environment.clock, fail=runtime.fail_stop.fail)
+    compaction = CompactionTask(
+        state.store, runtime.timings, runtime.conditions.until, clock=environment.clock, fail=runtime.fail_stop.fail
+    )
     outgoing = OutgoingSnapshots(
         state.store,
         match_indexes=node.match_indexes,
@@ -556,6 +559,7 @@ def _build_appliers(
         watches=watches,
         run_job=runtime.read_job,
         held_back=persistence.flusher.falls_behind,
+        after_flush=persistence.flusher.after_write,
         reads=inputs.reads,
         proposals=inputs.proposals,
         quota=persistence.quota,

@@ -335,11 +335,14 @@ class Archiver:
     async def _keep_hashing(self, term: int) -> None:
         """Record a state hash after each base backup, and from time to time while there are writes."""
         options, hashed, due = self._options, (-1, -1), 0.0
+
+        def is_due() -> bool:
+            writes, base_backups = hashed
+            return self.status.base_backups != base_backups or (self._writes != writes and self._loop.time() >= due)
+
         while True:
-            await asyncio.sleep(options.marker_seconds / 4)
+            await self._source.until(lambda: self._source.leads(term) and is_due(), lazy=True)
             started, state = self._loop.time(), (self._writes, self.status.base_backups)
-            if not self._source.leads(term) or state == hashed or (state[1] == hashed[1] and started < due):
-                continue
             found = None
             with contextlib.suppress(StatusError):
                 found = await self._source.agreed_hash()

@@ -23,8 +23,6 @@ from raftkv.store.engine.history import ColdRead
 
 OVERLOADED_SECONDS = 0.5
 """Time that committed entries may wait to be applied before watchers lose their share for catching up."""
-HELD_SECONDS = 0.02
-"""Pause before applying is tried again while it is held back."""
 
 
 class Applier:
@@ -48,6 +46,7 @@ class Applier:
         slow_requests: SlowRequestLog,
         run_job: RunJob,
         held_back: Callable[[], bool],
+        after_flush: Callable[[Callable[[], None]], None],
         start_compaction: Callable[[], None],
         on_puts: Callable[[int], None],
         on_term: Callable[[int], None],
@@ -68,6 +67,7 @@ class Applier:
             slow_requests: logs slow writes.
             run_job: runs the disk reads of an entry in a thread.
             held_back: returns whether applying must pause, because the flush has fallen behind.
+            after_flush: calls a function when that flush has ended or found the disk full.
             start_compaction: starts to remove compacted history, if there is any.
             on_puts: called with the number of puts that were just applied.
             on_term: called with the term of the last applied entry.
@@ -86,6 +86,7 @@ class Applier:
         self._slow_requests = slow_requests
         self._run_job = run_job
         self._held_back = held_back
+        self._after_flush = after_flush
         self._start_compaction = start_compaction
         self._on_puts = on_puts
         self._on_term = on_term
@@ -100,6 +101,8 @@ class Applier:
         self._continuing = False
         """Whether a later event loop iteration will apply more."""
         self._suspended = False
+        self._paused = False
+        """Whether applying waits for a flush, or for `resume`."""
 
     def add(self, committed: Sequence[Entry]) -> None:
         """Take the committed entries of a Ready, which may be none, and start to apply them."""
@@ -123,13 +126,22 @@ class Applier:
     def resume(self) -> None:
         """Continue after `suspend`."""
         self._suspended = False
+        self._end_pause()
+
+    def _end_pause(self) -> None:
+        if self._paused:
+            self._paused = False
+            self._loop.call_soon(self._fail_stop.run, self._continue)
 
     def _apply(self) -> None:
         self._continuing = True
         if self._watches.busy:
             self._watches.when_idle(self._continue)
-        elif self._suspended or self._held_back():
-            self._loop.call_later(HELD_SECONDS, self._fail_stop.run, self._continue)
+        elif self._suspended:
+            self._paused = True
+        elif self._held_back():
+            self._paused = True
+            self._after_flush(self._end_pause)
         elif (job := self._apply_now()) is not None:
             self._run(job, 0)
         elif self._committed:

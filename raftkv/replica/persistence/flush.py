@@ -76,6 +76,7 @@ class Flusher:
         """Whether a flush is running in its thread, and has not found the disk full."""
         self._postponed = False
         self._waiters: list[asyncio.Future[None]] = []
+        self._after_write: list[Callable[[], None]] = []
         self._began_at = self._loop.time()
 
     def tick(self) -> None:
@@ -105,6 +106,10 @@ class Flusher:
             pending = self._state.store.backend.pending_bytes
         return self._writing and (pending > MAX_PENDING_BYTES or pending > self._max_bytes)
 
+    def after_write(self, wake: Callable[[], None]) -> None:
+        """Call `wake` once, when the flush in progress ends or finds the disk full. It may only schedule work."""
+        self._after_write.append(wake)
+
     def begin(self) -> None:
         """Start a flush after the entry that is being applied, unless one is in progress."""
         if not self.busy:
@@ -131,6 +136,8 @@ class Flusher:
         def written() -> None:
             self._disk.store.end()
             self._writing = False
+            while self._after_write:
+                self._after_write.pop()()
             current = backend is self._state.store.backend
             if full and current:
                 logger.error("cannot write the store, retrying in %g s: %s", FULL_SECONDS, full.pop())

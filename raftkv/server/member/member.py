@@ -91,6 +91,19 @@ class MemberServer:
             return describe(self.state, lifecycle.replica, ready=lifecycle.ready.is_set())
         return self._current.waiting or self._current.absence
 
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait until a condition on `activity` or `is_ready` holds. Only one task may wait at a time."""
+        while not condition():
+            self._current.changed.clear()
+            waits: list[asyncio.Task[bool]] = [asyncio.create_task(self._current.changed.wait())]
+            if self._running and self._lifecycle.replica:
+                waits.append(asyncio.create_task(self.replica.until(condition, lazy=True)))
+            try:
+                await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                for wait in waits:
+                    wait.cancel()
+
     @property
     def identity(self) -> Identity:
         """IDs of the cluster and of this member, known once started."""

@@ -4,6 +4,7 @@
 what each state answers to clients and probes.
 """
 
+import asyncio
 import logging
 from collections.abc import Callable
 from enum import Enum
@@ -85,6 +86,8 @@ class CurrentState:
         """The problem that has led to this state, if one has."""
         self.waiting = ""
         """What a member without a replica waits for, if it has said so in this state."""
+        self.changed = asyncio.Event()
+        """Set when any of these attributes changes. The task that waits for it clears it."""
         self._log = LogThrottle(LOG_SECONDS)
         self._listeners: list[Callable[[], None]] = []
 
@@ -112,6 +115,7 @@ class CurrentState:
     def wait_for(self, reason: str) -> None:
         """Record why a member without a replica waits, and log that occasionally."""
         self.waiting = f"waiting {_GOALS.get(self.state, 'for other members')}: {reason}"
+        self.changed.set()
         if self._log.allows(self.waiting):
             logger.warning("%s", self.waiting)
 
@@ -121,6 +125,7 @@ class CurrentState:
         self._notify()
 
     def _notify(self) -> None:
+        self.changed.set()
         for listener in self._listeners:
             listener()
 

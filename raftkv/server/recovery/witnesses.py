@@ -80,7 +80,8 @@ class Witnesses:
         self._changed_at = membership.changed_at
         self._found: set[NodeId] = set()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
-        self._answered = asyncio.Event()
+        self._asked = asyncio.Event()
+        """Set after each call, even a failed one, because a new URL may have been announced meanwhile."""
 
     async def find(self) -> None:
         """Ask the other members until enough voters have recorded this one, however long it takes."""
@@ -91,11 +92,8 @@ class Witnesses:
                 peers = {*self._urls, *self._announced()} - {self._member_id}
                 for peer in sorted(peers - self._asking.keys()):
                     self._asking[peer] = loop.create_task(self._ask(peer))
-                # Wake up periodically, because a newly announced URL does not set the event.
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(PAUSE_SECONDS[1]):
-                        await self._answered.wait()
-                self._answered.clear()
+                await self._asked.wait()
+                self._asked.clear()
         finally:
             for task in (reminder, *self._asking.values()):
                 task.cancel()
@@ -114,6 +112,7 @@ class Witnesses:
             if (answer := await self._introduce(peer)) is not None:
                 self._note(peer, answer)
                 answered = True
+            self._asked.set()
             await asyncio.sleep(backoff.max_seconds if answered else backoff.next_delay())
 
     def _note(self, peer: NodeId, answer: Acquaintance) -> None:
@@ -127,7 +126,6 @@ class Witnesses:
             # A list without this member is from before its addition, and may lack other voters too.
             if any(own == one.ID for one in answer.members):
                 self._others = {one.ID for one in answer.members if not one.isLearner} - {own}
-        self._answered.set()
 
     async def _introduce(self, peer: NodeId) -> Acquaintance | None:
         # Try announced URLs first, because a copy of a member that has moved may still answer at its old address.

@@ -50,7 +50,7 @@ def test_the_status_names_the_members_that_are_missing(new_three: Cluster) -> No
     first, second, third = new_three.members
     with service_manager(first) as manager:
         first.start()
-        waiting = receive(manager, f"^STATUS=waiting for other members before the first start: .*{peer_url(third)}")
+        waiting = receive(manager, f"^STATUS=waiting for other members: .*{peer_url(third)}")
         assert "READY" not in "".join(waiting)
         second.start()
         receive(manager, "^READY=1\nSTATUS=serving as")

@@ -113,6 +113,7 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         watches=Watches(hub, Wakeup(one.fail_stop), run_job=unexpected, fail_stop=one.fail_stop),
         run_job=unexpected,
         held_back=bool,
+        after_flush=unexpected,
         reads=one.reads,
         proposals=one.proposals,
         quota=quota,

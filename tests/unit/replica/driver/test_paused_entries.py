@@ -190,8 +190,6 @@ async def test_many_or_large_puts_are_spread_over_iterations(
         member.commit(*[[put(b"k", bytes(size))] * puts] * entries)
         await iterations(50)
         member.components.applier.resume()
-        member.components.applier._continue()
-        assert member.store.counts.puts <= most
         assert await most_per_iteration(member, lambda: member.store.counts.puts) <= most
 
 
