@@ -311,7 +311,7 @@ def test_the_first_election_does_not_wait_for_the_election_timeout(tmp_path: Pat
             member.start()
         for member in three.members:
             member.wait_started()
-        leader = three.leader(timeout=8.0)
+        leader = three.leader(timeout=5.0)
         three.wait_ready()
         assert leader.id == min(member.id for member in three.members)
         assert leader.status().raft_term == 1
