@@ -197,6 +197,8 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
     entries, with leases, users and roles, and `raftctl snapshot restore` accepts it. DATA_DIR is only read. The
     directory of FILE needs room for three times the size of the store.
 
+    DATA_DIR may also hold quarantined files, like member/quarantine/0001-lost, even while the member runs.
+
     A key whose latest value is unknown is left out, and never gets an older value. Such keys are listed, together with
     the transactions whose outcome is unknown. FILE is still written then, but the exit status is 8. If users or roles
     are damaged, or log entries are lost, no file is written and the exit status is 1.

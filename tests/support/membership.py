@@ -1,10 +1,12 @@
 """Adds members to a running cluster, and waits until they serve."""
 
 import contextlib
+import time
+from collections.abc import Callable
 
 from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2
-from tests.support.processes import Cluster, Process
+from tests.support.processes import START_SECONDS, Cluster, Process
 
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
 
@@ -26,3 +28,16 @@ def served(client: Client, count: int) -> bool:
     with contextlib.suppress(ClientError):
         return client.range(prefix="key-", serializable=True).count == count
     return False
+
+
+def when_accepted(change: Callable[[], object], *temporary: str) -> None:
+    """Make a change as soon as the cluster no longer rejects it with one of these temporary errors."""
+    deadline = time.monotonic() + START_SECONDS
+    while True:
+        try:
+            change()
+            return
+        except ClientError as error:
+            if not any(words in str(error) for words in temporary) or time.monotonic() > deadline:
+                raise
+            time.sleep(0.05)

@@ -29,6 +29,7 @@ from raftkv.system import resources
 from raftkv.system.disk import OsDisk
 from raftkv.tools.salvage.doubts import Doubts
 from raftkv.tools.salvage.log import ReadableLog, Run
+from raftkv.tools.salvage.quarantined import is_quarantined, other_sources, quarantined_store
 from raftkv.tools.salvage.replay import SalvageReplay
 from raftkv.tools.salvage.report import SalvageReport, Version
 from raftkv.tools.salvage.store import SalvageableStore
@@ -48,7 +49,7 @@ def salvage(
     """Write what is intact in a data directory to a new snapshot file, and return a report. Blocks.
 
     Args:
-        source: the data directory of a stopped member. It is only read.
+        source: the data directory of a stopped member, or a directory in any member's quarantine. It is only read.
         path: the file to create. Its directory needs room for the file and for a temporary copy of the store.
         assume_committed: whether every entry of the log counts as committed.
         accept_loss: if the log may lack acknowledged entries, save the state before them instead of failing.
@@ -59,26 +60,32 @@ def salvage(
     """
     resources.raise_file_limit()
     data_dir, parent = DataDir(source), os.path.dirname(os.path.abspath(path))
-    _check_paths(data_dir, path)
+    others: list[str] = []
     try:
         with contextlib.ExitStack() as stack:
-            data_dir.lock(read_only=True)
-            stack.callback(data_dir.close)
+            others = other_sources(data_dir.path)
+            # Quarantined files need no lock, because their member never writes to them.
+            if quarantined := is_quarantined(data_dir.root):
+                data_dir.wal, data_dir.store = data_dir.root, quarantined_store(data_dir.root)
+            _check_paths(data_dir, path)
+            if not quarantined:
+                data_dir.lock(read_only=True)
+                stack.callback(data_dir.close)
             scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix=".raftkv-salvage-", dir=parent))
             backend = stack.enter_context(contextlib.closing(Backend(scratch)))
-            report = SalvageReport()
+            report = SalvageReport(notes=[*others])
             store = _recover(data_dir, backend, report, assume_committed, accept_loss, progress)
             write_snapshot(store.view(), path, partial(progress, "writing the snapshot"))
             return report
-    except (StartError, UnsupportedFormat, UnsupportedLog) as error:
-        raise OfflineError(str(error)) from error
+    except (OfflineError, StartError, UnsupportedFormat, UnsupportedLog) as error:
+        raise OfflineError(". ".join([str(error), *others])) from error
     except UnknownEntry as error:
         raise OfflineError(f"the log holds {error} that this version does not know: use a newer raftctl") from error
     except StoreDamaged as error:
         raise OfflineError(f"the temporary copy in {parent} is damaged: choose a FILE on another disk") from error
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
-        if isinstance(error.filename, str) and error.filename.startswith(data_dir.path + os.sep):
+        if isinstance(error.filename, str) and (error.filename + os.sep).startswith(data_dir.root + os.sep):
             raise OfflineError(f"cannot read {error.filename}: {reason}") from error
         raise OfflineError(f"cannot write in {parent}: {reason}: choose another FILE") from error
 
@@ -86,7 +93,8 @@ def salvage(
 def _check_paths(data_dir: DataDir, path: str) -> None:
     if not os.path.isdir(data_dir.store) and not os.path.isdir(data_dir.wal):
         raise OfflineError(
-            f"{data_dir.root} is not a data directory of raftkv: give the --data-dir of a stopped member"
+            f"{data_dir.root} is not a data directory of raftkv: give the --data-dir of a stopped member, or one "
+            "of the directories in its member/quarantine"
         )
     if os.path.lexists(path):
         raise OfflineError(f"{path} exists, and may be a better backup: choose another FILE")

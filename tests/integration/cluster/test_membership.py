@@ -4,8 +4,7 @@ import io
 import re
 import shutil
 import signal
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,27 +15,14 @@ from raftkv.store.wal.dump import dump
 from raftkv.testing import until
 from raftkv.testing.process import reported_leader
 from tests.integration.cluster.http_pages import get
-from tests.support.membership import FAST, add, served
-from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
+from tests.support.membership import FAST, add, served, when_accepted
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
 
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Cluster]:
     with cluster(tmp_path, 3, *FAST) as running:
         yield running
-
-
-def when_accepted(change: Callable[[], object], *temporary: str) -> None:
-    """Make a change as soon as the cluster no longer rejects it with one of these temporary errors."""
-    deadline = time.monotonic() + START_SECONDS
-    while True:
-        try:
-            change()
-            return
-        except ClientError as error:
-            if not any(words in str(error) for words in temporary) or time.monotonic() > deadline:
-                raise
-            time.sleep(0.05)
 
 
 def ids(client: Client) -> dict[str, int]:

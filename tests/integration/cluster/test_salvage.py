@@ -18,6 +18,7 @@ from raftkv.store.engine.files import SALVAGE_REMEDY
 from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.store_files import VALUE, damage_value, flip_bit, flush, segments, store_of
 from tests.support import raftctl as programs
+from tests.support.membership import when_accepted
 from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.remedies import advised
 from tests.support.restoring import raftctl, restored
@@ -92,6 +93,39 @@ def test_nothing_is_lost_while_the_log_has_the_damaged_value(new_one: Cluster, t
     assert (done.returncode, done.stdout) == (0, b'recovered value, "bad", the log had an intact copy of revision 5\n')
     with restored(tmp_path / "new", 1, tmp_path / "salvaged.db") as new:
         assert contents(new) == dict(list(KEYS.items())[1:]) | {"bad": VALUE, "result": b"equal"}
+
+
+@pytest.mark.parametrize("intact", [True, False], ids=["added again", "vote lost"])
+def test_the_files_that_a_rejoin_has_quarantined_are_salvaged(tmp_path: Path, intact: bool) -> None:
+    file = tmp_path / "salvaged.db"
+    with cluster(tmp_path / "old", 3, "--auto-rejoin") as three:
+        member = three.serving_members(three.leader())[0]
+        with member.client() as client:
+            fill(client)
+            flush(member)
+            client.put("logged", "only")
+        former = member.id
+        member.kill()
+        with three.leader().client() as client:
+            client.put("bad", "later")
+            if intact:
+                when_accepted(lambda: client.admin.remove_member(former), "unhealthy")
+                when_accepted(lambda: client.admin.add_member([member.peer_url]), "unhealthy")
+            else:
+                for vote in member.data.glob("member/wal/vote*"):
+                    vote.unlink()
+        member.start()
+        member.wait_ready()
+        lost = member.data / "member/quarantine/0001-lost"
+        before, note = fingerprint(lost), f"{lost} holds earlier data".encode()
+        refused = raftctl("snapshot", "salvage", str(member.data), str(file))
+        assert (refused.returncode, note in refused.stderr) == (1, True), refused.stderr
+        done = raftctl("snapshot", "salvage", str(lost), str(file), "--assume-committed", "--accept-loss")
+        assert (done.returncode, fingerprint(lost)) == (0 if intact else INCOMPLETE, before), done.stderr
+        member.stop()
+        assert note in raftctl("snapshot", "salvage", str(member.data), str(tmp_path / "current.db")).stderr
+    with restored(tmp_path / "new", 1, file) as new:
+        assert contents(new) == KEYS | {"bad": VALUE, "logged": b"only"}
 
 
 def test_everything_else_is_saved_from_a_read_only_copy(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind, LostEntries
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.quarantine import DAMAGED, LOST, REASON, Quarantine
 from raftkv.server.recovery.markers import write_marker
 from raftkv.server.recovery.repair import quarantine_differing_store
 from raftkv.store.mvcc import Store
@@ -350,6 +351,31 @@ def test_a_store_that_differed_is_salvaged_until_a_repair_has_replaced_it(source
     quarantine_differing_store(OsDisk(), data_dir, "a test")
     (problem,) = saved(source)[0].lost
     assert "has differed" in problem
+
+
+def test_a_quarantined_store_that_differed_is_salvaged_alone_or_with_its_log(source: Source, tmp_path: Path) -> None:
+    source.put(b"logged", b"only")
+    source.close()
+    data_dir = DataDir(str(source.root))
+    write_marker(OsDisk(), data_dir, StateDiffers())
+    store = quarantine_differing_store(OsDisk(), data_dir, "a test")
+    log = Quarantine(OsDisk(), data_dir.path).add(LOST, map(str, Path(data_dir.wal).iterdir()), "a test")
+    with pytest.raises(OfflineError, match=r"holds no log.*--accept-loss"):
+        salvage(store, str(tmp_path / "store.db"))
+    reports = salvage(store, str(tmp_path / "store.db"), accept_loss=True), salvage(log, str(tmp_path / "log.db"))
+    assert [(one.keys, "has differed" in one.lost[0]) for one in reports] == [(2, True), (3, True)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "names", "message"),
+    [(DAMAGED, ["manifest", REASON], "was repaired"), (LOST, [REASON], "deleted"), (LOST, ["manifest"], "incomplete")],
+)
+def test_a_partial_quarantine_is_refused(tmp_path: Path, kind: str, names: list[str], message: str) -> None:
+    (directory := tmp_path / f"quarantine/0001-{kind}").mkdir(parents=True)
+    for name in names:
+        (directory / name).touch()
+    with pytest.raises(OfflineError, match=message):
+        salvage(str(directory), str(tmp_path / "salvaged.db"))
 
 
 def test_the_empty_store_of_a_joining_member_is_not_complete(tmp_path: Path) -> None:
