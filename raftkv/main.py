@@ -42,25 +42,6 @@ NOTIFY_RETRY_SECONDS = 0.2
 YOUNG_OBJECTS = 25_000
 """Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""
 
-WAL_USAGE = """\
-Usage: raftkv wal dump DIR
-       raftkv wal accept-loss DIR
-
-  DIR is the data directory of a stopped member.
-
-  dump         Print its log, a line per record.
-  accept-loss  Let a recovering member vote normally, although it may have lost the end of its log. Use this
-               only if a voter is gone for good: acknowledged writes that the new leader lacks are lost."""
-
-CHECK_USAGE = """\
-Usage: raftkv check [FLAGS]
-
-Check the flags, variables, configuration file and certificates of a member, without starting it. Exit with status 1
-if a setting is refused. The member may be running: its data directory, its ports and its archive are not opened.
-
-Example:
-  raftkv check --config-file /etc/raftkv.yaml.new"""
-
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command with these arguments, by default those of the process, and return its exit status."""
@@ -73,7 +54,7 @@ def _main(arguments: Sequence[str]) -> int:
             platforms.require_unix(f"`raftkv {arguments[0]}`")
         except platforms.UnsupportedSystem as error:
             return _refuse(error)
-        return COMMANDS[arguments[0]].run(arguments[1:])
+        COMMANDS[arguments[0]].run(arguments[1:])
     try:
         config = parse(arguments, os.environ)
         platforms.require_unix("a member")
@@ -140,72 +121,31 @@ def _print(text: str) -> int:
     return 0
 
 
-def _wal(arguments: Sequence[str]) -> int:
-    if any(argument in ("-h", "--help") for argument in arguments):
-        print(WAL_USAGE)
-        return 0
-    if len(arguments) != 2 or arguments[0] not in ("dump", "accept-loss"):
-        return _refuse("usage: raftkv wal dump DIR, or raftkv wal accept-loss DIR")
-    if arguments[0] == "accept-loss":
-        return _accept_loss(arguments[1])
-    from raftkv.server.datadir.data_dir import member_directory
-    from raftkv.store.wal.dump import dump
+def _wal(arguments: Sequence[str]) -> NoReturn:
+    from raftkv.tools.commands import wal
 
-    inner = os.path.join(member_directory(arguments[1]), "wal")
-    try:
-        problem = dump(inner if os.path.isdir(inner) else arguments[1], sys.stdout)
-    except OSError as error:
-        problem = f"cannot read {error.filename}: {(error.strerror or str(error)).lower()}"
-    return 0 if problem is None else _refuse(problem)
+    wal.main(arguments, "raftkv wal")
 
 
-def _accept_loss(directory: str) -> int:
-    from raftkv.backup.snapshot.snapshot_file import OfflineError
-    from raftkv.server.datadir.offline import accept_loss
+def _check(arguments: Sequence[str]) -> NoReturn:
+    from raftkv.tools.commands import check
 
-    try:
-        last = accept_loss(directory)
-    except OfflineError as error:
-        return _refuse(error)
-    if last is None:
-        return _print(f"The member in {directory} is not recovering. Nothing was changed.")
-    return _print(
-        f"The member in {directory} votes normally from its next start. Acknowledged writes after entry {last} are "
-        "lost, unless the new leader holds them. Remove the missing voter, and never start it again."
-    )
+    check.main(arguments, "raftkv check")
 
 
-def _check(arguments: Sequence[str]) -> int:
-    from raftkv.server.member.backup import Backup
-    from raftkv.server.member.member import check_config
-    from raftkv.server.member.resource_scope import ResourceScope
+def _simulate(arguments: Sequence[str]) -> NoReturn:
+    from raftkv.tools.simulation.command import sim
 
-    async def check(config: Config) -> None:
-        check_config(config)
-        Backup(config, ResourceScope())
-
-    try:
-        asyncio.run(check(parse(arguments, os.environ)))
-    except (HelpRequested, VersionRequested):
-        return _print(CHECK_USAGE)
-    except (StartError, ValueError, OSError) as error:
-        return _refuse(error)
-    return _print("The settings are valid.")
+    sim.main(arguments, "raftkv sim")
 
 
-def _simulate(arguments: Sequence[str]) -> int:
-    from raftkv.tools.simulation.command import main as simulate
-
-    return simulate(arguments)
-
-
-def _cluster(arguments: Sequence[str]) -> int:
+def _cluster(arguments: Sequence[str]) -> NoReturn:
     from raftkv.testing.command import cluster
 
     cluster.main(arguments, "raftkv cluster")
 
 
-def _lab(arguments: Sequence[str]) -> int:
+def _lab(arguments: Sequence[str]) -> NoReturn:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC reads it when it is imported.
     from raftkv.tools.lab.command import lab
 
@@ -215,8 +155,8 @@ def _lab(arguments: Sequence[str]) -> int:
 class Command(NamedTuple):
     """A subcommand, `raftkv NAME`, which runs instead of a member."""
 
-    run: Callable[[Sequence[str]], int]
-    """Takes the arguments after the name, and returns the exit status.
+    run: Callable[[Sequence[str]], NoReturn]
+    """Passes the arguments after the name to a click command, which raises SystemExit.
 
     It imports the subcommand's modules only when called, so that a member does not load them.
     """

@@ -7,4 +7,6 @@ Subpackages:
     salvage     saves what is intact in a damaged data directory (`raftctl snapshot salvage`)
     lab         a real cluster with faults, in the browser (`raftkv lab`)
     simulation  a deterministic simulation of a whole cluster (`raftkv sim`)
+
+The module `commands` has `raftkv check` and `raftkv wal`.
 """

@@ -61,4 +61,4 @@ def finish(simulation: Simulation) -> None:
 if __name__ == "__main__":
     patch.object(Simulation, "finish", finish).start()
     patch.object(rejoin_faults, "REMOUNT_AFTER_ELECTIONS", math.inf).start()
-    sys.exit(command.main(sys.argv[1:]))
+    command.sim(sys.argv[1:])

@@ -60,7 +60,10 @@ def test_only_the_failures_of_killed_tasks_are_hidden() -> None:
 FORK_AFTER_A_SEARCH = """
 import multiprocessing, signal
 from raftkv.tools.simulation import command
-assert command.main(["--seeds", "2", "--seconds", "1", "--jobs", "2"]) == 0
+try:
+    command.sim(["--seeds", "2", "--seconds", "1", "--jobs", "2"])
+except SystemExit as ended:
+    assert ended.code == 0
 assert signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL
 with multiprocessing.get_context("fork").Pool(1) as pool:
     assert pool.apply(signal.getsignal, (signal.SIGTERM,)) is signal.SIG_DFL
@@ -85,7 +88,7 @@ def faulty(self, *args):
         raise {error}(17)
     original(self, *args)
 Simulation.{method} = faulty
-sys.exit(command.main(["--seconds", "1", "--nodes", "1", "--faults", "none", *sys.argv[1:]]))
+command.sim(["--seconds", "1", "--nodes", "1", "--faults", "none", *sys.argv[1:]])
 """
 
 
@@ -119,7 +122,7 @@ def press_ctrl_c(self):
 Simulation.recover = press_ctrl_c
 os.setpgid(0, 0)
 signal.signal(signal.SIGINT, signal.default_int_handler)
-sys.exit(command.main(sys.argv[1:]))
+command.sim(sys.argv[1:])
 """
 
 
@@ -146,7 +149,7 @@ def terminated(self):
         os.kill(os.getpid(), signal.SIGTERM)
     return progress(self)
 Simulation.recover, command._Search.progress, command.PROGRESS_SECONDS = excused, terminated, 0
-sys.exit(command.main(["--seconds", "1", "--jobs", "1", "--faults", "none", *sys.argv[1:]]))
+command.sim(["--seconds", "1", "--jobs", "1", "--faults", "none", *sys.argv[1:]])
 """
 
 
@@ -196,23 +199,22 @@ def test_faults_and_size_can_be_chosen() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--seeds", "0"], "argument --seeds: 0 is not at least 1"),
-        (["--jobs", "-1"], "argument --jobs: -1 is not at least 1"),
-        (["--seconds", "0"], "argument --seconds: 0 is not above 0"),
-        (["--rate", "nan"], "argument --rate: nan is not above 0"),
-        (["--max-beyond-repair", "3"], "argument --max-beyond-repair: 3 is not between 0 and 1"),
-        (["--nodes", "4"], "argument --nodes: invalid choice: 4"),
-        (["--faults", "gremlins"], "argument --faults: unknown fault types gremlins; choose from "),
+        (["--seeds", "0"], "'--seeds': 0 is not in the range"),
+        (["--jobs", "-1"], "'--jobs': -1 is not in the range"),
+        (["--seconds", "0"], "'--seconds': 0 is not above 0"),
+        (["--rate", "nan"], "'--rate': nan is not above 0"),
+        (["--max-beyond-repair", "3"], "'--max-beyond-repair': 3 is not between 0 and 1"),
+        (["--nodes", "4"], "'--nodes': 4 is not 1, 3, 5 or 7"),
+        (["--faults", "gremlins"], "'--faults': unknown fault types gremlins; choose from "),
         (["--trace"], "--trace, --shrink and --html need --seed"),
         (["--seed", "1", "--html", "/dev/null/x"], "cannot write --html /dev/null/x: not a directory"),
     ],
 )
 def test_invalid_arguments(arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
-        command.main(arguments)
+        command.sim(arguments)
     assert ended.value.code == 2
-    # Whether argparse quotes a choice depends on the version of Python.
-    assert message.replace("'", "") in capsys.readouterr().err.replace("'", "")
+    assert message in capsys.readouterr().err
 
 
 def test_a_plan_shrinks_to_the_faults_that_matter() -> None:

@@ -6,7 +6,6 @@ repair, 2 for invalid arguments, and 130 after Ctrl-C. An exception counts as a 
 abort the search.
 """
 
-import argparse
 import contextlib
 import gc
 import json
@@ -16,11 +15,15 @@ import os
 import re
 import signal
 import sys
+import textwrap
 import time
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from dataclasses import asdict
 from functools import partial
+from typing import Any, NamedTuple
+
+import click
 
 from raftkv.system import processes
 from raftkv.system.progress_bars import progress_bars
@@ -41,81 +44,42 @@ DrawOptions = Callable[[int], Options]
 """Returns the options of a seed."""
 
 
-def main(arguments: Sequence[str]) -> int:
-    """Run the command and return its exit status."""
-    try:
-        return _simulate(arguments)
-    except KeyboardInterrupt:
-        _tell("interrupted")
-        return 128 + signal.SIGINT
+class _Arguments(NamedTuple):
+    """The flags of `sim`, whose help describes them."""
+
+    seeds: int
+    first: int
+    seed: int | None
+    trace: bool
+    shrink: bool
+    html: str | None
+    faults: frozenset[str] | None
+    nodes: int | None
+    seconds: float | None
+    rate: float | None
+    fail_fast: bool
+    max_beyond_repair: float
+    jobs: int
 
 
-def _simulate(arguments: Sequence[str]) -> int:
-    parser = _parser()
-    given = parser.parse_args(arguments)
-    _exit_on_sigterm()
-    options = partial(draw, nodes=given.nodes, seconds=given.seconds, rate=given.rate, faults=given.faults, kinds=KINDS)
-    if given.seed is None:
-        if given.trace or given.shrink or given.html:
-            parser.error("--trace, --shrink and --html need --seed")
-        return _run_many(options, given)
-    if given.html:
-        try:
-            # Check that the file is writable before the run, which may take minutes.
-            open(given.html, "a").close()
-        except OSError as error:
-            parser.error(f"cannot write --html {given.html}: {(error.strerror or str(error)).lower()}")
-    return _run_one(options(given.seed), trace=given.trace, html=given.html, shrinking=given.shrink)
-
-
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        prog="raftkv sim",
-        description="Simulate clusters with faults, and check every response, log and disk. A seed determines "
-        "everything, so each violation can be reproduced.",
-        epilog=f"Fault types: {', '.join(KINDS)}.",
-    )
-    add = parser.add_argument
-    add("--seeds", type=_positive, default=100, help="number of seeds to run (100)")
-    add("--first", type=int, default=1, help="first seed (1)")
-    add("--seed", type=int, help="run only this seed")
-    add("--trace", action="store_true", help="print messages, faults and requests (with --seed)")
-    add("--shrink", action="store_true", help="find the fewest faults that still cause the violation (with --seed)")
-    add("--html", metavar="FILE", help="write a timeline (with --seed)")
-    add("--faults", type=_faults, help="comma-separated fault types, all or none (default: drawn from the seed)")
-    add("--nodes", type=int, choices=(1, 3, 5, 7), help="number of members (default: drawn from the seed)")
-    add("--seconds", type=_above_zero, help=f"simulated seconds with faults ({SECONDS:g})")
-    add("--rate", type=_above_zero, help="operations per second (default: drawn from the seed)")
-    add("--fail-fast", action="store_true", help="stop after the first violation")
-    add(
-        "--max-beyond-repair",
-        type=_share,
-        default=1.0,
-        metavar="SHARE",
-        help="fail if more than this share of the runs, from 0 to 1, leaves a cluster that need not recover (1)",
-    )
-    add("--jobs", type=_positive, default=os.cpu_count() or 1, help="number of processes (one per core)")
-    return parser
-
-
-def _positive(text: str) -> int:
-    number = int(text)
-    if number < 1:
-        raise argparse.ArgumentTypeError(f"{text} is not at least 1")
-    return number
+def _nodes(text: str) -> int:
+    if text not in ("1", "3", "5", "7"):
+        raise click.BadParameter(f"{text} is not 1, 3, 5 or 7")
+    return int(text)
 
 
 def _above_zero(text: str) -> float:
+    # click.FloatRange would accept `nan`.
     number = float(text)
     if not 0 < number < float("inf"):
-        raise argparse.ArgumentTypeError(f"{text} is not above 0")
+        raise click.BadParameter(f"{text} is not above 0")
     return number
 
 
 def _share(text: str) -> float:
     number = float(text)
     if not 0 <= number <= 1:
-        raise argparse.ArgumentTypeError(f"{text} is not between 0 and 1")
+        raise click.BadParameter(f"{text} is not between 0 and 1")
     return number
 
 
@@ -124,8 +88,68 @@ def _faults(text: str) -> frozenset[str]:
         return frozenset(KINDS)
     chosen = frozenset(filter(None, text.split(","))) - {"none"}
     if unknown := sorted(chosen - set(KINDS)):
-        raise argparse.ArgumentTypeError(f"unknown fault types {', '.join(unknown)}; choose from {', '.join(KINDS)}")
+        raise click.BadParameter(f"unknown fault types {', '.join(unknown)}; choose from {', '.join(KINDS)}")
     return chosen
+
+
+@click.command(
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110, "show_default": True},
+    epilog="\b\n" + textwrap.fill(f"Fault types: {', '.join(KINDS)}.", 78, break_on_hyphens=False),
+)
+@click.option("--seeds", type=click.IntRange(1), default=100, metavar="N", help="Number of seeds to run.")
+@click.option("--first", default=1, metavar="N", help="First seed.")
+@click.option("--seed", type=int, metavar="N", help="Run only this seed.")
+@click.option("--trace", is_flag=True, help="Print messages, faults and requests (with --seed).")
+@click.option("--shrink", is_flag=True, help="Find the fewest faults that still cause the violation (with --seed).")
+@click.option("--html", metavar="FILE", help="Write a timeline (with --seed).")
+@click.option("--faults", type=_faults, metavar="TYPES", help="Comma-separated fault types, all or none.")
+@click.option("--nodes", type=_nodes, metavar="N", help="Number of members: 1, 3, 5 or 7.")
+@click.option("--seconds", type=_above_zero, metavar="N", help=f"Simulated seconds with faults; default: {SECONDS:g}.")
+@click.option("--rate", type=_above_zero, metavar="N", help="Operations per second.")
+@click.option("--fail-fast", is_flag=True, help="Stop after the first violation.")
+@click.option(
+    "--max-beyond-repair",
+    type=_share,
+    default="1",
+    metavar="SHARE",
+    help="Fail if more than this share of the runs, from 0 to 1, leaves a cluster that need not recover.",
+)
+@click.option(
+    "--jobs",
+    type=click.IntRange(1),
+    default=os.cpu_count() or 1,
+    show_default="one per core",
+    metavar="N",
+    help="Number of processes.",
+)
+def sim(**flags: Any) -> None:
+    """Simulate clusters with faults, and check every response, log and disk.
+
+    A seed determines everything, so each violation can be reproduced. Unless they are given, --faults, --nodes and
+    --rate are drawn from the seed.
+    """
+    try:
+        sys.exit(_simulate(_Arguments(**flags)))
+    except KeyboardInterrupt:
+        _tell("interrupted")
+        sys.exit(128 + signal.SIGINT)
+
+
+def _simulate(given: _Arguments) -> int:
+    _exit_on_sigterm()
+    options = partial(draw, nodes=given.nodes, seconds=given.seconds, rate=given.rate, faults=given.faults, kinds=KINDS)
+    if given.seed is None:
+        if given.trace or given.shrink or given.html:
+            raise click.UsageError("--trace, --shrink and --html need --seed")
+        return _run_many(options, given)
+    if given.html:
+        try:
+            # Check that the file is writable before the run, which may take minutes.
+            open(given.html, "a").close()
+        except OSError as error:
+            reason = (error.strerror or str(error)).lower()
+            raise click.UsageError(f"cannot write --html {given.html}: {reason}") from error
+    return _run_one(options(given.seed), trace=given.trace, html=given.html, shrinking=given.shrink)
 
 
 # Many seeds
@@ -183,7 +207,7 @@ class _Search:
         }
 
 
-def _run_many(options: DrawOptions, given: argparse.Namespace) -> int:
+def _run_many(options: DrawOptions, given: _Arguments) -> int:
     seeds = range(given.first, given.first + given.seeds)
     search, told = _Search(seeds), time.monotonic()
     _tell(f"seeds {seeds.start} to {seeds.stop - 1}, --jobs {given.jobs}")
@@ -217,7 +241,7 @@ def _run_many(options: DrawOptions, given: argparse.Namespace) -> int:
     return 1 if failed or too_many else 0
 
 
-def _flags(given: argparse.Namespace) -> str:
+def _flags(given: _Arguments) -> str:
     """Return the given flags that change what a seed does."""
     faults = None if given.faults is None else ",".join(sorted(given.faults)) or "none"
     values = {"nodes": given.nodes, "seconds": given.seconds, "rate": given.rate, "faults": faults}

@@ -12,6 +12,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -142,12 +143,24 @@ def stop(running: Running, number: signal.Signals = signal.SIGTERM) -> str:
         ([*ANY_PORTS, "--initial-cluster", "a=http://127.0.0.1:1"], 'couldn\'t find local name "default"'),
         (["--initial-cluster-state", "maybe"], "--initial-cluster-state: 'maybe' is not one of"),
         (["stray"], "unexpected extra argument"),
-        (["wal"], "usage: raftkv wal dump DIR"),
-        (["wal", "dump", "missing"], "missing holds no log"),
     ],
 )
 def test_invalid_arguments(tmp_path: Path, arguments: list[str], message: str) -> None:
     assert message in error_of(tmp_path, *arguments)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "status", "message"), [([], 2, "Missing argument 'DIR'"), (["missing"], 1, "missing holds no log")]
+)
+def test_a_dump_needs_a_log(tmp_path: Path, arguments: list[str], status: int, message: str) -> None:
+    done = run(tmp_path, "wal", "dump", *arguments)
+    assert (done.returncode, message in done.stderr) == (status, True), done.stderr
+
+
+def test_a_member_does_not_import_the_subcommands() -> None:
+    script = "import sys, raftkv.main, raftkv.server.member; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60).split()
+    assert {"raftkv.testing", "raftkv.tools"}.isdisjoint(loaded)
 
 
 def test_an_unknown_key_in_the_config_file_is_reported(tmp_path: Path) -> None:
@@ -171,7 +184,7 @@ def test_help_and_version(tmp_path: Path) -> None:
     text = run(tmp_path, "--help").stdout
     assert text.startswith("Usage: raftkv")
     assert "--initial-cluster-token" in text
-    assert "Print its log" in run(tmp_path, "wal", "dump", "--help").stdout
+    assert "Print the log" in run(tmp_path, "wal", "dump", "--help").stdout
 
 
 # Ports and data directories

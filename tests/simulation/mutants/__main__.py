@@ -2,7 +2,7 @@
 
 import sys
 
-from raftkv.tools.simulation.command import main
+from raftkv.tools.simulation.command import sim
 from tests.simulation.mutants import MUTANTS
 
 if __name__ == "__main__":
@@ -12,4 +12,4 @@ if __name__ == "__main__":
             f"usage: python -m tests.simulation.mutants NAME [ARGUMENTS OF raftkv sim]\nnames: {', '.join(MUTANTS)}"
         )
     MUTANTS[name]()
-    sys.exit(main(arguments))
+    sim(arguments)

@@ -289,6 +289,7 @@ def test_the_help_and_the_error_for_an_unknown_command_name_every_command(capsys
     ("flags", "problem"),
     [
         (["--log-level=debug"], ""),
+        (["-heartbeat-interval", "50", "-name=h"], ""),
         (["--log-levle=debug"], "did you mean --log-level?"),
         (["--peer-cert-file=absent.crt", "--peer-key-file=absent.key"], "check --peer-cert-file"),
         (["--backup-url=ftp://backups"], "--backup-url"),
