@@ -28,7 +28,7 @@ RECORDS_SUFFIX = ".restores"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Survey:
+class Listing:
     """One listing of the source and of --backup-url."""
 
     timeline: str
@@ -56,8 +56,8 @@ class RestoreHistory:
         ):
             self._buckets.append(backup)
 
-    def survey(self, timeline: str = "") -> Survey:
-        """List the archives. `timeline` is that of an earlier survey, if there is one to compare with. Blocks.
+    def listing(self, timeline: str = "") -> Listing:
+        """List the archives. `timeline` is that of an earlier listing, if there is one to compare with. Blocks.
 
         Raises:
             ArchiveError: one cannot be read, the operator has to choose a timeline, or the source is an old copy.
@@ -73,7 +73,7 @@ class RestoreHistory:
             timeline = choose_timeline(self._source.archive, catalogs[0], self._source.target.timeline).id
             self._check_not_stale(catalogs[0].timeline(timeline), catalogs[-1].timeline(timeline))
         related = related_timelines(timeline, ends, manifests)
-        return Survey(
+        return Listing(
             timeline=timeline,
             restores=sorted({one for catalog in catalogs for one in catalog.restores}),
             ends={one: ends[one] for one in sorted(related)},
@@ -114,14 +114,14 @@ class RestoreHistory:
         for problem in problems:
             logger.warning("the restore is recorded in only one place: %s", problem)
 
-    def start_revision(self, survey: Survey, state: RestoredState) -> int:
+    def start_revision(self, listing: Listing, state: RestoredState) -> int:
         """Return the first revision of the new cluster.
 
         Raises:
             StartError: --restore-start-revision is too low.
             ArchiveError: the revision would be too high.
         """
-        given, highest = self._config.restore_start_revision, max(survey.highest_revision, state.revision)
+        given, highest = self._config.restore_start_revision, max(listing.highest_revision, state.revision)
         lowest = highest + 1 if self._source.archive is None else start_revision(highest)
         if 0 < given < lowest:
             raise StartError(
@@ -132,27 +132,27 @@ class RestoreHistory:
 
     # Tokens
 
-    def _stem(self, survey: Survey) -> str:
-        return digest(self._source.request, survey.timeline, survey.restores)[:10]
+    def _stem(self, listing: Listing) -> str:
+        return digest(self._source.request, listing.timeline, listing.restores)[:10]
 
-    def live_token(self, survey: Survey) -> str:
+    def live_token(self, listing: Listing) -> str:
         """Return the token that allows the next restore even if the old cluster still runs."""
-        return f"{self._stem(survey)}-live"
+        return f"{self._stem(listing)}-live"
 
-    def allows_growth(self, survey: Survey) -> bool:
+    def allows_growth(self, listing: Listing) -> bool:
         """Return whether the operator has given the `live_token`."""
-        return self.live_token(survey) in self._config.restore_token
+        return self.live_token(listing) in self._config.restore_token
 
-    def check_not_repeated(self, survey: Survey, state: RestoredState | None = None) -> None:
+    def check_not_repeated(self, listing: Listing, state: RestoredState | None = None) -> None:
         """Raise StartError if these flags, or this state, have been restored before, and no token allows it again."""
         source, given = state and _digest_of(state), self._config.restore_token
-        earlier = [one for one in survey.restores if one.request == self._source.request or one.source == source]
+        earlier = [one for one in listing.restores if one.request == self._source.request or one.source == source]
         # The token also covers the ends of the timelines, so an unused one expires if the cluster comes back.
-        token = f"{self._stem(survey)}-{digest(survey.ends)[:6]}"
-        if not earlier or token in given or self.allows_growth(survey):
+        token = f"{self._stem(listing)}-{digest(listing.ends)[:6]}"
+        if not earlier or token in given or self.allows_growth(listing):
             return
-        if any(one.startswith(self._stem(survey)) for one in given):
-            raise self._still_runs(survey, "a timeline has changed since the token was issued", "remove the token")
+        if any(one.startswith(self._stem(listing)) for one in given):
+            raise self._still_runs(listing, "a timeline has changed since the token was issued", "remove the token")
         raise StartError(
             f"this restore from {self._source.location} has already founded cluster {earlier[-1].cluster_id:x}"
             f"{', and the given token is used up or wrong' if given else ''}. Repeating it may discard what that "
@@ -160,16 +160,16 @@ class RestoreHistory:
             f"point, and give every member --restore-token {token}"
         )
 
-    def check_not_growing(self, first: Survey, last: Survey) -> None:
-        """Raise StartError if a related timeline has grown between two surveys."""
+    def check_not_growing(self, first: Listing, last: Listing) -> None:
+        """Raise StartError if a related timeline has grown between two listings."""
         for timeline, end in last.ends.items():
             if end > first.ends.get(timeline, -1):
                 raise self._still_runs(last, f"timeline {timeline} still grows", "start again")
 
-    def _still_runs(self, survey: Survey, evidence: str, then: str) -> StartError:
+    def _still_runs(self, listing: Listing, evidence: str, then: str) -> StartError:
         return StartError(
             f"{evidence}, so a restore from {self._source.location} could leave two clusters running. Stop the old "
-            f"one, and {then}. To restore beside it, give every member --restore-token {self.live_token(survey)}"
+            f"one, and {then}. To restore beside it, give every member --restore-token {self.live_token(listing)}"
         )
 
 

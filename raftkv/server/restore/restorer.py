@@ -25,7 +25,7 @@ from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.identity import RestoredToken, first_members
-from raftkv.server.restore.history import RestoreHistory, Survey
+from raftkv.server.restore.history import Listing, RestoreHistory
 from raftkv.server.restore.offers import Offers, decided_token
 from raftkv.server.restore.prepared import PreparedRestore
 from raftkv.server.restore.source import RestoreSource
@@ -42,7 +42,7 @@ Ask = Callable[[], Awaitable[Offers]]
 
 POLL_SECONDS = 0.25
 """Pause between two rounds of calls to the other members."""
-SURVEY_SECONDS = 2.0
+LISTING_SECONDS = 2.0
 """Pause between two listings of the archive."""
 LINGER_SECONDS = 10.0
 """Longest time for which a member that refuses the restore still answers, so that the others find the reason too."""
@@ -132,8 +132,8 @@ class Restorer:
         try:
             with self._explained():
                 if self.offer is None or not token:
-                    self.offer, survey = await self._prepare_or_refuse(ask)
-                    token = await self._agree(self.offer, survey, ask)
+                    self.offer, listing = await self._prepare_or_refuse(ask)
+                    token = await self._agree(self.offer, listing, ask)
                 if token:
                     await self._install(self.offer, token)
                 else:
@@ -147,7 +147,7 @@ class Restorer:
 
     # Preparing
 
-    async def _prepare_or_refuse(self, ask: Ask) -> tuple[RestoreOffer, Survey]:
+    async def _prepare_or_refuse(self, ask: Ask) -> tuple[RestoreOffer, Listing]:
         self.shown = self._without_offer(RestoreOffer.PREPARING)
         try:
             return await self._prepare()
@@ -159,25 +159,25 @@ class Restorer:
                         await asyncio.sleep(POLL_SECONDS)
             raise
 
-    async def _prepare(self) -> tuple[RestoreOffer, Survey]:
-        """Rebuild the store, and save an offer. Return it with the survey from before the replay."""
+    async def _prepare(self) -> tuple[RestoreOffer, Listing]:
+        """Rebuild the store, and save an offer. Return it with the listing from before the replay."""
         history, prepared = self._history, self._prepared
         await self._host.blocking(prepared.create)
-        survey = await in_thread(self._thread, history.survey)
-        silent_at = self._clock() + survey.silence_seconds
-        history.check_not_repeated(survey)
+        listing = await in_thread(self._thread, history.listing)
+        silent_at = self._clock() + listing.silence_seconds
+        history.check_not_repeated(listing)
         rebuild = partial(self._source.rebuild, self._target, self._host.store_disk, prepared.store, self._progress)
         self._target = self._source.target
         state = await in_thread(self._thread, rebuild)
-        history.check_not_repeated(survey, state)
+        history.check_not_repeated(listing, state)
         offer = self._without_offer(RestoreOffer.PREPARING)
         offer.state.CopyFrom(state)
-        offer.nonce, offer.start_revision = self._host.rng.randbytes(8).hex(), history.start_revision(survey, state)
-        if survey.ends and not history.allows_growth(survey):
-            await self._watch(survey, silent_at)
+        offer.nonce, offer.start_revision = self._host.rng.randbytes(8).hex(), history.start_revision(listing, state)
+        if listing.ends and not history.allows_growth(listing):
+            await self._watch(listing, silent_at)
         await self._host.blocking(partial(prepared.save, offer))
         await in_thread(self._thread, partial(failpoint, "restore-prepared"))
-        return offer, survey
+        return offer, listing
 
     def _progress(self, stage: str, done: int, whole: int) -> None:
         """Log the progress of the thread that rebuilds the store, and end its work if the member stops."""
@@ -188,14 +188,14 @@ class Restorer:
             self._progress_at = self._clock()
             logger.info("restoring: %s, %d of %d bytes", stage, done, whole)
 
-    def _survey_again(self, first: Survey) -> Awaitable[Survey]:
-        return in_thread(self._thread, partial(self._history.survey, first.timeline))
+    def _list_again(self, first: Listing) -> Awaitable[Listing]:
+        return in_thread(self._thread, partial(self._history.listing, first.timeline))
 
-    async def _watch(self, first: Survey, silent_at: float) -> None:
+    async def _watch(self, first: Listing, silent_at: float) -> None:
         """Raise StartError unless a listing that begins after `silent_at` (the loop's clock) shows no growth."""
         while True:
             seconds = silent_at - self._clock()
-            self._history.check_not_growing(first, await self._survey_again(first))
+            self._history.check_not_growing(first, await self._list_again(first))
             if seconds <= 0:
                 return
             if self._log.allows("watching"):
@@ -205,23 +205,23 @@ class Restorer:
                     seconds,
                     self._history.live_token(first),
                 )
-            await asyncio.sleep(min(seconds, SURVEY_SECONDS))
+            await asyncio.sleep(min(seconds, LISTING_SECONDS))
 
     # Agreeing
 
-    async def _agree(self, offer: RestoreOffer, survey: Survey, ask: Ask) -> str:
+    async def _agree(self, offer: RestoreOffer, listing: Listing, ask: Ask) -> str:
         """Show an offer. Return the token of the new cluster, or an empty one to withdraw the offer."""
-        self.shown, surveyed_at = offer, self._clock()
+        self.shown, listed_at = offer, self._clock()
         while True:
             answers = await ask()
             if answers.running:
                 return decided_token(self._config, offer, answers)
             reasons = answers.disagreements(offer.state)
             decides = not reasons and self._config.name == self._coordinator
-            if decides or self._clock() - surveyed_at >= SURVEY_SECONDS:
-                if not await self._still_holds(offer, survey):
+            if decides or self._clock() - listed_at >= LISTING_SECONDS:
+                if not await self._still_holds(offer, listing):
                     return ""
-                surveyed_at = self._clock()
+                listed_at = self._clock()
             if decides and (token := await self._decide(offer, ask)):
                 return token
             leading = answers.by_name.get(self._coordinator, offer)
@@ -234,9 +234,9 @@ class Restorer:
                 self._waiting("; ".join(reasons))
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _still_holds(self, offer: RestoreOffer, first: Survey) -> bool:
+    async def _still_holds(self, offer: RestoreOffer, first: Listing) -> bool:
         """Return whether the archive still allows an offer, and update the offer if a token lets timelines grow."""
-        last = await self._survey_again(first)
+        last = await self._list_again(first)
         if last.restores != first.restores or (last.ends != first.ends and not self._history.allows_growth(last)):
             return False
         offer.growing, offer.start_revision = last.ends != first.ends, self._history.start_revision(last, offer.state)

@@ -50,7 +50,7 @@ class Case(Enum):
 
     # No peer answers for a cluster that the data or the settings point to
     RAN_BEFORE = Action.REFUSE, "Its state is `new`, but it has run before, and --auto-rejoin is not set."
-    NEW_CLUSTER = Action.FOUND, "It has never run, its state is `new`, and enough initial members are empty too."
+    NEW_CLUSTER = Action.FOUND, "It shows no earlier run, its state is `new`, and enough founders are empty."
     TOO_FEW_FOUNDERS = Action.WAIT, "It could found a cluster, but too few are empty, or one has --restore-from."
     NO_PEERS = Action.REFUSE, "It knows of no peer."
     UNREACHABLE = Action.REFUSE, "No cluster has answered during a limited wait, and --auto-rejoin is not set."

@@ -100,7 +100,7 @@ def decide(config: Config, directory: Directory, survey: Survey | None) -> Decis
 
 
 def _force(config: Config, directory: Directory, survey: Survey | None) -> Decision | None:
-    """Decide on --force-new-cluster. Return None to ignore the flag."""
+    """Decide on --force-new-cluster. Return None to ignore it, because a leader lists a member at this URL."""
     if survey is None:
         return Decision(Case.NOT_ASKED)
     for cluster in survey.clusters:
@@ -108,6 +108,7 @@ def _force(config: Config, directory: Directory, survey: Survey | None) -> Decis
         urls = survey.spelled(config.initial_advertise_peer_urls)
         # This process may also have answered itself, at a URL that its flags omit.
         urls += [url for url, answer in survey.answers.items() if answer == survey.own]
+        # The stored URL counts too: a member may still run there after `member update`.
         current = {one.ID for one in cluster.members}
         if listed_at([*cluster.members, *(one for one in directory.members if one.ID in current)], urls):
             if cluster.leader:
@@ -229,17 +230,18 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
     if not known.members:
         return Decision(Case.NO_ANSWER, _advised(config, survey, f"no member of {name} serves"))
     own = listed_at(known.members, urls)
-    started = _proof_of_start(directory, cluster, known, own) if own else ""
+    proof = _proof_of_start(directory, cluster, known, own) if own else ""
 
+    # Has this process lost the data of a current member?
     if directory.identity:
         # A member that was replaced keeps its place. One that an operator has removed must be added again.
         former = directory.identity.member_id
         replaced = any(former in one.predecessors for one in known.lineages)
-        has_place = replaced or (not directory.removed and any(former == one.ID for one in known.members))
+        is_lost = replaced or (not directory.removed and any(former == one.ID for one in known.members))
     else:
-        has_place = own is not None and bool(started or (directory.lost and not cluster.has_added(urls)))
-    if has_place:
-        problem = describe_loss(config, directory) + (f", but {started}" if directory.empty else "")
+        is_lost = own is not None and bool(proof or (directory.lost and not cluster.has_added(urls)))
+    if is_lost:
+        problem = describe_loss(config, directory) + (f", but {proof}" if directory.empty else "")
         if not config.auto_rejoin:
             return Decision(Case.TOOK_PART, f"{problem}: {_FORGOTTEN}")
         if not cluster.leader:
@@ -255,21 +257,29 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
     if own is None:
         remedy = "Add one with `raftctl member reconcile`, or stop this process"
         return Decision(Case.NOT_ADDED, f"{name} has no member at {','.join(urls)}. {remedy}")
-    if started:
+    if proof:
         remedy = "Stop this process if that member runs elsewhere. If its data is lost, remove it, and add it again"
         return Decision(Case.TAKEN, f"member {own.ID:x} at {','.join(urls)} has started before. {remedy}")
-
-    # A member that has taken part is known to a majority that includes itself (`raftkv.server.recovery.witnesses`).
-    # So denials from more than half of the others prove a first start. An empty voter may have lost what it knew: its
-    # denial counts only among founders whose directories an operator has looked at.
-    others = [one for one in known.members if not one.isLearner and one.ID != own.ID]
-    answers = survey.answers_of(others, cluster.identity, may_have_moved=not cluster.leader)
-    attended = is_new and not config.auto_rejoin and own.ID in {one.ID for one in known.initial_members}
-    trusted = [one for one in answers if not one.unsure and (attended or not one.empty)]
-    if sum(own.ID not in one.known_peers for one in trusted) <= len(others) // 2:
+    if not _is_first_start(config, survey, cluster, known, own):
         reason = f"too few voters confirm that this is a first start: {_missing(survey, cluster.identity)}"
         return Decision(Case.UNCONFIRMED, reason)
     return Decision(Case.ADDED, describe_loss(config, directory), replace(cluster.identity, member_id=own.ID), known)
+
+
+def _is_first_start(config: Config, survey: Survey, cluster: Cluster, known: KnownMembers, own: Member) -> bool:
+    """Return whether more than half of the other voters deny knowing a member.
+
+    A member that has taken part is known to a majority that includes itself (`raftkv.server.recovery.witnesses`), so
+    one of them would know it. A voter whose record is damaged is unsure, and cannot deny. An empty one may have lost
+    its record, so it counts only among founders whose directories an operator has looked at.
+    """
+    others = [one for one in known.members if not one.isLearner and one.ID != own.ID]
+    answers = survey.answers_of(others, cluster.identity, may_have_moved=not cluster.leader)
+    denials = [one for one in answers if not one.unsure and own.ID not in one.known_peers]
+    is_founder = any(own.ID == one.ID for one in known.initial_members)
+    if config.auto_rejoin or config.initial_cluster_state != "new" or not is_founder:
+        denials = [one for one in denials if not one.empty]
+    return len(denials) > len(others) // 2
 
 
 def _member_list(config: Config, cluster: Cluster) -> KnownMembers:

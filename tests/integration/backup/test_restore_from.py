@@ -168,7 +168,7 @@ def test_a_growing_timeline_needs_a_token(bucket: Bucket, tmp_path: Path) -> Non
 def test_members_agree_on_a_timeline_that_has_stopped_growing(lost: Path, archive: Path, tmp_path: Path) -> None:
     config = Config(restore_from=f"file://{archive}")
     history = RestoreHistory(config, RestoreSource(config, open_bucket), open_bucket)
-    token = history.live_token(history.survey())
+    token = history.live_token(history.listing())
     (timeline,) = Catalog.read(open_bucket(config.restore_from)).timelines.values()
     with Cluster(tmp_path, 2, "--restore-from", config.restore_from, "--restore-token", token) as two:
         for name in timeline.sizes.keys() - {*timeline.base_backups[0].names}:

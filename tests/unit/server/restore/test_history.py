@@ -43,8 +43,8 @@ def history(bucket: Bucket, **flags: Any) -> RestoreHistory:
 
 def first_revision(bucket: Bucket, state: RestoredState = STATE, **flags: Any) -> int:
     asked = history(bucket, **flags)
-    asked.check_not_repeated(survey := asked.survey(), state)
-    return asked.start_revision(survey, state)
+    asked.check_not_repeated(listing := asked.listing(), state)
+    return asked.start_revision(listing, state)
 
 
 def token(bucket: Bucket, problem: str, **flags: Any) -> tuple[str]:
@@ -82,13 +82,13 @@ def test_a_relative_in_another_archive_counts_but_a_stranger_does_not(bucket: Bu
     other = open_bucket(f"{bucket.url}/other")
     write_label(other, BlockEncoder())
     asked = history(bucket, backup_url=other.url)
-    first = asked.survey()
+    first = asked.listing()
     grow(bucket, STRANGER, REVISION_LIMIT)
-    asked.check_not_growing(first, asked.survey())
+    asked.check_not_growing(first, asked.listing())
     assert first_revision(bucket) == 10 + REVISION_MARGIN
     grow(other, CHILD, REVISION_LIMIT - REVISION_MARGIN)
     with pytest.raises(StartError, match=f"{CHILD} still grows"):
-        asked.check_not_growing(first, asked.survey())
+        asked.check_not_growing(first, asked.listing())
     with pytest.raises(ArchiveError, match="Lua"):
         first_revision(bucket, backup_url=other.url)
 
