@@ -185,7 +185,9 @@ class Starter:
     async def _note(self, decision: Decision, directory: Directory) -> None:
         """Record what a decision has revealed, and enter the state that goes with it."""
         case, config = decision.case, self._config
-        if config.force_new_cluster and not (directory.identity and case in (Case.NOT_ASKED, Case.FORCE_DELAYED)):
+        if config.force_new_cluster:
+            if directory.identity and case in (Case.NOT_ASKED, Case.FORCE_DELAYED):
+                return
             self._config = replace(config, force_new_cluster=False)
             if case not in (Case.FORCED, Case.FORCE_IMPOSSIBLE):
                 why = "the others have a leader that lists this member" if directory.identity else "there is no log"
@@ -323,8 +325,8 @@ def _state_in(case: Case, directory: Directory) -> State | None:
         return State.WAITING
     if case is Case.RESTORE_BLOCKED or case.action is Action.RESTORE:
         return State.RESTORING
-    if case is Case.NO_ANSWER and directory.removed:
+    if case in (Case.NOT_ASKED, Case.NO_ANSWER) and directory.removed:
         return State.WAITING
-    if case is Case.NO_ANSWER and (directory.lost or directory.took_part):
+    if (case is Case.NOT_ASKED and directory.lost) or (case is Case.NO_ANSWER and directory.took_part):
         return State.REJOINING
     return None
