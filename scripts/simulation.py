@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from raftkv.tools.simulation import options
+from raftkv.tools.simulation.deployment.scenarios import SCENARIOS
 from raftkv.tools.simulation.faults import STATIC
 from raftkv.tools.simulation.staged import FAULTS
 from tests.simulation.mutants import MUTANTS
@@ -63,15 +64,16 @@ def main() -> int:
 
 def fault_rows() -> Iterator[str]:
     """Yield a row for each fault type, from the docstring of its function, or of its constant if it has none."""
-    described = {kind: function.__doc__ for kind, function in FAULTS.items()}
+    described = {kind: function.__doc__ for kind, function in (FAULTS | SCENARIOS).items()}
     for statements in itertools.pairwise(ast.parse(inspect.getsource(options)).body):
         match statements:
             case ast.Assign(value=ast.Constant(str(kind))), ast.Expr(ast.Constant(str(text))) if kind in STATIC:
                 text = text.removeprefix("Fault type: ")
                 described[kind] = text[0].upper() + text[1:]
     for kind in sorted({*FAULTS, *STATIC}):
-        chance = options.PROBABILITIES.get(kind, options.DEFAULT_PROBABILITY)
+        chance = options.probability(kind)
         among = " of seeds with a backup" if kind in options.BACKUP_FAULTS else ""
+        among = " of seeds with a deployment" if kind in SCENARIOS else among
         yield f"| `{kind}` | {chance:.0%}{among} | {one_line(described[kind])} |"
 
 

@@ -9,6 +9,7 @@ A run:
     options         what the seed chooses, including the small constants in `limits`
     clients         random operations, and the history of their results
     members         an operator that changes the membership
+    deployment      afterwards, another cluster with the shipped settings, and an operator who makes mistakes
     command         `raftkv sim`; `trace`, `timeline` and `shrink` help to understand a failing seed
 
 The simulated cluster:

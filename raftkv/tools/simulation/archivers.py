@@ -155,8 +155,8 @@ class Archivers:
         self.members[replica] = ArchivingMember(process.number, archiver, bucket)
         archiver.start()
         source.subscribe(partial(self._note_entry, replica))
-        self._closers.append(partial(process.loop.run_in, _close, process, archiver))
-        replica.fail_stop.subscribe(partial(_close, process, archiver))
+        self._closers.append(partial(process.loop.run_in, close_archiver, process, archiver))
+        replica.fail_stop.subscribe(partial(close_archiver, process, archiver))
 
     def calm(self) -> None:
         """End the faults of the archive. Damaged objects, wrong clocks and other writers stay."""
@@ -215,5 +215,6 @@ def restorable(names: Iterable[str]) -> set[int]:
     return {index for span in spans for index in range(span.first.index, span.last.index + 1)}
 
 
-def _close(process: Process, archiver: Archiver) -> None:
+def close_archiver(process: Process, archiver: Archiver) -> None:
+    """Begin to close the archiver of a process, without a last upload."""
     process.loop.create_task(archiver.close(upload=False))

@@ -154,6 +154,10 @@ class SimulatedCluster:
         """Draw the number of a member in service."""
         return self.in_service[rng.randrange(len(self.in_service))]
 
+    def awaits_machine(self, member: NodeId) -> bool:
+        """Return whether a member was added, but has no machine yet."""
+        return member not in self.members
+
     def listening(self, member: NodeId, urls: Sequence[str]) -> int | None:
         """Return the machine number of a member, if it is at one of these URLs."""
         number = self.members.get(member)

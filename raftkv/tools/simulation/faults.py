@@ -13,12 +13,14 @@ from raftkv.store.wal import votes
 from raftkv.tools.simulation.archive_faults import ArchiveFaults
 from raftkv.tools.simulation.clients import Clients
 from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.deployment.scenarios import SCENARIOS
 from raftkv.tools.simulation.hardware import SYNC_SECONDS
 from raftkv.tools.simulation.machine import Process
 from raftkv.tools.simulation.options import (
     ADDRESS_CHANGES,
     BACKUP,
     CLOCK_SKEW,
+    DEPLOYMENT,
     LEADER_DEATH,
     LONG_STALL,
     MEMBER_CHANGES,
@@ -28,7 +30,9 @@ from raftkv.tools.simulation.options import (
 from raftkv.tools.simulation.scheduler import ITERATION_NS
 from raftkv.tools.simulation.staged import FAULTS, fault
 
-STATIC = frozenset({ADDRESS_CHANGES, BACKUP, CLOCK_SKEW, LEADER_DEATH, LONG_STALL, MEMBER_CHANGES})
+STATIC = frozenset(
+    {ADDRESS_CHANGES, BACKUP, CLOCK_SKEW, LEADER_DEATH, LONG_STALL, MEMBER_CHANGES, DEPLOYMENT, *SCENARIOS}
+)
 """Fault types that are a property of the whole run instead of events."""
 
 OnFault = Callable[[str, int, float], None]

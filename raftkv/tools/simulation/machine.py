@@ -167,6 +167,8 @@ class Machine(Hardware):
         """Number of processes started so far."""
         self.starts = 0
         """Number of replicas started so far."""
+        self.states: set[State] = set()
+        """The states that its processes have been in."""
         self.jobs: Counter[str] = Counter()
         """Number of jobs, by the name of their thread."""
         self.on_store_job: Trigger[Process] = Trigger()
@@ -191,6 +193,7 @@ class Machine(Hardware):
         if self.running is None:
             self.lives += 1
             self.running = Process(self)
+            self.states.add(self.running.state)
             self.running.start()
 
     def replica_started(self, process: "Process") -> None:
@@ -378,6 +381,7 @@ class Process(SimulatedHost):
 
     def _state_changed(self) -> None:
         machine, state, cause = self.machine, self._current.state, self._current.cause
+        machine.states.add(state)
         if cause is None or self.loop.dead:
             return
         if self is machine.process and isinstance(self.replica.fail_stop.failed.result(), LostEntries):
@@ -442,8 +446,9 @@ class Process(SimulatedHost):
         return result
 
     def repair_thread(self) -> Blocking:
-        wal = self.machine.data_dir.wal
-        self._repairing = self._repairs.repairs, Wal.open(self.machine.disk.copy(wal), wal)[1]
+        if self.state is State.REPAIRING:
+            wal = self.machine.data_dir.wal
+            self._repairing = self._repairs.repairs, Wal.open(self.machine.disk.copy(wal), wal)[1]
         return self._threads[-1].run
 
     def open_bucket(self, url: str) -> Bucket:

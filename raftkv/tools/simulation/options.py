@@ -47,6 +47,11 @@ FAILING_ARCHIVE = "failing-archive"
 """Fault type that needs a backup."""
 BACKUP_FAULTS = {"wrong-clock": 0.5, "damaged-object": 0.5, "foreign-writer": 0.3, "copied-writer": 0.15}
 """Fault types that only seeds with a backup draw, and their probabilities among those seeds."""
+DEPLOYMENT = "deployment"
+"""Fault type: after all other faults and checks, an operator installs another cluster, with the settings of the chart,
+the unit, Compose or `raftkv.embed`. Its members may crash or lose power whenever they start or change."""
+SCENARIO_PREFIX = f"{DEPLOYMENT}/"
+"""Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
 """Highest seed that never draws a backup or a watch backlog.
 
@@ -170,6 +175,7 @@ PROBABILITIES = {
     LEADER_DEATH: 0.15,
     SMALL_DISK: 0.12,
     BACKUP: 0.15,
+    DEPLOYMENT: 0.25,
     FAILING_ARCHIVE: 0.1,
     **BACKUP_FAULTS,
     **dict.fromkeys(REJOINS, 0.15),
@@ -177,6 +183,12 @@ PROBABILITIES = {
 }
 """Probability that a seed has a fault type, where it differs from the default."""
 DEFAULT_PROBABILITY = 1 / 3
+SCENARIO_PROBABILITY = 0.25
+
+
+def probability(kind: str) -> float:
+    """Return the probability that a seed draws a fault type."""
+    return SCENARIO_PROBABILITY if kind.startswith(SCENARIO_PREFIX) else PROBABILITIES.get(kind, DEFAULT_PROBABILITY)
 
 
 def generator(seed: int, purpose: str) -> random.Random:
@@ -211,15 +223,15 @@ def draw(
         return generator(seed, f"option/{name}").choice(choices)
 
     if faults is None:
-        faults = frozenset(
-            kind
-            for kind in kinds
-            if generator(seed, f"with/{kind}").random() < PROBABILITIES.get(kind, DEFAULT_PROBABILITY)
-        )
+        faults = frozenset(kind for kind in kinds if generator(seed, f"with/{kind}").random() < probability(kind))
         if seed <= RECORDED_SEEDS:
             faults -= {BACKUP, FAILING_ARCHIVE}
         if not faults & {BACKUP, FAILING_ARCHIVE}:
             faults = faults.difference(BACKUP_FAULTS)
+        if DEPLOYMENT not in faults:
+            faults = frozenset(kind for kind in faults if not kind.startswith(SCENARIO_PREFIX))
+    if any(kind.startswith(SCENARIO_PREFIX) for kind in faults):
+        faults |= {DEPLOYMENT}
     if faults & {FAILING_ARCHIVE, *BACKUP_FAULTS}:
         faults |= {BACKUP}
     if faults & {PARTITIONED_CHANGE, FORGOTTEN_CHANGE, ADDRESS_CHANGES}:

@@ -25,12 +25,14 @@ from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.archive_checks import ArchiveChecks
 from raftkv.tools.simulation.clients import Clients
 from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.deployment.datacenter import Datacenter
+from raftkv.tools.simulation.deployment.scenarios import run_scenarios
 from raftkv.tools.simulation.failover import FailoverTrial
 from raftkv.tools.simulation.faults import Fault, Nemesis, OnFault, plan_faults
 from raftkv.tools.simulation.limits import limited
 from raftkv.tools.simulation.liveness import BeyondRepair, describe_members, excuse
 from raftkv.tools.simulation.machine import Process
-from raftkv.tools.simulation.options import LEADER_DEATH, LONG_STALL, SMALL_DISK, Options, generator
+from raftkv.tools.simulation.options import DEPLOYMENT, LEADER_DEATH, LONG_STALL, SMALL_DISK, Options, generator
 from raftkv.tools.simulation.repair_checks import mark_of
 from raftkv.tools.simulation.replay import replay_members, replay_steps
 from raftkv.tools.simulation.scheduler import SECOND
@@ -96,6 +98,7 @@ class Simulation:
         self.nemesis = Nemesis(self.cluster, self.plan, self.clients, on_fault)
         archivers = self.cluster.archivers
         self._archive = None if archivers is None else ArchiveChecks(self.cluster, archivers)
+        self.datacenter = Datacenter(options, self.cluster.scheduler)
         self._undecided = 0
         self._excuse = ""
         self.cluster.on_lost_change.arm(self._check_before_stop)
@@ -117,12 +120,17 @@ class Simulation:
                 self._archive.keep()
             self.nemesis.heal()
             self.finish()
+            if DEPLOYMENT in self.options.faults:
+                cluster.close()
+                cluster.scheduler.clear()
+                run_scenarios(self.datacenter, self.options.faults)
         except Violation as found:
             violation = str(found)
         except (Exception, asyncio.CancelledError) as error:
             violation, details = _describe(error)
         finally:
             cluster.close()
+            self.datacenter.close()
         digest, statistics = cluster.scheduler.digest, self._statistics()
         return Result(self.options.seed, violation, digest, statistics, self.plan, details, self._excuse)
 
@@ -179,6 +187,7 @@ class Simulation:
             # Runs in which the cluster did not have to recover. All safety checks still ran.
             "beyond_repair": int(bool(self._excuse)),
             **({} if self._archive is None else self._archive.statistics()),
+            "deployments": int(bool(self.datacenter.machines)),
             "entries": len(cluster.invariants.committed),
             # Keys for which the linearizability checker exceeded its step limit.
             "undecided": self._undecided,

@@ -52,6 +52,7 @@ class Scheduler:
         """The loop that `asyncio.get_running_loop` returns."""
         self._planned = 0
         self._heap: list[tuple[int, int, ScheduledEvent]] = []
+        self._cleared: list[tuple[int, int, ScheduledEvent]] = []
 
     def at(self, when: int, callback: Callable[..., object], *args: Any) -> ScheduledEvent:
         """Call `callback` at a time (ns)."""
@@ -91,6 +92,12 @@ class Scheduler:
             self.bind(None)
         if not self.stopped:
             self.now = max(self.now, until)
+
+    def clear(self) -> None:
+        """Cancel all planned events."""
+        # Keep the events, because freeing the coroutines that wait for them would run their `finally` blocks.
+        self._cleared += self._heap
+        self._heap.clear()
 
     def stop(self) -> None:
         """Run no further events."""

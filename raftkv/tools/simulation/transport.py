@@ -6,7 +6,7 @@ and the member's own removal. Unlike the real one, it does not repeat the report
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -33,12 +33,11 @@ LOST_SECONDS = 0.05
 class Peers(Protocol):
     """What a transport needs of its cluster."""
 
-    @property
-    def members(self) -> Mapping[NodeId, int]:
-        """Machine number of each member."""
+    def awaits_machine(self, member: NodeId) -> bool:
+        """Return whether a member was added, but has no machine yet. Its connection does not count as broken."""
 
     def listening(self, member: NodeId, urls: Sequence[str]) -> int | None:
-        """Return the machine number of a member, if it is at one of these URLs."""
+        """Return the number of the machine that gets the connections to a member at these URLs."""
 
     def transport(self, number: int) -> "SimulatedTransport | None":
         """Return the transport of the process that runs a replica on a machine."""
@@ -89,8 +88,8 @@ class SimulatedTransport:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._known_peers: set[NodeId] = set()
         """The members whose messages are accepted."""
-        self._disconnected: set[int] = set()
-        """Machines whose connection is known to be broken."""
+        self._disconnected: set[NodeId] = set()
+        """Members whose connection is known to be broken."""
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
 
@@ -145,8 +144,7 @@ class SimulatedTransport:
 
     def is_connected(self, peer: NodeId) -> bool:
         """Return False if the connection to a peer is known to be broken, or its address is out of date."""
-        target = self._peers.members.get(peer)
-        return target is None or (target not in self._disconnected and self.find(peer) is not None)
+        return self._peers.awaits_machine(peer) or (peer not in self._disconnected and self.find(peer) is not None)
 
     # Raft messages
 
@@ -157,11 +155,10 @@ class SimulatedTransport:
             if type(message) is InstallSnapshot:
                 self._replica.components.outgoing.send(message)
                 continue
-            target = self._peers.members.get(message.to)
-            if target is None:
+            if self._peers.awaits_machine(message.to):
                 continue
-            if self._route(message) is None:
-                self._lost(target, message)
+            if (target := self._route(message)) is None:
+                self._lost(message)
                 continue
             if self._on_wire:
                 message = codec.decode_batch(codec.encode_framed(message))[0]
@@ -169,17 +166,17 @@ class SimulatedTransport:
             # duplicate other messages.
             once = type(message) is Propose
             deliver = partial(self._deliver, target, message, self._addresses.own)
-            self._network.post((self._number, target), deliver, partial(self._lost, target, message), once=once)
+            self._network.post((self._number, target), deliver, partial(self._lost, message), once=once)
 
     def _deliver(self, target: int, message: Message, announced: Announcement) -> None:
         other = self._peers.transport(target)
         if other is None or not self._is_admitted(other, message.to):
-            self._lost(target, message)
+            self._lost(message)
         elif other._replica.state.membership.is_removed(message.sender):
-            self._lost(target, message)
+            self._lost(message)
             self._refuse(target)
         else:
-            self._disconnected.discard(target)
+            self._disconnected.discard(message.to)
             other._announced[message.sender] = announced
             other._loop.run_in(other._receive, message)
 
@@ -211,9 +208,9 @@ class SimulatedTransport:
         """
         return b""
 
-    def _lost(self, target: int, message: Message) -> None:
-        if target not in self._disconnected:
-            self._disconnected.add(target)
+    def _lost(self, message: Message) -> None:
+        if message.to not in self._disconnected:
+            self._disconnected.add(message.to)
             self._loop.scheduler.after(LOST_SECONDS, self._loop.run_in, self._replica.inbox.unreachable, message.to)
 
     def close_streams(self) -> None:
