@@ -19,15 +19,15 @@ class Profile:
     """Whether --initial-cluster-state becomes `existing` once the cluster has formed."""
 
 
-_COMMON = Config(auto_compaction_mode="periodic", auto_compaction_retention=3600)
+_COMMON = Config(auto_compaction_mode="periodic", auto_compaction_retention="1h")
 PROFILES = {
     "chart": Profile(
-        config=replace(_COMMON, auto_rejoin=True, wait_to_join=True),
+        config=replace(_COMMON, auto_rejoin=True, quota_backend_bytes=2 << 30),
         sizes=(3, 3, 5),
         shares_list=True,
         records_founding=True,
     ),
     "unit": Profile(config=_COMMON),
     "compose": Profile(config=_COMMON),
-    "embed": Profile(config=replace(_COMMON, strict_initial_cluster=True), shares_list=True),
+    "embed": Profile(config=_COMMON, shares_list=True),
 }

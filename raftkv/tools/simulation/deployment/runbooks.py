@@ -34,7 +34,7 @@ class Deployment:
         """The settings that a new machine gets."""
         if not self.config.auto_rejoin and self.rng.random() < 0.3:
             self.name += " with --auto-rejoin"
-            self.config = replace(self.config, auto_rejoin=True, wait_to_join=True)
+            self.config = replace(self.config, auto_rejoin=True)
         if self.rng.random() < 0.3:
             # Imitate an old cluster, whose log no longer begins with its founding.
             self.config = replace(self.config, snapshot_count=5, snapshot_catchup_entries=1)

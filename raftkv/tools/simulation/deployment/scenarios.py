@@ -27,19 +27,21 @@ logger = logging.getLogger(__name__)
 
 MISTAKE_SECONDS = 7.0
 """Time until the operator notices a mistake. It is enough for a founding, or for the replacement of a member."""
+MAX_SCENARIOS = 4
+"""Maximum number of scenarios in one run, which limits its cost."""
 Scenario = Callable[[Deployment], None]
 SCENARIOS: dict[str, Scenario] = {}
 """The scenarios, by the name of their fault type."""
 
 
 def run_scenarios(datacenter: Datacenter, faults: frozenset[str]) -> None:
-    """Install a deployment, and run the scenarios that are among `faults`.
+    """Install a deployment, and run up to `MAX_SCENARIOS` of the scenarios among `faults`.
 
     Raises:
         Violation: a check fails. The last line of the message names the profile and the scenarios so far.
     """
     kinds = [kind for kind in SCENARIOS if kind in faults]
-    datacenter.rng.shuffle(kinds)
+    kinds = datacenter.rng.sample(kinds, min(len(kinds), MAX_SCENARIOS))
     deployment = Deployment(datacenter, backup=any(SCENARIOS[kind] in (restore_from, replaced_site) for kind in kinds))
     steps = ["install"]
     try:
@@ -115,12 +117,17 @@ def moved_peer(deployment: Deployment) -> None:
     update = rpc_pb2.MemberUpdateRequest(ID=service.members()[moved.url].ID, peerURLs=[url])
     service.call("/etcdserverpb.Cluster/MemberUpdate", update, moved)
     datacenter.stop(*service.machines)
-    moved.move(url)
     service.machines.append(added)
-    configure([moved], initial_advertise_peer_urls=(url,))
-    configure([moved, added], initial_cluster=listing(service.machines), initial_cluster_state="existing")
+    printed = listing(service.machines)
+    moved.move(url)
+    configure([moved], initial_advertise_peer_urls=(url,), initial_cluster=listing(service.machines))
     deployment.share_list()
+    # As in etcd, the new member may be refused unless its list equals that of a peer, which may not know of the move.
+    first, second = deployment.rng.sample([printed, listing(service.machines)], 2)
+    configure([added], initial_cluster=first, initial_cluster_state="existing")
     datacenter.start(*(one for one in service.machines if one is not leader))
+    if not datacenter.run_until(lambda: serves(added), MISTAKE_SECONDS):
+        configure([added], initial_cluster=second)
     service.write()
     datacenter.start(leader)
 

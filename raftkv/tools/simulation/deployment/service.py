@@ -26,7 +26,7 @@ class Service:
         self._prefix = datacenter.rng.randbytes(4).hex()
         self._attempted: set[bytes] = set(origin._attempted if origin else ())
         self.acknowledged: set[bytes] = set(origin._replicated if origin else ())
-        self._replicated = set(self.acknowledged)
+        self._replicated: set[bytes] = set(self.acknowledged)
         """The keys that all members had at the last `check`. A restore or a forced start may lose later ones."""
         self._writer = datacenter.client.loop.create_task(self._keep_writing())
 

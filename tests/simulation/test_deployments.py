@@ -1,0 +1,107 @@
+"""Simulated deployments have the shipped settings, enter every state of a member, and survive every scenario."""
+
+import json
+import os
+import re
+from dataclasses import asdict
+from pathlib import Path
+
+import pytest
+import yaml
+
+from raftkv.embed._settings import plan
+from raftkv.server.config import Config
+from raftkv.server.config.flags import parse
+from raftkv.server.member.states import State
+from raftkv.tools.simulation.deployment.profiles import PROFILES
+from raftkv.tools.simulation.deployment.scenarios import MAX_SCENARIOS, SCENARIOS
+from tests.simulation.searching import python, sim
+from tests.support.paths import ROOT
+
+CHART = ROOT / "deploy/helm/raftkv"
+LOCAL = re.compile(r"name|data_dir|.*_urls|initial_cluster(_token)?|log_.*|sources|first_start_problems|warnings")
+"""Fields of `Config` that name a machine or a cluster, or do not affect what a member does."""
+NO_FILE = f"--config-file={os.devnull}"
+
+
+def chart() -> Config:
+    """Render the flags that the chart always sets, with its default values, so that this test needs no Helm."""
+    values = yaml.safe_load((CHART / "values.yaml").read_text())
+    defaults = {
+        "auto-compaction-mode": values["compaction"]["mode"],
+        "auto-compaction-retention": values["compaction"]["retention"],
+        "quota-backend-bytes": values["quotaBytes"],
+    }
+    flags, depth = [], 0
+    for line in (CHART / "templates/_member.tpl").read_text().splitlines():
+        depth += len(re.findall(r"{{-? (?:define|if|with|range) ", line)) - len(re.findall(r"{{-? end ", line))
+        found = re.match(r"- .*?--([a-z-]+)=?(.*)", line)
+        if found and depth == 1 and not LOCAL.fullmatch(found[1].replace("-", "_")):
+            flags.append(f"--{found[1]}={defaults[found[1]] if '{{' in line else found[2] or 'true'}")
+    return parse([NO_FILE, *flags, *values["extraArgs"]], {})
+
+
+def unit() -> Config:
+    text = "".join((ROOT / "deploy/systemd" / name).read_text() for name in ("raftkv.service", "raftkv.env"))
+    (command,) = re.findall(r"(?m)^ExecStart=(.*)", text)
+    return parse([NO_FILE, *command.split()[1:]], dict(re.findall(r"(?m)^(?:Environment=)?(RAFTKV_\w+)=(.*)", text)))
+
+
+def compose() -> Config:
+    service = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]["a"]
+    variables = {name: re.sub(r"\${\w+:-(.*)}", r"\1", str(value)) for name, value in service["environment"].items()}
+    return parse([NO_FILE, *service.get("command", [])[1:]], variables)
+
+
+def embed() -> Config:
+    peers = "a=127.0.0.1:1,b=127.0.0.1:2,c=127.0.0.1:3"
+    launch = plan("a", Path("/data"), peers, tls=None, insecure_peers=True, client_port=None, flags=(), grace=0)
+    return parse(launch.arguments, {})
+
+
+def shared_settings(config: Config) -> dict[str, object]:
+    return {name: value for name, value in asdict(config).items() if not LOCAL.fullmatch(name)}
+
+
+@pytest.mark.parametrize("name", PROFILES)
+def test_a_profile_has_the_shipped_settings(name: str) -> None:
+    shipped = {"chart": chart, "unit": unit, "compose": compose, "embed": embed}[name]()
+    assert shared_settings(PROFILES[name].config) == shared_settings(shipped)
+
+
+def test_the_chart_shares_its_list_and_records_its_founding() -> None:
+    variables = re.findall(r"name: RAFTKV_(\w+)", (CHART / "templates/_member.tpl").read_text())
+    assert variables == ["INITIAL_CLUSTER", "INITIAL_CLUSTER_STATE"]
+    assert "initial-cluster-state: existing" in (CHART / "templates/hooks.yaml").read_text()
+    assert PROFILES["chart"].shares_list
+    assert PROFILES["chart"].records_founding
+
+
+PRINT_STATES = """
+from raftkv.server.member.states import State
+from raftkv.tools.simulation.options import draw
+from raftkv.tools.simulation.run import Simulation
+faults = frozenset({"deployment/outage", "deployment/resize", "deployment/restore-from", "deployment/wiped-member"})
+runs, states = [], set()
+while states != set(State) and len(runs) < 15:
+    runs.append(Simulation(draw(len(runs), seconds=1, faults=faults)))
+    assert not (violation := runs[-1].run().violation), violation
+    states.update(*(machine.states for machine in runs[-1].datacenter.machines))
+print(*(state.value for state in states))
+"""
+
+
+def test_a_few_seeds_enter_every_state() -> None:
+    done = python(PRINT_STATES)
+    assert set(done.stdout.split()) == {state.value for state in State}, done.stderr
+
+
+@pytest.mark.parametrize("first", range(0, len(SCENARIOS), MAX_SCENARIOS))
+def test_scenarios_pass_and_repeat_exactly(first: int) -> None:
+    faults, digests = ",".join(list(SCENARIOS)[first : first + MAX_SCENARIOS]), set()
+    for hash_seed in (None, "4711"):
+        done = sim("--seed", "1", "--seconds", "1", "--faults", faults, hash_seed=hash_seed)
+        assert done.returncode == 0, done.stderr
+        assert json.loads(done.stdout)["deployments"] == 1
+        digests.add(json.loads(done.stdout)["digest"])
+    assert len(digests) == 1
