@@ -38,6 +38,7 @@ from raftkv.store.engine import MANIFEST, Backend, Packer, StoreDamaged, Unpacke
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, write_bump
 from raftkv.store.wal import Wal, WalError
+from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system import resources
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.failpoints import failpoint
@@ -58,6 +59,7 @@ class Plan:
     skip_hash_check: bool = False
     bump_revision: int = 0
     """Amount by which the revision is increased, which also compacts all history."""
+    segment_bytes: int = SEGMENT_BYTES
 
 
 @dataclass(slots=True)
@@ -155,7 +157,7 @@ def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile | None
         identity = replace(identity, history=_restored_history(store, identity.cluster_token))
     finally:
         backend.close()
-    install(disk, scratch, identity, members)
+    install(disk, scratch, identity, members, plan.segment_bytes)
     return restored
 
 
@@ -167,7 +169,9 @@ def _restored_history(store: Store, token: str) -> str:
     return history_id(RESTORED, hash_state(store.view(), INDEX).digest + token.encode())
 
 
-def install(disk: Disk, scratch: str, identity: Identity, members: Sequence[rpc_pb2.Member]) -> None:
+def install(
+    disk: Disk, scratch: str, identity: Identity, members: Sequence[rpc_pb2.Member], segment_bytes: int
+) -> None:
     """Add a log and the known peers to the store in `scratch`, and move all three to its parent, the log last.
 
     Args:
@@ -175,13 +179,14 @@ def install(disk: Disk, scratch: str, identity: Identity, members: Sequence[rpc_
         scratch: a subdirectory of `member`.
         identity: the identity of the new member.
         members: the initial members of the new cluster.
+        segment_bytes: the size of a log segment.
 
     Raises:
         OSError, WalError: the disk fails.
     """
     conf_state = ConfState(voters=tuple(sorted(member.ID for member in members)))
     disk.sync_directory(os.path.join(scratch, "store"))
-    wal = Wal.create(disk, os.path.join(scratch, "wal"), identity.encode())
+    wal = Wal.create(disk, os.path.join(scratch, "wal"), identity.encode(), segment_bytes)
     try:
         wal.write([wal.encode((TERM, 0, INDEX), (), snapshot=(INDEX, TERM, encode_conf_state(conf_state)))])
     finally:

@@ -126,7 +126,7 @@ class Starter:
         if directory.empty:
             self._config = await with_listed_urls(self._config, host.look_up)
             if self._config.restore_from:
-                prepared = PreparedRestore(host.disk, self._data_dir)
+                prepared = PreparedRestore(host.disk, self._data_dir, host.segment_bytes)
                 restorer = Restorer(self._config, prepared, directory.offer, host, self._current.wait_for)
                 self._current.enter(State.RESTORING)
         peers = PeerClient(host.caller())

@@ -20,6 +20,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.restore import Restored, install, take_over
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, replace_file
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.peer.authentication import RESTORED, history_id
@@ -28,8 +29,9 @@ from raftkv.transport.peer.authentication import RESTORED, history_id
 class PreparedRestore:
     """The directory `member/prepared` of a locked data directory."""
 
-    def __init__(self, disk: Disk, data_dir: DataDir) -> None:
+    def __init__(self, disk: Disk, data_dir: DataDir, segment_bytes: int = SEGMENT_BYTES) -> None:
         self._disk = disk
+        self._segment_bytes = segment_bytes
         self._data_dir = data_dir
         self.path = os.path.join(data_dir.path, PREPARED)
         self.store = os.path.join(self.path, "store")
@@ -74,7 +76,7 @@ class PreparedRestore:
             backend.tidy()
             store = Store(backend)
             take_over(store, members, start_revision - store.revision, restored)
-        install(self._disk, self.path, identity, members)
+        install(self._disk, self.path, identity, members, self._segment_bytes)
         failpoint("restore-installed")
         self.discard()
         return restored

@@ -213,18 +213,20 @@ def forced_start(deployment: Deployment) -> None:
     a volume is lost afterwards. Usually the flag is forgotten, and the member restarts after missing some writes."""
     datacenter, rng, old = deployment.datacenter, deployment.rng, deployment.service
     survivor, *lost = rng.sample(old.machines, len(old.machines))
-    if survivor.config.force_new_cluster:
-        # The flag works again after a start without it.
-        datacenter.stop(survivor)
-        configure([survivor], force_new_cluster=False)
-        datacenter.start(survivor)
-        old.check()
     datacenter.run_for(rng.uniform(0.1, 1))
     old.close()
     service = deployment.service = Service(datacenter, [survivor], old)
     configure([survivor], force_new_cluster=True)
     deployment.share_list()
     datacenter.start(survivor)
+    datacenter.run_for(MISTAKE_SECONDS)
+    datacenter.calm()
+    if not serves(survivor):
+        # An earlier start, or one that crashed, has used the flag up. It works again after a start without it.
+        for force in (False, True):
+            datacenter.stop(survivor)
+            configure([survivor], force_new_cluster=force)
+            datacenter.start(survivor, may_crash=False)
     deployment.check()
     configure([survivor], force_new_cluster=rng.random() < 0.7)
     if lost and rng.random() < 0.4:
@@ -297,7 +299,8 @@ def offline_restore(deployment: Deployment) -> None:
     for machine in restored.values():
         for path, data in saved.items():
             machine.disk.create(f"/saved/{os.path.basename(path)}", 0).write(0, data)
-        write_member(machine.disk, Plan(path="/saved"), machine.config, None, no_progress)
+        plan = Plan(path="/saved", segment_bytes=machine.options.segment_bytes)
+        write_member(machine.disk, plan, machine.config, None, no_progress)
     last = restored.pop(straggler)
     service = deployment.service = Service(datacenter, restored.values(), old)
     datacenter.start(*service.machines)
