@@ -10,6 +10,7 @@ from contextlib import closing
 from dataclasses import replace
 
 from raftkv.backup.archive import Catalog
+from raftkv.backup.archiver import Problem
 from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import rpc_pb2
 from raftkv.server.datadir import quarantine
@@ -17,7 +18,7 @@ from raftkv.server.datadir.restore import Plan, write_member
 from raftkv.store.engine import MANIFEST
 from raftkv.store.wal import Wal
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.deployment.datacenter import Datacenter, label
+from raftkv.tools.simulation.deployment.datacenter import PATIENCE_SECONDS, Datacenter, label
 from raftkv.tools.simulation.deployment.runbooks import Deployment, configure, listing
 from raftkv.tools.simulation.deployment.service import RANGE, Service, serves
 from raftkv.tools.simulation.machine import Machine
@@ -344,13 +345,15 @@ def replaced_site(deployment: Deployment) -> None:
     with closing(_restore_archive(deployment, machines, timeline)) as old:
         successor = _await_backup(deployment)
 
-        def reports() -> list[str]:
-            return [text for one in old.machines for text in datacenter.backups[one].problems.values()]
+        def is_reported() -> bool:
+            reports = [datacenter.backups[one].problems for one in old.machines]
+            if advice := [text for one in reports for text in one.values() if f"--timeline {successor}" in text]:
+                raise Violation(f"I54: a replaced cluster advises to delete the backup of its successor: {advice[0]}")
+            return any(Problem.REPLACED in one for one in reports)
 
         datacenter.start(*old.machines)
-        if datacenter.run_until(lambda: any(f"--timeline {successor}" in text for text in reports()), MISTAKE_SECONDS):
-            raise Violation(f"I54: a replaced cluster advises to delete the backup of its successor: {reports()}")
-        datacenter.require(reports, "a replaced cluster reports no problem")
+        if not datacenter.run_until(is_reported, PATIENCE_SECONDS):
+            raise Violation("I54: a cluster does not report that it was replaced")
         old.check()
 
 

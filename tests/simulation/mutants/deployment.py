@@ -1,0 +1,97 @@
+"""Mutants of the rules that keep histories apart, and that guard against the mistakes of operators."""
+
+from dataclasses import replace
+from typing import Any
+from unittest.mock import patch
+
+from raftkv.backup.archiver import timelines
+from raftkv.replica.requests import reconcile_plan
+from raftkv.replica.requests.probes import Presence
+from raftkv.server.datadir.identity import founded_with
+from raftkv.server.member import starter
+from raftkv.server.recovery import markers
+from raftkv.server.restore.history import RestoreHistory
+from raftkv.server.start import decision, survey
+from raftkv.transport.peer.authentication import PeerAuthenticator
+from tests.simulation.mutants.registry import replaces, searched
+
+
+@searched("I51", seeds=40, seconds=1, faults="deployment/other-token")
+@replaces(starter, "decide")
+def joins_any_caller(original: Any) -> Any:
+    """An empty member with --auto-rejoin enters any cluster that calls it, whatever its token."""
+    patch.object(survey, "founded_with", lambda config, cluster: config.auto_rejoin).start()
+
+    def decide(config: Any, directory: Any, asked: Any) -> Any:
+        if asked and asked.clusters:
+            config = replace(config, initial_cluster_token=asked.clusters[0].identity.given_token)
+        return original(config, directory, asked)
+
+    return decide
+
+
+@searched("I52", "I24", seeds=20, seconds=1, faults="deployment/offline-restore")
+@replaces(PeerAuthenticator, "is_own")
+def admits_other_histories(original: Any) -> Any:
+    """A member accepts the messages of any member with its cluster ID."""
+    return lambda self, cluster_id, history: cluster_id == self.cluster_id
+
+
+@searched("I51", seeds=20, seconds=1, faults="deployment/edited-list")
+@replaces(starter, "decide")
+def founds_beside_a_cluster(original: Any) -> Any:
+    """A founder takes the answer of another cluster for silence."""
+
+    def decide(config: Any, directory: Any, asked: Any) -> Any:
+        founds = asked and config.initial_cluster_state == "new"
+        if founds and not any(founded_with(config, one.identity) for one in asked.clusters):
+            asked = replace(asked, clusters=(), saw_cluster=False)
+        return original(config, directory, asked)
+
+    return decide
+
+
+@searched("I53", seeds=20, seconds=1, faults="deployment/moved-peer")
+@replaces(survey.Surveyor, "ask")
+def ignores_moved_peers(original: Any) -> Any:
+    """A new member counts the answer of a voter only at its listed URL, even if there is no leader to update that."""
+
+    async def ask(self: Any, *arguments: Any) -> Any:
+        return replace(await original(self, *arguments), callers=())
+
+    return ask
+
+
+@searched("I50", "I53", seeds=40, seconds=1, faults="deployment/forced-start")
+@replaces(markers, "use_up_force")
+def forces_at_every_start(original: Any) -> Any:
+    """A start does not use up --force-new-cluster."""
+    return lambda disk, data_dir, given: given
+
+
+@searched("I50", seeds=20, seconds=1, faults="deployment/needless-force")
+@replaces(decision, "_force")
+def forces_beside_a_leader(original: Any) -> Any:
+    """--force-new-cluster works although the others have a leader."""
+    return lambda config, directory, asked: original(config, directory, asked and replace(asked, clusters=()))
+
+
+@searched("I51", seeds=40, seconds=1, faults="deployment/restore-from")
+@replaces(RestoreHistory, "check_not_repeated")
+def repeats_restores(original: Any) -> Any:
+    """A forgotten --restore-from restores again when all volumes are missing."""
+    return lambda *arguments: None
+
+
+@searched("I53", seeds=20, seconds=1, faults="deployment/cloned-members")
+@replaces(reconcile_plan, "_move_problem")
+def moves_members_to_copies(original: Any) -> Any:
+    """`member reconcile` moves a voter as soon as anything answers at its new URL."""
+    return lambda member, seen, voters: "is absent" if seen.at_wanted[member].presence is Presence.ABSENT else ""
+
+
+@searched("I54", seeds=20, seconds=1, faults="deployment/replaced-site")
+@replaces(timelines, "replacements_of")
+def overlooks_its_successor(original: Any) -> Any:
+    """A cluster that was replaced by a restore takes its successor's timeline for an unrelated one."""
+    return lambda timeline, manifests: ()
