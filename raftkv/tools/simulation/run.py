@@ -124,6 +124,8 @@ class Simulation:
                 cluster.close()
                 cluster.scheduler.clear()
                 run_scenarios(self.datacenter, self.options.faults)
+        except BeyondRepair as beyond_repair:
+            self._excuse = str(beyond_repair)
         except Violation as found:
             violation = str(found)
         except (Exception, asyncio.CancelledError) as error:

@@ -16,7 +16,7 @@ from raftkv.transport.peer.authentication import PeerAuthenticator
 from tests.simulation.mutants.registry import replaces, searched
 
 
-@searched("I51", seeds=40, seconds=1, faults="deployment/other-token")
+@searched("I51", "I53", seeds=40, seconds=1, faults="deployment/other-token")
 @replaces(starter, "decide")
 def joins_any_caller(original: Any) -> Any:
     """An empty member with --auto-rejoin enters any cluster that calls it, whatever its token."""
@@ -45,7 +45,8 @@ def founds_beside_a_cluster(original: Any) -> Any:
     def decide(config: Any, directory: Any, asked: Any) -> Any:
         founds = asked and config.initial_cluster_state == "new"
         if founds and not any(founded_with(config, one.identity) for one in asked.clusters):
-            asked = replace(asked, clusters=(), saw_cluster=False)
+            empty = {url: answer for url, answer in asked.answers.items() if answer.empty}
+            asked = replace(asked, answers=empty, clusters=(), saw_cluster=False)
         return original(config, directory, asked)
 
     return decide

@@ -18,6 +18,7 @@ from raftkv.tools.simulation.archivers import close_archiver
 from raftkv.tools.simulation.bucket import BucketThread, FaultyBucket
 from raftkv.tools.simulation.calls import Server, SimulatedCaller
 from raftkv.tools.simulation.cluster import CLIENTS, RESTART_SECONDS
+from raftkv.tools.simulation.liveness import BeyondRepair
 from raftkv.tools.simulation.machine import Machine, Process
 from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.options import DEPLOYMENT, MEMBER_CHANGES, Options, generator
@@ -149,9 +150,19 @@ class Datacenter:
         return True
 
     def require(self, done: Callable[[], object], problem: str) -> None:
-        """Wait until `done()` is true, or report `problem` after `PATIENCE_SECONDS` (I53)."""
-        if not self.run_until(done, PATIENCE_SECONDS):
-            raise Violation("\n".join([f"I53 liveness: {problem}", *map(self._describe, self._enabled.values())]))
+        """Wait until `done()` is true, or report `problem` after `PATIENCE_SECONDS` (I53).
+
+        Raises:
+            BeyondRepair: a member may have lost entries in a power failure, and its election awaits an absent voter.
+        """
+        if self.run_until(done, PATIENCE_SECONDS):
+            return
+        nodes = {one: one.process.replica.node for one in self._enabled.values() if one.process is not None}
+        for machine, node in nodes.items():
+            absent = {*node.conf_state.voters} - {other.id for other in nodes.values() if other.term == node.term}
+            if node.recovering and absent and not node.leader:
+                raise BeyondRepair(f"{label(machine)} of the deployment is recovering, and a voter is absent")
+        raise Violation("\n".join([f"I53 liveness: {problem}", *map(self._describe, self._enabled.values())]))
 
     def call(self, machine: Machine, path: str, request: Request) -> bytes | None:
         """Call the client port of a machine. Return the encoded response, or None if the call has failed."""

@@ -40,6 +40,7 @@ def run_scenarios(datacenter: Datacenter, faults: frozenset[str]) -> None:
 
     Raises:
         Violation: a check fails. The last line of the message names the profile and the scenarios so far.
+        BeyondRepair: the crashes have left a cluster that need not recover.
     """
     kinds = [kind for kind in SCENARIOS if kind in faults]
     kinds = datacenter.rng.sample(kinds, min(len(kinds), MAX_SCENARIOS))
@@ -148,6 +149,7 @@ def other_token(deployment: Deployment) -> None:
         initial_cluster_token="second",
         backup_url="",
         restore_from="",
+        restore_timeline="",
     )
     with closing(Service(datacenter, machines)) as second:
         datacenter.start(*machines)
@@ -173,7 +175,7 @@ def _check_no_founding(datacenter: Datacenter, machines: Sequence[Machine], obst
     """Run empty machines for a while, and require that none of them serves (I51)."""
     datacenter.start(*machines)
     if datacenter.run_until(lambda: any(map(serves, machines)), 2 * MISTAKE_SECONDS):
-        raise Violation(f"I51: {', '.join(map(label, machines))} have founded a cluster, although {obstacle}")
+        raise Violation(f"I51: a cluster was founded by {', '.join(map(label, machines))}, although {obstacle}")
     datacenter.stop(*machines)
 
 
