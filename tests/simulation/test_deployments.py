@@ -78,6 +78,7 @@ def test_the_chart_shares_its_list_and_records_its_founding() -> None:
 
 
 PRINT_STATES = """
+import os
 from raftkv.server.member.states import State
 from raftkv.tools.simulation.options import draw
 from raftkv.tools.simulation.run import Simulation
@@ -87,7 +88,9 @@ while states != set(State) and len(runs) < 15:
     runs.append(Simulation(draw(len(runs), seconds=1, faults=faults)))
     assert not (violation := runs[-1].run().violation), violation
     states.update(*(machine.states for machine in runs[-1].datacenter.machines))
-print(*(state.value for state in states))
+print(*(state.value for state in states), flush=True)
+# The tasks of killed processes would fail noisily while they are freed.
+os._exit(0)
 """
 
 

@@ -29,5 +29,6 @@ PROFILES = {
     ),
     "unit": Profile(config=_COMMON),
     "compose": Profile(config=_COMMON),
-    "embed": Profile(config=_COMMON, shares_list=True),
+    # A sole embedded member has the settings of the unit.
+    "embed": Profile(config=replace(_COMMON, auto_rejoin=True), sizes=(2, 3, 3, 5), shares_list=True),
 }

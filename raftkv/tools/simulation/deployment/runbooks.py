@@ -23,7 +23,7 @@ class Deployment:
     def __init__(self, datacenter: Datacenter, *, backup: bool) -> None:
         """Draw a profile and a size, and create the machines without starting them."""
         self.datacenter, self.rng = datacenter, datacenter.rng
-        self.name = self.rng.choice(["chart", *PROFILES])
+        self.name = self.rng.choice(list(PROFILES))
         self.profile = PROFILES[self.name]
         self.config = replace(
             self.profile.config,
@@ -32,7 +32,7 @@ class Deployment:
             backup_url=datacenter.bucket.url if backup else "",
         )
         """The settings that a new machine gets."""
-        if not self.config.auto_rejoin and self.rng.random() < 0.3:
+        if not self.config.auto_rejoin and self.rng.random() < 0.25:
             self.name += " with --auto-rejoin"
             self.config = replace(self.config, auto_rejoin=True)
         if self.rng.random() < 0.3:

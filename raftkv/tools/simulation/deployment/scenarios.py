@@ -94,7 +94,8 @@ def outage(deployment: Deployment) -> None:
 
 @_scenario
 def wiped_member(deployment: Deployment) -> None:
-    """Replace the volume of a member. With --auto-rejoin, it may first start with an outdated --initial-cluster."""
+    """Replace the volume of a member. With --auto-rejoin, it may first start with an outdated --initial-cluster.
+    Otherwise it may start before it has been removed and added, and must not serve."""
     machine, machines = deployment.dispensable(), deployment.machines
     if deployment.config.auto_rejoin and machine.config.initial_cluster != listing(machines):
         position = machines.index(machine)
@@ -102,6 +103,8 @@ def wiped_member(deployment: Deployment) -> None:
         deployment.datacenter.start(machine)
         if deployment.datacenter.run_until(lambda: serves(machine), MISTAKE_SECONDS):
             return
+    elif not deployment.config.auto_rejoin and machine.config.initial_cluster == listing(machines):
+        _check_no_founding(deployment.datacenter, [deployment.emptied(machine)], "this member has run before")
     deployment.replace_volume(machine)
 
 
@@ -175,7 +178,7 @@ def _check_no_founding(datacenter: Datacenter, machines: Sequence[Machine], obst
     """Run empty machines for a while, and require that none of them serves (I51)."""
     datacenter.start(*machines)
     if datacenter.run_until(lambda: any(map(serves, machines)), 2 * MISTAKE_SECONDS):
-        raise Violation(f"I51: a cluster was founded by {', '.join(map(label, machines))}, although {obstacle}")
+        raise Violation(f"I51: {label(next(filter(serves, machines)))} was empty and now serves, although {obstacle}")
     datacenter.stop(*machines)
 
 
