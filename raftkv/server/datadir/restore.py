@@ -157,6 +157,9 @@ def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile | None
         identity = replace(identity, history=_restored_history(store, identity.cluster_token))
     finally:
         backend.close()
+    if len(members) > 1:
+        # A forgotten --force-new-cluster would split the restored cluster.
+        disk.create(os.path.join(os.path.dirname(scratch), FORCE_USED), 0).close()
     install(disk, scratch, identity, members, plan.segment_bytes)
     return restored
 
@@ -193,9 +196,6 @@ def install(
         wal.close()
     write_known_peers(disk, scratch, [member.ID for member in members])
     data_dir = os.path.dirname(scratch)
-    if len(members) > 1:
-        # A forgotten --force-new-cluster would split the restored cluster.
-        disk.create(os.path.join(data_dir, FORCE_USED), 0).close()
     for part in ("store", KNOWN_PEERS, "wal"):
         disk.sync_directory(scratch)
         disk.rename(os.path.join(scratch, part), os.path.join(data_dir, part))
