@@ -3,7 +3,9 @@
 import json
 import os
 import re
-from dataclasses import asdict
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
@@ -13,8 +15,13 @@ from raftkv.embed._settings import plan
 from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
 from raftkv.server.member.states import State
+from raftkv.tools.simulation.deployment.datacenter import Datacenter
 from raftkv.tools.simulation.deployment.profiles import PROFILES
+from raftkv.tools.simulation.deployment.runbooks import Deployment, configure
 from raftkv.tools.simulation.deployment.scenarios import MAX_SCENARIOS, SCENARIOS
+from raftkv.tools.simulation.deployment.service import Service
+from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.scheduler import Scheduler
 from tests.simulation.searching import python, sim
 from tests.support.paths import ROOT
 
@@ -108,3 +115,41 @@ def test_scenarios_pass_and_repeat_exactly(first: int) -> None:
         assert json.loads(done.stdout)["deployments"] == 1
         digests.add(json.loads(done.stdout)["digest"])
     assert len(digests) == 1
+
+
+@pytest.fixture
+def sole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Deployment]:
+    """A deployment of one member, which keeps its first flags and never crashes."""
+    monkeypatch.setattr(Datacenter, "endanger", lambda self, machine: None)
+    with closing(Datacenter(Options(seed=1), Scheduler())) as datacenter:
+        deployment = Deployment(datacenter, backup=True)
+        deployment.profile = PROFILES["unit"]
+        deployment.config = replace(deployment.config, snapshot_count=10_000)
+        deployment.service = Service(datacenter, deployment.new_cluster(1))
+        deployment.install()
+        yield deployment
+
+
+def test_a_needless_force_asks_the_peers_that_only_the_log_names(sole: Deployment) -> None:
+    (first,) = sole.machines
+    first.running.hold_flushes(60)
+    sole.resize(3)
+    sole.datacenter.stop(first)
+    sole.service.write()
+    configure([first], force_new_cluster=True)
+    sole.datacenter.start(first)
+    sole.check()
+
+
+def test_restore_from_does_not_use_up_a_later_force(sole: Deployment) -> None:
+    datacenter, machines = sole.datacenter, sole.new_cluster(2)
+    datacenter.run_for(3)
+    sole.service.close()
+    configure(machines, restore_from=sole.config.backup_url)
+    with closing(Service(datacenter, machines, sole.service)) as restored:
+        datacenter.start(*machines)
+        restored.check()
+        datacenter.run_for(0.1)
+    configure(machines, restore_from="", force_new_cluster=True)
+    datacenter.start(machines[0])
+    Service(datacenter, machines[:1], restored).check()

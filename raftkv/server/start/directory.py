@@ -52,6 +52,8 @@ class Directory:
     """The identity in the log; None if there is no readable log."""
     members: Sequence[Member] = ()
     """The members in the store, if its manifest is readable."""
+    logged: Sequence[Member] = ()
+    """The members that the log adds or moves. The store may not have them yet."""
     alone: bool = False
     """Whether nothing suggests that the cluster has another member."""
     opens: bool = False
@@ -161,13 +163,16 @@ def _read_members(found: Directory, config: Config, files: Files, tables: Tables
         return
     own, (_, contents) = found.identity.member_id, files.log
     found.removed |= own in removed
-    changes = [(index, data) for _, index, kind, data in contents.entries if kind == EntryKind.CONF_CHANGE]
-    changed_at, change = changes[-1] if changes else (0, b"")
-    if own == ConfChange.FromString(change).sole.ID:
+    changes = {
+        at: ConfChange.FromString(data) for _, at, kind, data in contents.entries if kind == EntryKind.CONF_CHANGE
+    }
+    changed_at, applied = max(changes, default=0), 0 if tables is None else applied_position(tables)[0]
+    found.logged = [one for at, change in changes.items() if at > applied for one in (change.add, change.update)]
+    if changes and own == changes[changed_at].sole.ID:
         # The store may not have applied this forced start yet.
         found.alone, found.removed = True, False
     elif tables is None:
         logged = {*decode_conf_state(contents.snapshot[2]).members()} - {own}
         found.alone = not (changed_at or logged or dict(config.initial_cluster).keys() - {config.name})
     else:
-        found.alone = changed_at <= applied_position(tables)[0] and all(own == one.ID for one in found.members)
+        found.alone = changed_at <= applied and all(own == one.ID for one in found.members)

@@ -1,6 +1,6 @@
 """Ask: one survey of the peers, for every member that needs to find its cluster.
 
-A peer may be at any URL: one in the settings, in the store, in another peer's list, or in a caller's announcement. A
+A peer may be at any URL: one in the settings, the store, the log, another peer's list, or a caller's announcement. A
 URL only says where to ask. Whether the answer counts depends on the cluster that it speaks for:
 
 - A member with a log follows it, and sees only its own history.
@@ -134,7 +134,7 @@ class Surveyor:
         self._look_up = look_up
         self._own = own_urls(config)
         self._given = {url for _, urls in config.initial_cluster for url in urls} | self._own
-        self._listed = (self._given | _urls(directory.members)) - self._own
+        self._listed = (self._given | _urls(directory.members) | _urls(directory.logged)) - self._own
         self._learned: set[str] = set()
         self._seen: list[Identity] = []
         self._began = asyncio.get_running_loop().time()

@@ -222,13 +222,14 @@ def forced_start(deployment: Deployment) -> None:
     datacenter.run_for(rng.uniform(0.1, 1))
     old.close()
     service = deployment.service = Service(datacenter, [survivor], old)
+    had_flag, lives = survivor.config.force_new_cluster, survivor.lives
     configure([survivor], force_new_cluster=True)
     deployment.share_list()
     datacenter.start(survivor)
     datacenter.run_for(MISTAKE_SECONDS)
     datacenter.calm()
-    if not serves(survivor):
-        # An earlier start, or one that crashed, has used the flag up. It works again after a start without it.
+    if had_flag or survivor.lives > lives + 1:
+        # An earlier start, or one that crashed, may have used the flag up. It works again after a start without it.
         for force in (False, True):
             datacenter.stop(survivor)
             configure([survivor], force_new_cluster=force)
@@ -267,6 +268,8 @@ def _perhaps_wipe(deployment: Deployment) -> None:
 def _return_as_stranger(deployment: Deployment, machine: Machine) -> None:
     """Run a member of an earlier history for a while. It must not disturb the cluster, or lose its data (I52)."""
     datacenter, before = deployment.datacenter, _fingerprint(machine)
+    # Let the last messages of its own history get lost.
+    datacenter.run_for(0.1)
     datacenter.healthy.discard(machine)
     datacenter.start(machine, may_crash=False)
     datacenter.run_for(MISTAKE_SECONDS)
