@@ -149,7 +149,7 @@ class Batch(_message.Message):
     def __init__(self, proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ...) -> None: ...
 
 class ConfChange(_message.Message):
-    __slots__ = ("id", "add", "remove", "promote", "update", "sole", "replace")
+    __slots__ = ("id", "add", "remove", "promote", "update", "sole", "replace", "history")
     ID_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
     REMOVE_FIELD_NUMBER: _ClassVar[int]
@@ -157,6 +157,7 @@ class ConfChange(_message.Message):
     UPDATE_FIELD_NUMBER: _ClassVar[int]
     SOLE_FIELD_NUMBER: _ClassVar[int]
     REPLACE_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     id: int
     add: _rpc_pb2.Member
     remove: int
@@ -164,7 +165,8 @@ class ConfChange(_message.Message):
     update: _rpc_pb2.Member
     sole: _rpc_pb2.Member
     replace: Replacement
-    def __init__(self, id: _Optional[int] = ..., add: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., remove: _Optional[int] = ..., promote: _Optional[int] = ..., update: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., sole: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., replace: _Optional[_Union[Replacement, _Mapping]] = ...) -> None: ...
+    history: str
+    def __init__(self, id: _Optional[int] = ..., add: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., remove: _Optional[int] = ..., promote: _Optional[int] = ..., update: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., sole: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., replace: _Optional[_Union[Replacement, _Mapping]] = ..., history: _Optional[str] = ...) -> None: ...
 
 class Replacement(_message.Message):
     __slots__ = ("old", "new", "name")

@@ -52,6 +52,11 @@ def stored_members(tables: Tables) -> tuple[Sequence[rpc_pb2.Member], Sequence[N
     return members, log_pb2.MemberHistory.FromString(tables.get(META, _HISTORY) or b"").removed
 
 
+def stored_history(tables: Tables) -> str:
+    """Return the history ID that a store holds; empty if it has none yet."""
+    return log_pb2.MemberHistory.FromString(tables.get(META, _HISTORY) or b"").history
+
+
 def replicated_meta(key: bytes, value: bytes) -> bytes:
     """Return an item of a store's metadata without the parts that differ between members."""
     if key == _MEMBERS:
@@ -104,7 +109,7 @@ class Membership:
         self.changed_at = 0
         """Log index of the last membership change."""
         self.history = ""
-        """The history ID on which the founders have agreed; empty before that, and in a restored cluster."""
+        """The history ID as of the applied entries; empty until the founders have agreed."""
         self.versions = Versions(store)
         """The versions of the members, and the cluster version."""
         self.load()
@@ -141,6 +146,11 @@ class Membership:
         self.history = ""
         self.points = [(0, ConfState(voters=tuple(sorted(self._members))))]
         self.versions.set_members(self._members, anew=True)
+        self._save()
+
+    def begin_history(self, history: str) -> None:
+        """Record the history ID of a restored cluster."""
+        self.history = history
         self._save()
 
     def _save(self) -> None:
@@ -266,6 +276,7 @@ class Membership:
         if conf_state != self.conf_state:
             self.points.append((index, conf_state))
         self.changed_at = index
+        self.history = change.history or self.history
         self.versions.set_members(self._members)
         self._save()
 

@@ -223,7 +223,7 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
     term, voted_for, _ = contents.hard_state
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
     own = rpc_pb2.Member(ID=member, peerURLs=config.initial_advertise_peer_urls)
-    data = log_pb2.ConfChange(sole=own).SerializeToString()
+    data = log_pb2.ConfChange(sole=own, history=history).SerializeToString()
     entry = Entry(term, last + 1, EntryKind.CONF_CHANGE, data)
     contents.hard_state = (term, voted_for, last + 1)
     contents.entries.append((term, last + 1, EntryKind.CONF_CHANGE, data))

@@ -155,6 +155,8 @@ def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile | None
         store = Store(backend)
         take_over(store, members, plan.bump_revision, restored)
         identity = replace(identity, history=_restored_history(store, identity.cluster_token))
+        Membership(store).begin_history(identity.history)
+        store.flush()
     finally:
         backend.close()
     if len(members) > 1:

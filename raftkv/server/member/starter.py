@@ -190,7 +190,11 @@ class Starter:
                 return
             self._config = replace(config, force_new_cluster=False)
             if case not in (Case.FORCED, Case.FORCE_IMPOSSIBLE):
-                why = "the others have a leader that lists this member" if directory.identity else "there is no log"
+                why = (
+                    "the others have a leader that lists this member"
+                    if directory.identity
+                    else "this member has no log to continue"
+                )
                 markers.warn_of_ignored_force(self._data_dir, why)
         lost = directory.lost or DataLost(describe_loss(config, directory))
         if case in (Case.TOOK_PART, Case.NO_LEADER, Case.REPLACEABLE) and directory.empty and not directory.took_part:

@@ -64,7 +64,7 @@ def read_offers(
         if not answers:
             found.obstacles.append(f"no answer from member {name} at {urls[-1]}: {outcomes.get(urls[-1])}")
         elif not answers[0].HasField("restore"):
-            found.obstacles.append(f"member {name} has data, is rejoining, or was started without --restore-from")
+            found.obstacles.append(f"member {name} was started without --restore-from, or has the remains of a log")
         else:
             found.by_name[name] = answers[0].restore
             found.obstacles += _other_flags(name, answers[0].restore, own)

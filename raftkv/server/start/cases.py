@@ -57,7 +57,7 @@ class Case(Enum):
     NO_ANSWER = Action.WAIT, "Otherwise, or if no answer has a member list."
 
     # Peers answer for such a cluster
-    OTHER_TOKEN = Action.WAIT, "It has no log, its state is `new`, and the cluster has another token."
+    OTHER_TOKEN = Action.WAIT, "It has no history, its state is `new`, and the cluster has another token."
     AMBIGUOUS = Action.WAIT, "Several clusters answer, and it is not clear which one expects this member."
     TOO_OLD = Action.REFUSE, "This release does not support the cluster version."
     TOOK_PART = Action.REFUSE, "It has lost the data of a current member, and --auto-rejoin is not set."

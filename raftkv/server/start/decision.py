@@ -29,6 +29,7 @@ CALLERS_SECONDS = 2.0
 """Time within which running members try again to open their streams to this one."""
 PATIENCE_SECONDS = 10.0
 """Time for which a limited wait lasts, in addition to two election timeouts."""
+_ADD_FIRST = "run `raftctl member add` first, and use the --initial-cluster it prints"
 _FORGOTTEN = (
     "it has forgotten its votes and must not vote again. If its --data-dir was only moved or not mounted, put it back, "
     f"but never an older copy. Otherwise remove the member and add it as a new one. {AUTO_REJOIN_HINT}"
@@ -84,7 +85,7 @@ def decide(config: Config, directory: Directory, survey: Survey | None) -> Decis
 
     clusters, urls = survey.clusters, survey.spelled(config.initial_advertise_peer_urls)
     # As in etcd, the token does not matter in the state `existing`.
-    if directory.identity is None and config.initial_cluster_state == "new":
+    if not (directory.identity or directory.history) and config.initial_cluster_state == "new":
         clusters = [one for one in clusters if one.identity.given_token == config.initial_cluster_token]
     if not clusters:
         return Decision(
@@ -313,9 +314,11 @@ def _difference(config: Config, survey: Survey, cluster: Cluster) -> str:
     if given == listed:
         return ""
     count = " member count is unequal," if len(given) != len(listed) else ""
+    added = cluster.has_added(survey.spelled(config.initial_advertise_peer_urls))
+    remedy = "list them all in --initial-cluster" if added else _ADD_FIRST
     return (
         f"error validating peerURLs:{count} the members of cluster {cluster.identity.cluster_id:x} are at "
-        f"{', '.join(map(','.join, listed))}: run `raftctl member add` first, and use the --initial-cluster it prints"
+        f"{', '.join(map(','.join, listed))}: {remedy}"
     )
 
 
@@ -366,7 +369,9 @@ def _missing(survey: Survey, wanted: Identity | None = None) -> str:
     for url, answer in survey.answers.items():
         if not answer.HasField("identity") or (answer.empty and wanted is None):
             problems.append(f"{url} has no data, and waits for an existing cluster")
-        elif wanted is None or not wanted.shares_history(answer.identity):
+        elif wanted is None:
+            problems.append(f"{url} has another history (only an empty member that lists it can enter)")
+        elif not wanted.shares_history(answer.identity):
             problems.append(
                 f"{url} is of another cluster (check --initial-cluster and --initial-cluster-token of both)"
             )

@@ -12,7 +12,7 @@ from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.raft import EntryKind
 from raftkv.replica.runtime.failures import Removed, StateDiffers
-from raftkv.replica.state.membership import decode_conf_state, stored_members
+from raftkv.replica.state.membership import decode_conf_state, stored_history, stored_members
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.config import Config
 from raftkv.server.datadir.data_dir import TOOK_PART, DataDir
@@ -52,6 +52,8 @@ class Directory:
     """The identity in the log; None if there is no readable log."""
     members: Sequence[Member] = ()
     """The members in the store, if its manifest is readable."""
+    history: str = ""
+    """The history ID in that store. It counts if the log is lost."""
     logged: Sequence[Member] = ()
     """The members that the log adds or moves. The store may not have them yet."""
     alone: bool = False
@@ -159,6 +161,7 @@ def _manifest(storage: Storage, data_dir: DataDir) -> Tables | None:
 
 def _read_members(found: Directory, config: Config, files: Files, tables: Tables | None) -> None:
     found.members, removed = ((), ()) if tables is None else stored_members(tables)
+    found.history = "" if tables is None else stored_history(tables)
     if found.identity is None or files.log is None:
         return
     own, (_, contents) = found.identity.member_id, files.log

@@ -3,8 +3,8 @@
 A peer may be at any URL: one in the settings, the store, the log, another peer's list, or a caller's announcement. A
 URL only says where to ask. Whether the answer counts depends on the cluster that it speaks for:
 
-- A member with a log follows it, and sees only its own history.
-- A member without one sees the clusters that have answered at a URL in its settings or its store. Until one has, it
+- A member with data follows it, and sees only the history in its log, or else in its store.
+- Any other member sees the clusters that have answered at a URL in its settings or its store. Until one has, it
   also sees the cluster that was founded with exactly its settings, which may have grown or moved since.
 """
 
@@ -129,6 +129,7 @@ class Surveyor:
         """
         self._config = config
         self._identity = directory.identity
+        self._stored_history = directory.history
         self._peers = peers
         self._callers = callers
         self._look_up = look_up
@@ -191,6 +192,8 @@ class Surveyor:
         }
         if self._identity is not None:
             wanted = [self._identity]
+        elif self._stored_history:
+            wanted = [one for one in existing.values() if one.history == self._stored_history]
         else:
             wanted = [*self._seen, *(one for url, one in existing.items() if url in self._listed)]
             wanted = wanted or [one for one in existing.values() if founded_with(self._config, one)]

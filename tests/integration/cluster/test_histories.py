@@ -5,7 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.replica.state.membership import stored_history
 from raftkv.server.datadir.identity import Identity
+from raftkv.store.engine import MANIFEST, read_tables
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
@@ -183,3 +185,25 @@ def test_a_wiped_member_rejoins_the_new_history(tmp_path: Path, origin: str) -> 
         running.kill()
         (history,) = set(map(logged_history, running.members))
         assert history.startswith(origin)
+
+
+@pytest.mark.parametrize("origin", ["restored", "forced"])
+def test_a_member_without_its_log_follows_the_history_in_its_store(tmp_path: Path, origin: str) -> None:
+    with cluster(tmp_path, 3, "--auto-rejoin") as running:
+        *new, old = running.members
+        file = save(running, tmp_path / "s.db")
+        old.stop()
+        running.kill()
+        if origin == "forced":
+            force(running, new[0])
+        else:
+            for member in new:
+                restore(running, member, file)
+            start(running, *new)
+        shutil.rmtree(old.data / "member/wal")
+        old.start()
+        wait_log(old, "has another history")
+        assert not (old.data / "member/quarantine").exists()
+        new[0].stop()
+        tables = read_tables(OsDisk(), str(new[0].data / "member/store" / MANIFEST))
+        assert stored_history(tables) == logged_history(new[0])
