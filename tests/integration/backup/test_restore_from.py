@@ -226,8 +226,7 @@ def test_members_may_crash_at_every_step(from_file: tuple[str, ...], tmp_path: P
         # A copy of the offer must not let a member vote twice.
         wipe(others[0])
         early_copy.replace(others[0].data)
-        others[0].start()
-        wait_log(others[0], "has data of cluster")
+        assert "has already been bootstrapped" in refusal(others[0])
         assert not has_log(others[0])
 
 

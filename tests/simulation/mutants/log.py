@@ -11,7 +11,7 @@ from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.replica.driver.log_writer import LogWriter
-from raftkv.server.member import launcher
+from raftkv.server.member import starter
 from raftkv.store.wal import Wal
 from raftkv.store.wal import format as wal_format
 from raftkv.store.wal import log as wal_log
@@ -251,7 +251,7 @@ def trusts_the_extent_after_reboots(original: Any) -> Any:
 
 
 @searched("I24", seeds=20, faults="lost-tail")
-@replaces(launcher, "continue_from_store")
+@replaces(starter, "continue_from_store")
 def log_stays_behind_store(original: Any) -> Any:
     """A shortened log is used although the store has applied entries that it lacks."""
     return lambda wal, contents, store: None
