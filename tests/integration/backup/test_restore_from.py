@@ -272,9 +272,7 @@ def test_a_forgotten_flag_never_rewinds_or_splits(from_file: tuple[str, ...], tm
         three.remove_member(added)
 
         wipe(first)
-        first.start()
-        wait_log(first, "use --auto-rejoin")
-        first.stop()
+        assert "With --auto-rejoin" in refusal(first)
         first.set_flag("--auto-rejoin", "true")
         three.start()
         assert state(three.members)[::2] == (b"later", cluster_id)
