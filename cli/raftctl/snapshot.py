@@ -181,7 +181,10 @@ def restore(
     with _refusals(), progress_bars() as bars:
         checking, writing = bars.counter("checking", golang.humanize), bars.counter("writing", golang.humanize)
         done = restore(plan, checking=checking, writing=writing)
-    for note in done.notes:
+    repeated = (
+        "if you repeat a restore while members of the earlier one may return, use another --initial-cluster-token"
+    )
+    for note in (*done.notes, repeated):
         print(f"Note: {note}", file=sys.stderr)
     member = f"member {done.member_id:x} of cluster {done.cluster_id:x}"
     print(f"Restored {done.keys} keys at revision {done.revision} to {done.data_dir}: {member}")

@@ -306,7 +306,8 @@ def test_progress_is_shown_only_on_a_terminal(saved: Saved, tmp_path: Path) -> N
     assert f"writing  {FULL_BAR}" in shown
     assert shown.removesuffix("\x1b[?25h").endswith("\r\n")
     quiet = raftctl("snapshot", "restore", str(saved.file), "--data-dir", str(tmp_path / "e"))
-    assert quiet.stderr == b""
+    (note,) = quiet.stderr.splitlines()
+    assert note.startswith(b"Note: if you repeat a restore")
 
 
 def test_snapshot_save_snapshot_status_and_check_show_their_progress(saved: Saved, tmp_path: Path) -> None:
