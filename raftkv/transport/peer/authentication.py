@@ -35,9 +35,9 @@ STRANGER = "raftkv: the members belong to different histories"
 """Start of the response to a member of another history."""
 STRANGER_REMEDY = (
     "The cluster was restored, forced or founded again without one of them, or they were restored from different "
-    "snapshots or with different flags. No data was changed. Stop the old member, and save any writes that only it has "
-    "(`raftctl snapshot salvage DATA_DIR FILE`). To use it again, move its data directory away, remove it if it is "
-    "still listed, and add it as a new member"
+    "snapshots or with different flags. No data was changed. Decide which history to keep. Stop the members of the "
+    "other one, and save any writes that only they have (`raftctl snapshot salvage DATA_DIR FILE`). To use one again, "
+    "move its data directory away, remove it if it is still listed, and add it as a new member"
 )
 FOUNDED, RESTORED, FORCED = "founded-", "restored-", "forced-"
 """Prefixes of history IDs, which tell how a history began."""
