@@ -30,6 +30,12 @@ def has_quorum(facts: Facts) -> bool:
     return any(one.seen.serves or works(facts, one) for one in voters(facts))
 
 
+def lacks_data_for_quorum(facts: Facts) -> bool:
+    """Return whether so many voters have lost their data that the others cannot form a quorum."""
+    lost = sum(one.seen.rejoining for one in voters(facts))
+    return not facts.unlisted and not has_quorum(facts) and 2 * lost >= len(voters(facts))
+
+
 def _only_hidden(facts: Facts, one: MemberFacts) -> bool:
     """Return whether a member is unreachable from this machine, but still sends Raft messages to its peers."""
     # Exclude a member that responded at first: it may have sent its messages before it failed.
@@ -51,11 +57,15 @@ def quorum(facts: Facts) -> Iterator[Finding]:
         advice = advise(Remedy.ASK_ALL)
         yield Finding("critical", "no-quorum", [], summary, evidence, advice, ["raftctl doctor --endpoints ENDPOINTS"])
         return
-    running, total = [one.name for one in voters(facts) if one.seen.responds], len(voters(facts))
+    running = [one.name for one in voters(facts) if one.seen.responds and not one.seen.absent]
+    total = len(voters(facts))
     evidence = [
         "No member served a linearizable read.",
-        f"A quorum is {total // 2 + 1} of {plural(total, 'voter')}; running: {listed(running or ['none'])}.",
+        f"A quorum is {total // 2 + 1} of {plural(total, 'voter')}; running with data: {listed(running or ['none'])}.",
     ]
+    if absent := [one.name for one in voters(facts) if one.seen.absent]:
+        evidence.append(f"Running without data: {listed(absent)}.")
+    bring_back = Remedy.BRING_BACK_DATA if lacks_data_for_quorum(facts) else Remedy.BRING_BACK_QUORUM
     indexes = {one.seen.endpoint: one.seen.status.raft_applied_index for one in facts.members if one.seen.status}
     newest = max(indexes, key=indexes.__getitem__, default="ENDPOINT")
     yield Finding(
@@ -64,31 +74,15 @@ def quorum(facts: Facts) -> Iterator[Finding]:
         [],
         "The cluster has no quorum: writes and linearizable reads fail.",
         evidence,
-        advise(Remedy.BRING_BACK_QUORUM, Remedy.RESTORE_NEWEST),
+        advise(bring_back, Remedy.RESTORE_NEWEST),
         [f"raftctl snapshot save rescue.db --endpoints {newest}", "raftctl snapshot restore --help"],
     )
-
-
-def other_histories(facts: Facts) -> Iterator[Finding]:
-    """Report members that refuse members of another history, or are refused by them."""
-    names = {f"{one.member.id:x}": one.name for one in facts.members}
-    evidence = {}
-    for one in facts.members:
-        if ids := [labels["member"] for labels, _ in one.seen.after.samples("raftkv_strangers")]:
-            history = "".join(labels["id"] for labels, _ in one.seen.after.samples("raftkv_history"))
-            strangers = listed(names.get(member, f"member {member}") for member in ids)
-            evidence[one.name] = f"{one.name} has the history {history or 'of a new cluster'}, unlike {strangers}."
-    if evidence:
-        summary = "Members of different histories are running: the cluster was restored, forced or founded again."
-        advice = advise(Remedy.STOP_STRANGERS, Remedy.ADD_STRANGERS)
-        commands = ["raftctl snapshot salvage DATA_DIR FILE"]
-        yield Finding("warning", "strangers", list(evidence), summary, list(evidence.values()), advice, commands)
 
 
 def silent_members(facts: Facts) -> Iterator[Finding]:
     """Report members that do not respond."""
     for one in facts.members:
-        if one.seen.responds:
+        if one.seen.responds or one.seen.is_stranger:
             continue
         name, seen = one.name, one.seen
         if not one.member.client_urls:
@@ -175,7 +169,7 @@ def membership(facts: Facts) -> Iterator[Finding]:
             evidence.append(f"Cluster version {number:g} is in force.")
         summary = "The members run different versions."
         yield Finding("note", "versions", [], summary, evidence, advise(Remedy.FINISH_UPGRADE))
-    for seen in facts.strangers:
+    for seen in facts.stray_endpoints:
         # Report a silent endpoint only if all members respond. Otherwise it may be an alias of a member that is already
         # reported as down.
         if seen.id or all(one.seen.responds for one in facts.members):

@@ -61,6 +61,8 @@ class Observation:
     """Reasons for the failed checks of /readyz, excluding the check `linearizable_read`."""
     hash: KeyHash | None = None
     certificates: list[Certificate] = field(default_factory=list)
+    is_stranger: bool = False
+    """Whether a member of another history runs in this member's place. The observation is then empty."""
 
     @property
     def status(self) -> Status | None:
@@ -73,6 +75,16 @@ class Observation:
         if self.status:
             return self.status.member_id
         return next((int(labels["server_id"], 16) for labels, _ in self.after.samples("etcd_server_id")), 0)
+
+    @property
+    def history(self) -> str:
+        """The member's history ID; empty if it is unknown."""
+        return next((labels["id"] for labels, _ in self.after.samples("raftkv_history")), "")
+
+    @property
+    def refused(self) -> set[int]:
+        """IDs of the strangers that the member has refused recently, or that have refused it."""
+        return {int(labels["member"], 16) for labels, _ in self.after.samples("raftkv_strangers")}
 
     @property
     def responds(self) -> bool:
@@ -91,6 +103,11 @@ class Observation:
     def joining(self) -> bool:
         """Whether a member of raftkv takes part in its cluster, but serves no data because it has never caught up."""
         return bool(self.after.total("raftkv_member_state", state="joining"))
+
+    @property
+    def rejoining(self) -> bool:
+        """Whether the member has lost its data, and needs a new ID."""
+        return bool(self.after.total("raftkv_member_state", state="rejoining"))
 
     @property
     def recovering(self) -> bool:
@@ -183,6 +200,8 @@ class Facts:
     unlisted: str = ""
     """Why no member list was available. Each given endpoint then stands for a member."""
     strangers: list[Observation] = field(default_factory=list)
+    """What members of other histories reported."""
+    stray_endpoints: list[Observation] = field(default_factory=list)
     """Given endpoints at which no member of this cluster responded."""
     certificates: list[Certificate] = field(default_factory=list)
     """The client's own certificate and CA certificate."""

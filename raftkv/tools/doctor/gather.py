@@ -15,7 +15,7 @@ from raftkv.client._core.causes import NO_RESPONSE
 from raftkv.client._core.endpoints import HTTPS, target
 from raftkv.errors import NotSupportedForLearner
 from raftkv.protocol.status import Code
-from raftkv.tools.doctor import pages, wording
+from raftkv.tools.doctor import histories, pages, wording
 from raftkv.tools.doctor.facts import (
     CA_CERTIFICATE,
     MIN_READS,
@@ -62,10 +62,12 @@ class Observer:
             seen = [await tasks[endpoint] for endpoint in given]
             # Prefer the endpoints that the user gave, because advertised URLs often do not work through a tunnel.
             by_id = {one.id: one for one in seen if one.id}
+            observed = {one.endpoint: one for one in seen}
             found = []
             for member, certificates in zip(members, peers, strict=True):
                 endpoint = advertised[member.id]
                 one = by_id.get(member.id) or (await tasks[endpoint] if endpoint else _without_endpoint(member))
+                observed[one.endpoint] = one
                 if one.id not in (0, member.id):
                     one = Observation(endpoint, f"another member, {one.id:x}, responds at this URL")
                 one.certificates += await certificates
@@ -75,13 +77,15 @@ class Observer:
         facts = Facts(found, seconds, time.time(), certificates=self._own_certificates())
         if refusal is None:
             used = {one.seen.endpoint for one in found}
-            facts.strangers = [one for one in seen if one.endpoint not in used and one.id not in advertised]
+            facts.stray_endpoints = [one for one in seen if one.endpoint not in used and one.id not in advertised]
         elif any(one.responds for one in seen):
             facts.unlisted = _cause(refusal)
             facts.members = [MemberFacts(Member(one.id, one.endpoint, [], [one.endpoint], False), one) for one in seen]
         else:
             raise refusal
-        facts.unhashed = await self._hash([one.seen for one in found if one.seen.serves], hash_all=hash_all)
+        histories.separate_strangers(facts, list(observed.values()))
+        serving = [] if facts.unlisted else [one.seen for one in facts.members if one.seen.serves]
+        facts.unhashed = await self._hash(serving, hash_all=hash_all)
         return facts
 
     async def _members(self) -> tuple[list[Member], ClientError | None]:

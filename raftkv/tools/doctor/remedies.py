@@ -19,6 +19,10 @@ class Remedy(Enum):
     # Members and the quorum
     ASK_ALL = "Delete no data. Ask all members, and bring back those that are down or cut off."
     BRING_BACK_QUORUM = "Bring back the other members or the network between them, and delete no data."
+    BRING_BACK_DATA = (
+        "Waiting does not help, because members without data need a leader to rejoin. If their data still exists, such "
+        "as on a volume that is not mounted, restart them with it. Do not use an older copy."
+    )
     RESTORE_NEWEST = (
         "Only if a majority is lost for good, restore a new cluster from the most advanced member. Writes that it has "
         "not received are then lost."

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from raftkv.tools.doctor.availability import has_quorum, voters, works
+from raftkv.tools.doctor.availability import has_quorum, lacks_data_for_quorum, voters, works
 from raftkv.tools.doctor.facts import Facts
 from raftkv.tools.doctor.remedies import Remedy, advise
 from raftkv.tools.doctor.report import Finding, Severity
@@ -20,7 +20,7 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
         remedy = Remedy.WAIT_FOR_START
         if seen.joining:
             code, summary = "joining", f"{name} is catching up for the first time, and serves no data until then."
-        elif seen.after.total("raftkv_member_state", state="rejoining"):
+        elif seen.rejoining:
             code, summary = "rejoining", f"{name} has lost its data, and is rejoining with a new ID."
         elif seen.after.total("raftkv_member_state", state="repairing"):
             code, summary = "repairing", f"{name} is replacing its store with that of another member."
@@ -29,6 +29,11 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
         elif seen.after.total("raftkv_member_state", state="waiting"):
             summary, remedy = f"{name} is waiting to be added to the cluster.", Remedy.FOLLOW_LOG
         advice = advise(remedy if code == "starting" else Remedy.WAIT_FOR_RETURN)
+        if seen.rejoining and lacks_data_for_quorum(facts):
+            summary, advice = (
+                f"{name} has lost its data, and cannot rejoin without a leader.",
+                advise(Remedy.FOLLOW_LOG),
+            )
         evidence = [f"/readyz: {reason.rpartition('raftkv: ')[2].rstrip('.')}." for reason in seen.unready]
         check = f"raftctl endpoint health --endpoints {seen.endpoint}"
         yield Finding(severity, code, [name], summary, evidence, advice, [check])

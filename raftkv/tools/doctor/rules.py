@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
-from raftkv.tools.doctor import availability, backups, data, repairs, speed
+from raftkv.tools.doctor import availability, backups, data, histories, repairs, speed
 from raftkv.tools.doctor.facts import CA_CERTIFICATE, Facts, MemberFacts
 from raftkv.tools.doctor.remedies import Remedy, advise
 from raftkv.tools.doctor.report import SEVERITIES, Finding, MemberReport, Report
@@ -50,7 +50,7 @@ def blind_spots(facts: Facts) -> Iterator[Finding]:
 
 RULES = (
     availability.quorum,
-    availability.other_histories,
+    histories.other_histories,
     data.missing_space,
     repairs.absent_members,
     repairs.shortened_logs,

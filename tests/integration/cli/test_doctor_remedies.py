@@ -162,6 +162,34 @@ def test_a_lost_quorum_is_brought_back_or_restored(tmp_path: Path, remedy: Remed
         check_cured(three, "no-quorum")
 
 
+@pytest.mark.parametrize("data_exists", [True, False])
+def test_a_majority_without_data_gets_it_back_or_is_left_behind(tmp_path: Path, data_exists: bool) -> None:
+    with cluster(tmp_path, 3, "--auto-rejoin") as three:
+        write(three)
+        survivor, *wiped = three.members
+        three.kill()
+        survivor.start()
+        for member in wiped:
+            member.data.rename(tmp_path / f"unmounted-{member.name}")
+            member.start()
+        for member in wiped:
+            until(lambda member=member: "--force-new-cluster" in member.log(), "its log says what to do")
+        if data_exists:
+            found = advised(survivor.endpoint, "no-quorum", Remedy.BRING_BACK_DATA)
+            assert f"Running without data: {wiped[0].name} and {wiped[1].name}." in found["evidence"]
+            for member in wiped:
+                member.kill()
+                shutil.rmtree(member.data)
+                (tmp_path / f"unmounted-{member.name}").rename(member.data)
+            three.start()
+        else:
+            advised(survivor.endpoint, "rejoining", Remedy.FOLLOW_LOG)
+            survivor.kill()
+            survivor.arguments.append("--force-new-cluster")
+            survivor.start()
+        check_healthy(three, [survivor])
+
+
 def test_a_lost_quorum_returns_with_the_network() -> None:
     with testing.Cluster() as three:
         write(three)

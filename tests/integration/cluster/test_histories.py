@@ -13,7 +13,7 @@ from raftkv.system.disk import OsDisk
 from raftkv.testing import until
 from raftkv.tools.doctor.remedies import Remedy
 from tests.support.processes import Cluster, Process, cluster, wait_log
-from tests.support.remedies import add_and_start, advised, check_healthy, finding, run, wait_gone, write
+from tests.support.remedies import add_and_start, advised, check_healthy, doctor, finding, run, wait_gone, write
 from tests.support.restoring import raftctl, restore_flags
 
 REFUSES, IS_REFUSED = "refused a member of another history", "the members belong to different histories"
@@ -116,6 +116,10 @@ def test_restored_members_do_not_wait_for_an_old_one_that_runs(tmp_path: Path) -
         check_healthy(running, new)
         wait_log(old, IS_REFUSED)
         assert old.running()
+        for asked in (new[0], old):
+            report = doctor(asked.endpoint)
+            assert [one["state"] for one in report["members"]].count("strangers") == 1
+            assert not {"isolated", "not-started"} & {one["code"] for one in report["findings"]}
 
 
 def test_only_equal_restores_share_a_history(tmp_path: Path) -> None:
@@ -151,7 +155,10 @@ def test_a_forced_member_does_not_stop_the_others_and_the_doctor_reports_both_si
         running.kill()
         force(running, forced)
         start(running, *others)
-        assert others[0].name in finding(others[0].endpoint, "strangers")["members"]
+        assert finding(others[0].endpoint, "strangers")["members"] == [forced.name]
+        report = doctor(others[0].endpoint)
+        assert (report["health"], report["working_voters"], report["tolerated_failures"]) == ("critical", 2, 0)
+        assert finding(running.endpoints, "strangers")["severity"] == "critical"
         (salvage,) = advised(forced.endpoint, "strangers", Remedy.STOP_STRANGERS, Remedy.ADD_STRANGERS)["commands"]
         check_healthy(running)
         for member in others:

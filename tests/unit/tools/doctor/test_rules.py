@@ -12,6 +12,7 @@ from raftkv.client._core.cluster import KeyHash
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observation, ReadProbe, Sample
+from raftkv.tools.doctor.histories import separate_strangers
 from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.report import Finding
 from raftkv.tools.doctor.rules import judge
@@ -96,7 +97,9 @@ class World:
         for n, seen in self.seen.items():
             texts = ("".join(f"{name} {pair[i]}\n" for name, pair in self.metrics[n].items()) for i in (0, 1))
             seen.before, seen.after = map(MetricsPage, texts)
-        return Facts([MemberFacts(self.members[n], self.seen[n]) for n in self.numbers], 3.0, NOW, **self.others)
+        facts = Facts([MemberFacts(self.members[n], self.seen[n]) for n in self.numbers], 3.0, NOW, **self.others)
+        separate_strangers(facts, list(self.seen.values()))
+        return facts
 
     def findings(self) -> list[Finding]:
         found = judge(self.facts()).findings
@@ -205,6 +208,30 @@ def test_a_member_that_never_started(world: World) -> None:
     world.kill(3, "")
     world.members[3] = replace(world.members[3], name="", client_urls=[])
     assert world.found() == ["warning not-started 3"]
+
+
+@pytest.mark.parametrize("stranger", ["leads", "has no leader", "is not reached"])
+def test_a_stranger_is_no_voter_no_leader_and_has_no_other_finding(world: World, stranger: str) -> None:
+    for n in (1, 2):
+        world.metric(n, 'raftkv_history{id="founded-1"}', 1)
+        world.metric(n, 'raftkv_strangers{member="3"}', 1)
+    world.metric(3, 'raftkv_history{id="forced-1"}', 1)
+    world.status(3, leader_id=3, raft_term=9)
+    world.seen[3].hash = KeyHash(8, 50, -1)
+    {"leads": world.mute, "has no leader": world.isolate, "is not reached": world.kill}[stranger](3)
+    assert world.found() == [f"{'critical' if stranger == 'leads' else 'warning'} strangers m3"]
+    report = judge(world.facts())
+    assert (report.working_voters, report.tolerated_failures) == (2, 0)
+    assert [one.role for one in report.members] == ["leader", "follower", ""]
+    assert [one.state for one in report.members] == ["healthy", "healthy", "strangers"]
+
+
+def test_a_member_still_counts_if_a_stranger_has_its_id(world: World) -> None:
+    world.metric(1, 'raftkv_history{id="restored-1"}', 1)
+    world.metric(1, 'raftkv_strangers{member="3"}', 1)
+    world.hide(3)
+    assert world.found() == ["warning strangers", "warning unreachable m3"]
+    assert judge(world.facts()).working_voters == 3
 
 
 def test_an_isolated_member_is_not_also_lagging(world: World) -> None:
@@ -434,7 +461,7 @@ def test_what_was_not_examined_is_said(world: World) -> None:
 
 
 def test_a_wrong_endpoint(world: World) -> None:
-    world.others["strangers"] = [Observation("old:2379", "connection refused")]
+    world.others["stray_endpoints"] = [Observation("old:2379", "connection refused")]
     assert world.found() == ["warning endpoint"]
     world.kill(3)
     assert world.found() == ["warning down m3"]

@@ -1,0 +1,60 @@
+"""Tells the members of the cluster from strangers, which belong to another history (docs/decisions/0043)."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+from raftkv.tools.doctor.facts import Facts, MemberFacts, Observation
+from raftkv.tools.doctor.remedies import Remedy, advise
+from raftkv.tools.doctor.report import Finding, Severity
+from raftkv.tools.doctor.wording import listed
+
+
+def separate_strangers(facts: Facts, observed: Sequence[Observation]) -> None:
+    """Move what strangers reported to `facts.strangers`, so that no rule takes it for the state of a member.
+
+    `observed` has the observations of all endpoints. The cluster's history is that of most listed members; in a tie,
+    it is the first in `observed`.
+    """
+    of_members = [one.seen.history for one in facts.members]
+    own = max((seen.history for seen in observed if seen.history), key=of_members.count, default="")
+    if own not in of_members:
+        return
+    facts.strangers = [seen for seen in observed if seen.history not in ("", own)]
+    refused = {member for one in facts.members if one.seen.history == own for member in one.seen.refused}
+    for place, one in enumerate(facts.members):
+        if one.seen.history:
+            is_stranger = one.seen.history != own
+        else:
+            # A refusal alone proves little, because a stranger can have the ID of a member that works.
+            is_stranger = one.member.id in refused and not one.seen.responds and not facts.listeners(one)
+        if is_stranger:
+            facts.members[place] = MemberFacts(one.member, Observation(one.seen.endpoint, is_stranger=True))
+
+
+def other_histories(facts: Facts) -> Iterator[Finding]:
+    """Report strangers that were observed, or that the members have met."""
+    refused = {member for one in facts.members for member in one.seen.refused}
+    if not refused and not facts.strangers:
+        return
+    histories: defaultdict[str, list[Observation]] = defaultdict(list)
+    for seen in [*(one.seen for one in facts.members if one.seen.history), *facts.strangers]:
+        histories[seen.history].append(seen)
+    led = [history for history, group in histories.items() if any(seen.knows_leader for seen in group)]
+    names = {one.seen.endpoint: one.name for one in facts.members}
+    evidence = []
+    for history, group in histories.items():
+        places = listed(names.get(seen.endpoint, seen.endpoint) for seen in group)
+        evidence.append(f"The history {history} runs at {places}, and has {'a' if history in led else 'no'} leader.")
+    evidence += [
+        f"Member {member:x} has another history. It was not examined, and may be serving clients."
+        for member in sorted(refused - {seen.id for seen in facts.strangers})
+    ]
+    severity: Severity = "warning"
+    summary = "Members of different histories are running: the cluster was restored, forced or founded again."
+    if len(led) > 1:
+        severity, summary = "critical", f"Split brain: {len(led)} histories have a leader, and each accepts writes."
+    strangers = [one.name for one in facts.members if one.seen.is_stranger]
+    advice = advise(Remedy.STOP_STRANGERS, Remedy.ADD_STRANGERS)
+    yield Finding(
+        severity, "strangers", strangers, summary, evidence, advice, ["raftctl snapshot salvage DATA_DIR FILE"]
+    )
