@@ -199,7 +199,7 @@ def _without_cluster(config: Config, directory: Directory, survey: Survey) -> De
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs "
             f"({_missing(survey)}): start a member there, or correct --initial-cluster",
         )
-    reason = f"{problem}. No member of its cluster responds: {_missing(survey)}"
+    reason = f"no member responds for its cluster ({_missing(survey)}), and {problem}"
     return Decision(Case.NO_ANSWER, _advised(config, survey, reason))
 
 
@@ -219,7 +219,7 @@ def _found(config: Config, survey: Survey) -> Decision:
         return Decision(Case.TOO_FEW_FOUNDERS, f"member {restoring[0]} has --restore-from: give it to all members")
     if empty >= needed:
         return Decision(Case.NEW_CLUSTER, identity=identity, known=KnownMembers(initial_members=members))
-    reason = f"a new cluster needs {needed} of its {len(members)} initial members: {_missing(survey, identity)}"
+    reason = f"a new cluster needs {'all' if needed == len(members) else needed} initial members: {_missing(survey, identity)}"
     return Decision(Case.TOO_FEW_FOUNDERS, reason)
 
 

@@ -235,7 +235,7 @@ def test_new_copies_found_no_second_cluster_whether_or_not_the_first_copy_runs(r
     with member(root / "a", {"a": peers["a"]}) as client:
         client.put("k", "v")
     with member(root / "b", peers, "b", wait_for_quorum=False), member(root / "c", peers, "c", wait_for_quorum=False):
-        new_copies_log("a new cluster needs 3 of its 3 initial members")
+        new_copies_log("a new cluster needs all initial members")
         with member(root / "a", peers) as client:
             assert client.get("k").value == b"v"
             new_copies_log("waiting to be added")

@@ -137,9 +137,7 @@ def test_empty_volumes_found_no_cluster_while_the_last_member_is_unreachable(
             pod.start()
         for pod in lost:
             # All the others have answered that they are empty.
-            wait_log(
-                pod, rf"no answer yet from \w+ at http://{survivor.address(2380)}: [^;\n]*needs all initial members"
-            )
+            wait_log(pod, rf"needs all initial members: no answer at http://{survivor.address(2380)}: [^;\n]*\n")
         check_waiting(lost)
 
         if hangs:
