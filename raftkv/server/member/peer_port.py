@@ -93,7 +93,7 @@ class PeerPort:
         self._listeners = listeners
         self._scope = scope
         self._announcements: dict[tuple[NodeId, Announcement], float] = {}
-        """Callers and their URLs, in the order of their last streams, with the times of those."""
+        """Time of the last stream (the loop's clock) for each caller and its URLs, oldest first."""
 
     def callers(self) -> Callers:
         """Return the recent callers, including refused ones. They may be the only trace of members that moved."""

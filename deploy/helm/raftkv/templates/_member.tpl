@@ -16,8 +16,8 @@
 - --listen-metrics-urls=http://0.0.0.0:2381
 - {{ printf "--initial-cluster-token=%s" (.Values.clusterToken | default (printf "%s.%s" .Release.Namespace $name)) | quote }}
 # Also keeps members with empty volumes from founding a cluster while another member may have data.
+# It lets pods wait in a resize, where they start before they are added, and stop after they are removed.
 - --auto-rejoin=true
-# In a resize, pods start before they are added, and stop after they are removed.
 - --auto-compaction-mode={{ .Values.compaction.mode }}
 - --auto-compaction-retention={{ ternary $retention (int64 $retention) (kindIs "string" $retention) }}
 - --quota-backend-bytes={{ int64 .Values.quotaBytes }}
