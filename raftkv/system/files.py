@@ -81,7 +81,8 @@ def replacing(path: "str | os.PathLike[str]", prefix: str = "") -> Iterator[Bina
             sync(fd)
         os.replace(unfinished, path)
     except BaseException:
-        with contextlib.suppress(OSError):
+        # Not OSError, which includes the TimeoutError of an application's signal handler.
+        with contextlib.suppress(FileNotFoundError):
             os.remove(unfinished)
         raise
     sync_name(path)
