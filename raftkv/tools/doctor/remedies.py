@@ -42,7 +42,8 @@ class Remedy(Enum):
     RESTART = "Check its log, disk and processor load. Restart it if it does not recover."
     STOP_STRANGERS = (
         "Delete nothing yet, because each side may have writes that the other lacks. Decide which history to keep. "
-        "Stop the members of the other one, and salvage their data."
+        "Stop the members of the other one, and salvage their data. If the two are meant to be separate clusters, "
+        "only correct the endpoints and peer URLs."
     )
     ADD_STRANGERS = "To reuse one, move its data directory away, remove it if it is still listed, and add it again."
     PROMOTE = "Promote it once it has caught up."
@@ -145,7 +146,9 @@ class Remedy(Enum):
     ROOM_TO_VERIFY = "If its log asks for disk space or memory, provide that. It tries again by itself."
     VERIFY_ELSEWHERE = "Otherwise set --backup-verify=false, and verify on another machine:"
     VERIFY_REGULARLY = "Verify it once in each check interval, with permission to write the result to the archive:"
-    RETIRE_CLUSTER = "Move its clients to the successor, stop its members, and keep their data."
+    RETIRE_CLUSTER = (
+        "Unless the successor is only a drill, move the clients there, stop these members, and keep their data."
+    )
     LEAVE_ARCHIVE = "If this cluster is meant to run, give it another --backup-url. See which one has replaced it:"
     OWN_ARCHIVE = "Stop the other cluster, or give it a --backup-url of its own. See which one it is:"
     RESTORE_TIMELINE = (
