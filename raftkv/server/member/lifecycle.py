@@ -6,6 +6,7 @@ its data or its removal, the member begins again like a new process (`raftkv.ser
 
 import asyncio
 import logging
+import os
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -109,7 +110,7 @@ class MemberLifecycle:
                 await self._starter.write_marker(error)
                 state, cause = State.STOPPED, StartError(explain_conflict(str(error)))
             except OSError as error:
-                state, cause = State.STOPPED, disk_error(error, self._config.data_dir)
+                state, cause = State.STOPPED, disk_error(error, os.path.abspath(self._config.data_dir))
             except Exception as error:
                 state, cause = State.STOPPED, error
             if state is State.STOPPED or self._stopping:

@@ -191,14 +191,14 @@ class Starter:
             self._config = replace(config, force_new_cluster=False)
             if case not in (Case.FORCED, Case.FORCE_IMPOSSIBLE):
                 why = (
-                    "the others have a leader that lists this member"
+                    "a running leader lists a member at this URL"
                     if directory.identity
                     else "this member has no log to continue"
                 )
                 markers.warn_of_ignored_force(self._data_dir, why)
         lost = directory.lost or DataLost(describe_loss(config, directory))
-        if case in (Case.TOOK_PART, Case.NO_LEADER, Case.REPLACEABLE) and directory.empty and not directory.took_part:
-            await self.write_marker(DataLost(decision.reason))
+        if decision.proof and directory.empty and not directory.took_part:
+            await self.write_marker(DataLost(decision.proof))
             directory.took_part = True
         if (state := _state_in(case, directory)) and state is not self._current.state:
             self._current.enter(state, None if state is State.RESTORING else lost)
@@ -256,6 +256,7 @@ class Starter:
             PreparedRestore(disk, data_dir).discard()
             if not directory.empty:
                 rejoin.quarantine_old_files(disk, data_dir, describe_loss(config, directory), known, segment_bytes)
+            failpoint("rejoin-moved")
             bootstrap(disk, data_dir, identity, known, segment_bytes)
 
         await self._host.blocking(create)

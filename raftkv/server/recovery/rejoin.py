@@ -142,7 +142,6 @@ def quarantine_old_files(disk: Disk, data_dir: DataDir, reason: str, known: Know
 
     if paths or quarantine.unfinished(LOST):
         logger.warning("the old files are quarantined in %s", quarantine.add(LOST, moving(), reason))
-    failpoint("rejoin-moved")
     if known.healthy_majority:
         quarantine.make_room(wanted_bytes)
 

@@ -49,6 +49,7 @@ from raftkv.transport.peer.paths import INTRODUCE, SNAPSHOT
 from raftkv.transport.peer.snapshot import receive_snapshot
 
 logger = logging.getLogger(__name__)
+Ask = Callable[[], Awaitable[Mapping[str, peer_pb2.Description]]]
 
 REPAIR_TIMEOUT_SECONDS = 15.0
 """Time after which no further member is asked. The caller may then serve the undamaged part of the old store."""
@@ -69,6 +70,11 @@ def quarantine_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> st
     return Quarantine(disk, data_dir.path).add(DIFFERED, (os.path.join(data_dir.store, name) for name in names), reason)
 
 
+async def _confirm_majority(ask: Ask) -> bool:
+    # This is not a method, because the metrics keep `StoreRepair.space` after the repair has ended.
+    return any(answer.known.healthy_majority for answer in (await ask()).values())
+
+
 class StoreRepair:
     """One attempt to repair the store. The peer port must serve `methods` during `run`."""
 
@@ -81,7 +87,7 @@ class StoreRepair:
         contents: WalContents,
         *,
         known_peers: KnownPeers,
-        ask: Callable[[], Awaitable[Mapping[str, peer_pb2.Description]]],
+        ask: Ask,
         call: CallUrl,
         thread: Blocking,
         volume: Volume | None,
@@ -117,7 +123,7 @@ class StoreRepair:
         self._request: _Request | None = None
         self._confirmed = peer_pb2.StateHash()
         """The hash that the store being received must have."""
-        self.space = DiskSpace(volume, None, confirm=self._confirm_majority, thread=thread)
+        self.space = DiskSpace(volume, None, confirm=partial(_confirm_majority, ask), thread=thread)
         """Checks that another member's store fits on the disk, and remembers if the last one did not."""
         self._incoming = IncomingSnapshots(
             accept=self._accept,
@@ -163,9 +169,6 @@ class StoreRepair:
             for member in answer.known.members
             if url in member.peerURLs and self._identity.member_id != member.ID
         ]
-
-    async def _confirm_majority(self) -> bool:
-        return any(answer.known.healthy_majority for answer in (await self._ask()).values())
 
     async def _vote(self, url: str, candidate: NodeId) -> None:
         try:

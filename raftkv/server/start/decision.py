@@ -51,6 +51,8 @@ class Decision:
     """To replace: the URL of the leader."""
     token: str = ""
     """To restore: the token of the new cluster, once that is decided."""
+    proof: str = ""
+    """What shows that this member has run before. An empty member records it, so that it never founds a cluster."""
 
 
 def decide(config: Config, directory: Directory, survey: Survey | None) -> Decision:
@@ -187,9 +189,10 @@ def _without_cluster(config: Config, directory: Directory, survey: Survey) -> De
             return Decision(Case.RAN_BEFORE, f"{problem}: {_FORGOTTEN}. {remedy}")
         problem += f". {remedy}"
     if not _has_peers(config, directory, survey):
+        state = "" if is_new else "--initial-cluster-state is existing, but "
         return Decision(
             Case.NO_PEERS,
-            f"{problem}. It cannot join a cluster, because --initial-cluster names no other member: name all of them, "
+            f"{state}{problem}. It cannot join, because --initial-cluster names no other member: name all of them, "
             "as `raftctl member add` prints them. If this is the only member, put its --data-dir back, or restore a "
             "backup (`raftctl snapshot restore`)",
         )
@@ -219,19 +222,20 @@ def _found(config: Config, survey: Survey) -> Decision:
         return Decision(Case.TOO_FEW_FOUNDERS, f"member {restoring[0]} has --restore-from: give it to all members")
     if empty >= needed:
         return Decision(Case.NEW_CLUSTER, identity=identity, known=KnownMembers(initial_members=members))
-    reason = f"a new cluster needs {'all' if needed == len(members) else needed} initial members: {_missing(survey, identity)}"
+    count = "all" if needed == len(members) else needed
+    reason = f"a new cluster needs {count} initial members: {_missing(survey, identity)}"
     return Decision(Case.TOO_FEW_FOUNDERS, reason)
 
 
 def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster: Cluster) -> Decision:
     name, urls = f"cluster {cluster.identity.cluster_id:x}", survey.spelled(config.initial_advertise_peer_urls)
-    if problem := cluster_version.too_new(name, cluster.known.cluster_version):
-        return Decision(Case.TOO_OLD, problem)
     known = _member_list(config, cluster)
     if not known.members:
         return Decision(Case.NO_ANSWER, _advised(config, survey, f"no member of {name} serves"))
     own = listed_at(known.members, urls)
     proof = _proof_of_start(directory, cluster, known, own) if own else ""
+    if problem := cluster_version.too_new(name, cluster.known.cluster_version):
+        return Decision(Case.TOO_OLD, problem, proof=proof)
 
     # Has this process lost the data of a current member?
     if directory.identity:
@@ -244,11 +248,11 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
     if is_lost:
         problem = describe_loss(config, directory) + (f", but {proof}" if directory.empty else "")
         if not config.auto_rejoin:
-            return Decision(Case.TOOK_PART, f"{problem}: {_FORGOTTEN}")
+            return Decision(Case.TOOK_PART, f"{problem}: {_FORGOTTEN}", proof=proof)
         if not cluster.leader:
             reason = f"{problem}, and there is no leader at {', '.join(sorted({*survey.answers, *survey.silent}))}"
-            return Decision(Case.NO_LEADER, _advised(config, survey, reason))
-        return Decision(Case.REPLACEABLE, problem, cluster.identity, leader=cluster.leader)
+            return Decision(Case.NO_LEADER, _advised(config, survey, reason), proof=proof)
+        return Decision(Case.REPLACEABLE, problem, cluster.identity, leader=cluster.leader, proof=proof)
 
     # etcd's check of --initial-cluster. A member that lags may not know of the addition yet, so it is given time.
     # Without a leader, a listed member skips the check, because the election may need its vote.
@@ -260,7 +264,7 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
         return Decision(Case.NOT_ADDED, f"{name} has no member at {','.join(urls)}. {remedy}")
     if proof:
         remedy = "Stop this process if that member runs elsewhere. If its data is lost, remove it, and add it again"
-        return Decision(Case.TAKEN, f"member {own.ID:x} at {','.join(urls)} has started before. {remedy}")
+        return Decision(Case.TAKEN, f"{name} has member {own.ID:x} at this URL, which has started before. {remedy}")
     if not _is_first_start(config, survey, cluster, known, own):
         reason = f"too few voters confirm that this is a first start: {_missing(survey, cluster.identity)}"
         return Decision(Case.UNCONFIRMED, reason)

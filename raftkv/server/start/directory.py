@@ -137,6 +137,9 @@ def look(config: Config, storage: Storage, files: Files, failure: BaseException 
         found.damage = found.damage or damage
     if isinstance(failure, StoreDamaged | StateDiffers):
         found.damage = failure
+    for error in filter(None, (found.lost, found.damage)):
+        # The frames of a traceback would keep the log and the store in memory.
+        error.__traceback__ = error.__context__ = error.__cause__ = None
     if not found.empty:
         _read_members(found, config, files, files.store.backend if files.store else _manifest(storage, data_dir))
     return found

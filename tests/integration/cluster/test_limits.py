@@ -283,7 +283,8 @@ def test_a_client_that_sends_too_many_pings_is_disconnected_but_a_member_is_not(
 
 PEER_CALLS = [
     "Introduce",
-    "Members",
+    "Describe",
+    "Probe",
     "ChangeMembers",
     "Rejoin",
     "LeaseRenew",

@@ -132,7 +132,7 @@ def test_a_force_beside_a_healthy_majority_is_ignored_and_used_up(tmp_path: Path
         member.arguments.append(FORCE)
         member.start()
         assert size(member) == 3
-        assert "ignored, because the others have a leader that lists this member" in member.log()
+        assert "ignored, because a running leader lists a member at this URL" in member.log()
         three.kill()
         member.start()
         wait_log(member, "ignored, because an earlier start or a restore has used it up")
