@@ -300,7 +300,7 @@ def accepts_removed_members(original: Any) -> Any:
 # Addresses
 
 
-@searched("I23", seeds=40, faults="address-changes,crash,isolation", first=17)
+@searched("I23", seeds=150, faults="address-changes,crash,isolation", first=62)
 @replaces(AddressBook, "response_urls")
 def ignores_announced_addresses(original: Any) -> Any:
     """A member responds only to the addresses in its own member list."""

@@ -126,7 +126,7 @@ def repairs_with_older_store(original: Any) -> Any:
     return send_store
 
 
-@searched("I34", seeds=20, faults="lasting-damage")
+@searched("I34", seeds=20, faults="lasting-damage", first=2)
 @replaces(StoreRepair, "_replace")
 def repairs_forget_votes(original: Any) -> Any:
     """A repair takes the term of the new store, without a vote."""
