@@ -10,7 +10,6 @@ import logging
 import os
 import random
 import shlex
-from collections.abc import Iterator
 
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.pb.peer_pb2 import KnownMembers
@@ -25,7 +24,7 @@ from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
-from raftkv.store.wal import RefusedLog, Wal, WalContents, WalError, votes
+from raftkv.store.wal import RefusedLog, Wal, WalContents, votes
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, with_retries
 from raftkv.transport.peer.authentication import FORCED, history_id
@@ -187,7 +186,7 @@ def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
     replaced or segments were removed. The store holds only committed entries, so it serves as a snapshot.
 
     Raises:
-        StartError: the log cannot be written.
+        WalError: the log cannot be written.
     """
     index, term = applied_position(store.backend)
     if not contents.recovering or _log_leads_to(contents, index, term):
@@ -199,8 +198,7 @@ def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
     )
     contents.entries = [entry for entry in contents.entries if matches and entry[1] > index]
     contents.snapshot = index, term, encode_conf_state(stored_conf_state(store.backend))
-    with _explaining_write_errors():
-        wal.write([wal.encode(None, (), snapshot=contents.snapshot, restored=not matches)])
+    wal.write([wal.encode(None, (), snapshot=contents.snapshot, restored=not matches)])
     logger.warning("the log continues from the store, which has applied the entries up to %d", index)
 
 
@@ -217,7 +215,7 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
         rng: draws the history ID.
 
     Raises:
-        StartError: the log cannot be written.
+        WalError: the log cannot be written.
     """
     member, history = Identity.decode(contents.identity).member_id, history_id(FORCED, rng.randbytes(8))
     term, voted_for, _ = contents.hard_state
@@ -230,16 +228,7 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
     # In protobuf, the last value of a field wins.
     suffix = log_pb2.Identity(history=history).SerializeToString()
     contents.identity += suffix
-    with _explaining_write_errors():
-        wal.write([wal.encode(contents.hard_state, [entry], identity_suffix=suffix)])
+    wal.write([wal.encode(contents.hard_state, [entry], identity_suffix=suffix)])
     logger.warning(
         "--force-new-cluster: member %x continues alone after entry %d, as history %s", member, last, history
     )
-
-
-@contextlib.contextmanager
-def _explaining_write_errors() -> Iterator[None]:
-    try:
-        yield
-    except WalError as error:
-        raise StartError(f"{error}: check the disk and its free space") from error

@@ -149,29 +149,15 @@ def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile | None
     directory = os.path.join(scratch, "store")
     disk.make_directory(directory)
     backend = _copy(disk, plan.path, directory, writing) if source is None else Backend(directory, disk)
-    try:
+    with contextlib.closing(backend):
         if source is not None:
             convert(source, backend, progress=writing)
-        store = Store(backend)
-        take_over(store, members, plan.bump_revision, restored)
-        identity = replace(identity, history=_restored_history(store, identity.cluster_token))
-        Membership(store).begin_history(identity.history)
-        store.flush()
-    finally:
-        backend.close()
+        identity = take_over(Store(backend), identity, members, plan.bump_revision, restored)
     if len(members) > 1:
         # A forgotten --force-new-cluster would split the restored cluster.
         disk.create(os.path.join(os.path.dirname(scratch), FORCE_USED), 0).close()
     install(disk, scratch, identity, members, plan.segment_bytes)
     return restored
-
-
-def _restored_history(store: Store, token: str) -> str:
-    """Return the history ID of a store after `take_over`, so that it covers the members and the bumped revision."""
-    # The hash includes compacted records until they are removed, and a copied store may be halfway through that.
-    while store.compacting:
-        store.compaction_step()
-    return history_id(RESTORED, hash_state(store.view(), INDEX).digest + token.encode())
 
 
 def install(
@@ -222,11 +208,14 @@ def _copy(disk: Disk, path: str, directory: str, writing: Progress) -> Backend:
     return copy
 
 
-def take_over(store: Store, members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored) -> None:
-    """Make a store that of a new cluster, durably.
+def take_over(
+    store: Store, identity: Identity, members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored
+) -> Identity:
+    """Make a store that of a new cluster, durably. Return the member's identity with its history ID.
 
     Args:
         store: the restored store.
+        identity: the new IDs. A missing history ID is derived from the token, the content and the members.
         members: the initial members of the new cluster.
         bump_revision: the amount by which the revision is increased. Unless it is 0, all history is compacted.
         restored: receives the revision, the number of keys and notes.
@@ -253,4 +242,12 @@ def take_over(store: Store, members: Sequence[rpc_pb2.Member], bump_revision: in
     if lost := sum(map(len, leases.orphans.values())):
         restored.notes.append(f"{lost} keys refer to leases that are not in the snapshot: they will not expire")
     restored.revision, restored.keys = store.revision, store.count(ALL_KEYS)
+    if not identity.history:
+        # The hash includes compacted records until they are removed, and a copied store may be halfway through that.
+        while store.compacting:
+            store.compaction_step()
+        seed = hash_state(store.view(), INDEX).digest + identity.cluster_token.encode()
+        identity = replace(identity, history=history_id(RESTORED, seed))
+    Membership(store).begin_history(identity.history)
     store.flush()
+    return identity

@@ -31,6 +31,7 @@ from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.server.start.directory import Directory
 from raftkv.server.start.survey import Surveyor
 from raftkv.store.engine import StoreDamaged
+from raftkv.store.wal import WalError
 from raftkv.transport.peer.client import PeerClient
 
 logger = logging.getLogger(__name__)
@@ -109,6 +110,8 @@ class MemberLifecycle:
             except ConflictingHistories as error:
                 await self._starter.write_marker(error)
                 state, cause = State.STOPPED, StartError(explain_conflict(str(error)))
+            except WalError as error:
+                state, cause = State.STOPPED, StartError(f"{error}: check the disk and its free space")
             except OSError as error:
                 state, cause = State.STOPPED, disk_error(error, os.path.abspath(self._config.data_dir))
             except Exception as error:

@@ -10,14 +10,13 @@ from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.host import Remember
 from raftkv.transport.grpc import Context, Requests
-from raftkv.transport.peer import PeerClient, PeerTransport
+from raftkv.transport.peer import PeerTransport
 from raftkv.transport.peer import snapshot as peer_snapshot
 from raftkv.transport.peer.connection import Dialer
-from raftkv.transport.peer.unary import ConnectionPool
 
 
 class PeerNetwork:
-    """A `Network` of streams for Raft messages, unary calls and snapshots.
+    """A `Network` of streams for Raft messages and snapshots.
 
     A replica is built with the functions that send, and the network delivers to that replica. So `attach` must be
     called in between, before `start`.
@@ -57,8 +56,6 @@ class PeerNetwork:
             on_removed=lambda: self._replica.fail_stop.set_removed(),
             dial=dial,
         )
-        self._connections = ConnectionPool(dial)
-        self.client = PeerClient(self._connections.call, self.authenticator.metadata, self.transport.url)
 
     def attach(self, replica: Replica, remember: Remember) -> None:
         """Set the receiver of the messages, as `Network.attach` describes."""
@@ -82,7 +79,6 @@ class PeerNetwork:
 
     async def close(self) -> None:
         await self.transport.close()
-        self._connections.close()
 
     async def send_snapshot(
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]

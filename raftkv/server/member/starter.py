@@ -10,10 +10,11 @@ import logging
 from dataclasses import replace
 from functools import partial
 
-from raftkv.pb.peer_pb2 import Description, KnownMembers
+from raftkv.pb.peer_pb2 import Description, KnownMembers, RejoinRequest
 from raftkv.replica.runtime.failures import Removed
 from raftkv.replica.state.membership import Membership
 from raftkv.server.config import Config, StartError
+from raftkv.server.config.settings import DEFAULT_PEER_URLS
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import bootstrap, continue_from_store, force_new_cluster
 from raftkv.server.datadir.host_names import with_listed_urls
@@ -269,9 +270,12 @@ class Starter:
         """Get a new ID from the leader, and create its data. Return False if this leader cannot give one."""
         config, cluster = self._config, decision.identity
         assert cluster is not None
-        request = rejoin.request(
-            config, cluster, directory.identity, survey.spelled(config.initial_advertise_peer_urls)
-        )
+        request = RejoinRequest(cluster_id=cluster.cluster_id, history=cluster.history, name=config.name)
+        if directory.identity:
+            request.former_id = directory.identity.member_id
+        # --initial-advertise-peer-urls may be omitted after the first start. Do not send its default as our URL.
+        if not request.former_id or config.initial_advertise_peer_urls != DEFAULT_PEER_URLS:
+            request.peer_urls.extend(survey.spelled(config.initial_advertise_peer_urls))
         response = await rejoin.ask_leader(config, peers, decision.leader, request, self._current.wait_for)
         if not response.member_id:
             return False

@@ -36,7 +36,7 @@ from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import usable_cores
-from raftkv.transport.peer.client import CallUrl
+from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.resolver import look_up
 from raftkv.transport.peer.unary import ConnectionPool
@@ -173,7 +173,7 @@ class SystemHost:
         password_threads = max(1, min(PASSWORD_THREADS, usable_cores() // 2))
         return Environment(
             send=network.transport.send,
-            peers=network.client,
+            peers=PeerClient(self.caller(), network.authenticator.metadata, network.transport.url),
             send_snapshot=network.send_snapshot,
             wal_thread=self._thread("wal"),
             flush_thread=self._timed_thread("flush", self._flush_seconds),

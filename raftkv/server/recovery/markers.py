@@ -65,12 +65,6 @@ def rollback(disk: Disk, data_dir: DataDir, identity: Identity) -> DataLost | No
     return DataLost(problem, f"{problem}, and it may have forgotten votes too: {remedy}")
 
 
-def difference(disk: Disk, data_dir: DataDir) -> StateDiffers | None:
-    """Return the damage, if an earlier run found that the store's hash differs from the majority's."""
-    differs = DIFFERS in disk.list(data_dir.store)
-    return StateDiffers("the state of this member has differed from that of a majority") if differs else None
-
-
 def use_up_force(disk: Disk, data_dir: DataDir, *, given: bool) -> bool:
     """Durably record whether this start has --force-new-cluster. Return whether it has, and the last one had not."""
     used = FORCE_USED in disk.list(data_dir.path)

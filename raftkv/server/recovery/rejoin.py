@@ -9,15 +9,15 @@ After a crash before the new log exists, the data is still lost, and both steps 
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 
 from raftkv import errors
 from raftkv.pb.peer_pb2 import KnownMembers, RejoinRequest, RejoinResponse
 from raftkv.server.assembly import replica_options
-from raftkv.server.config.settings import DEFAULT_PEER_URLS, Config, StartError
+from raftkv.server.config.settings import Config, StartError
 from raftkv.server.datadir import known_peers
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.identity import DataLost, Identity
+from raftkv.server.datadir.identity import DataLost
 from raftkv.server.datadir.quarantine import DIFFERED, LOST, Quarantine
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.repair import quarantine_differing_store
@@ -40,26 +40,6 @@ class RejoinRefused(StartError):
     """The member cannot rejoin, because another process runs in its place."""
 
 
-def request(config: Config, cluster: Identity, former: Identity | None, urls: Sequence[str]) -> RejoinRequest:
-    """Return the request for a new ID.
-
-    Args:
-        config: the member's settings.
-        cluster: the identity of the leader's cluster.
-        former: the identity in the member's log, if that is readable.
-        urls: --initial-advertise-peer-urls, spelled as in the member list.
-    """
-    # --initial-advertise-peer-urls may be omitted after the first start. Do not send its default as our URL.
-    omitted = former is not None and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS
-    return RejoinRequest(
-        cluster_id=cluster.cluster_id,
-        history=cluster.history,
-        name=config.name,
-        peer_urls=() if omitted else urls,
-        former_id=0 if former is None else former.member_id,
-    )
-
-
 async def ask_leader(
     config: Config, peers: PeerClient, url: str, wanted: RejoinRequest, waiting: Callable[[str], None]
 ) -> RejoinResponse:
@@ -69,7 +49,7 @@ async def ask_leader(
         config: provides the timeouts.
         peers: makes the calls.
         url: the leader's peer URL.
-        wanted: the result of `request`.
+        wanted: names the member and its cluster.
         waiting: called with each reason for a delay.
 
     Raises:

@@ -86,7 +86,7 @@ class Witnesses:
     async def find(self) -> None:
         """Ask the other members until enough voters have recorded this one, however long it takes."""
         loop = asyncio.get_running_loop()
-        reminder = loop.create_task(self._remind())
+        log_at = loop.time() + LOG_SECONDS[0]
         try:
             while not are_enough(self._others, self._found):
                 peers = {*self._urls, *self._announced()} - {self._member_id}
@@ -94,16 +94,13 @@ class Witnesses:
                     self._asking[peer] = loop.create_task(self._ask(peer))
                 await self._asked.wait()
                 self._asked.clear()
+                if loop.time() >= log_at and not are_enough(self._others, self._found):
+                    log_at = loop.time() + LOG_SECONDS[1]
+                    missing = ", ".join(f"{voter:x}" for voter in sorted(self._others - self._found))
+                    logger.warning("waiting for a majority to record this new member: no answer from %s", missing)
         finally:
-            for task in (reminder, *self._asking.values()):
+            for task in self._asking.values():
                 task.cancel()
-
-    async def _remind(self) -> None:
-        await asyncio.sleep(LOG_SECONDS[0])
-        while True:
-            missing = ", ".join(f"{voter:x}" for voter in sorted(self._others - self._found))
-            logger.warning("waiting for a majority to record this new member: no answer from %s", missing)
-            await asyncio.sleep(LOG_SECONDS[1])
 
     async def _ask(self, peer: NodeId) -> None:
         """Ask one member until cancelled. Even a witness is asked again, because its member list may change."""

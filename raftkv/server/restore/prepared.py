@@ -15,7 +15,6 @@ from google.protobuf.message import DecodeError
 
 from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
-from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.data_dir import PREPARED, DataDir
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.restore import Restored, install, take_over
@@ -76,9 +75,7 @@ class PreparedRestore:
         with contextlib.closing(Backend(self.store, self._disk)) as backend:
             backend.tidy()
             store = Store(backend)
-            take_over(store, members, start_revision - store.revision, restored)
-            Membership(store).begin_history(identity.history)
-            store.flush()
+            take_over(store, identity, members, start_revision - store.revision, restored)
         install(self._disk, self.path, identity, members, self._segment_bytes)
         failpoint("restore-installed")
         self.discard()

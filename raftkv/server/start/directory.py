@@ -124,7 +124,8 @@ def look(config: Config, storage: Storage, files: Files, failure: BaseException 
                 logger.warning("%s", contents.repaired)
             found.identity = Identity.decode(contents.identity)
             found.lost = markers.rollback(disk, data_dir, found.identity)
-            found.damage = markers.difference(disk, data_dir)
+            if markers.DIFFERS in disk.list(data_dir.store):
+                found.damage = StateDiffers("the state of this member has differed from that of a majority")
             if failure is None:
                 files.store, found.opens = _open_store(storage, data_dir, contents), True
         elif failure is not None:

@@ -59,14 +59,10 @@ class Cluster:
         leaders = [url for url, one in self.answers.items() if one.known.leading]
         return max(leaders, key=lambda url: self.answers[url].known.changed_at, default="")
 
-    def is_founder(self, member: NodeId) -> bool:
-        """Return whether a member is one of the initial ones."""
-        return any(member == one.ID for one in self.known.initial_members)
-
     def has_added(self, urls: Sequence[str]) -> bool:
         """Return whether an operator has added a member at these URLs, which has not published its name yet."""
         own = listed_at(self.members, urls)
-        return own is not None and not own.name and not self.is_founder(own.ID)
+        return own is not None and not own.name and all(own.ID != one.ID for one in self.known.initial_members)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,7 @@ import contextlib
 import errno
 import random
 
+from raftkv.pb.peer_pb2 import RejoinRequest
 from raftkv.raft import NodeId
 from raftkv.server.recovery import rejoin
 from raftkv.server.recovery.rejoin import RejoinRefused
@@ -170,7 +171,12 @@ class RejoinFaults(LogFaults):
             with contextlib.suppress(RejoinRefused):
                 while True:
                     if (asked := cluster.leader()) is not None:
-                        request = rejoin.request(machine.config, asked.identity, None, [machine.url])
+                        request = RejoinRequest(
+                            cluster_id=asked.identity.cluster_id,
+                            history=asked.identity.history,
+                            name=machine.config.name,
+                            peer_urls=[machine.url],
+                        )
                         url = asked.machine.url
                         if (await rejoin.ask_leader(machine.config, peers, url, request, lambda _: None)).member_id:
                             return

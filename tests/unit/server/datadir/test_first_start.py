@@ -9,14 +9,13 @@ import pytest
 
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.state.state_machine import set_applied_position
-from raftkv.server.config import StartError
 from raftkv.server.config.flags import parse
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import check_store_follows, continue_from_store, force_new_cluster
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.mvcc import Store
-from raftkv.store.wal import Wal, WalContents
+from raftkv.store.wal import Wal, WalContents, WalError
 from raftkv.system.disk import OsDisk
 from raftkv.tools.simulation.disk import FaultyDisk
 
@@ -101,7 +100,7 @@ def test_a_log_that_could_not_continue_from_the_store_does_so_once_the_disk_has_
                 disk.fail("write", errno.ENOSPC)
             continue_from_store(wal, contents, store)
 
-    with pytest.raises(StartError, match="check the disk and its free space"):
+    with pytest.raises(WalError):
         start(full=True)
     start(full=False)
     assert Wal.open(disk, "/wal", SEGMENT_BYTES)[1].snapshot[:2] == (5, 1)
@@ -121,7 +120,7 @@ def test_a_new_cluster_that_could_not_be_forced_can_be_once_the_disk_has_room() 
         assert Wal.open(disk, "/wal", SEGMENT_BYTES)[1].identity == contents.identity
         return Identity.decode(contents.identity).history
 
-    with pytest.raises(StartError, match="check the disk and its free space"):
+    with pytest.raises(WalError):
         start(full=True)
     first = start(full=False)
     assert first.startswith("forced-")
