@@ -230,5 +230,8 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
     contents.identity += suffix
     wal.write([wal.encode(contents.hard_state, [entry], identity_suffix=suffix)])
     logger.warning(
-        "--force-new-cluster: member %x continues alone after entry %d, as history %s", member, last, history
+        "--force-new-cluster: member %x continues alone after entry %d, as history %s; remove the flag",
+        member,
+        last,
+        history,
     )

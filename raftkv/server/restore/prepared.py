@@ -70,7 +70,8 @@ class PreparedRestore:
         """Make the store the data of a member of a new cluster. After a crash, `recover` allows another attempt."""
         identity = replace(identity, history=history_id(RESTORED, identity.cluster_token.encode()))
         restored = Restored(self._data_dir.root, identity.cluster_id, identity.member_id)
-        for unused in (os.path.join(self.path, "wal"), self._data_dir.store):
+        # An interrupted first start may have left a store and vote files that were never used.
+        for unused in (os.path.join(self.path, "wal"), self._data_dir.store, self._data_dir.wal):
             self._disk.remove_directory(unused)
         with contextlib.closing(Backend(self.store, self._disk)) as backend:
             backend.tidy()

@@ -30,6 +30,9 @@ CALLERS_SECONDS = 2.0
 PATIENCE_SECONDS = 10.0
 """Time for which a limited wait lasts, in addition to two election timeouts."""
 _ADD_FIRST = "run `raftctl member add` first, and use the --initial-cluster it prints"
+_CLUSTER_EXISTS = (
+    "To restore, stop all members and move their data away. To return to that cluster, put this member's data back"
+)
 _FORGOTTEN = (
     "it has forgotten its votes and must not vote again. If its --data-dir was only moved or not mounted, put it back, "
     f"but never an older copy. Otherwise remove the member and add it as a new one. {AUTO_REJOIN_HINT}"
@@ -92,8 +95,8 @@ def decide(config: Config, directory: Directory, survey: Survey | None) -> Decis
     if not clusters:
         return Decision(
             Case.OTHER_TOKEN,
-            f"{_named(survey.clusters)} has another token: check --initial-cluster and --initial-cluster-token. To "
-            "enter that cluster, use --initial-cluster-state existing. To found a new one, stop its members first",
+            f"{_named(survey.clusters)} has another token: check --initial-cluster and --initial-cluster-token of "
+            "both. To enter that cluster, use --initial-cluster-state existing. To found a new one, stop that one",
         )
     expecting = [one for one in clusters if one.has_added(urls) or (one.leader and listed_at(one.members, urls))]
     chosen = expecting or [one for one in clusters if one.leader] or clusters
@@ -136,7 +139,8 @@ def _by_directory(config: Config, directory: Directory) -> Decision | None:
             f"cluster, stop that one for good instead, and delete {path}/wal/{CONFLICTS}",
         )
     if directory.lost:
-        return None if config.auto_rejoin else Decision(Case.LOST, f"{directory.lost}. {AUTO_REJOIN_HINT}")
+        remedy = f"{AUTO_REJOIN_HINT}; to restore, move {path} away" if config.restore_from else AUTO_REJOIN_HINT
+        return None if config.auto_rejoin else Decision(Case.LOST, f"{directory.lost}. {remedy}")
     if identity := directory.identity:
         if directory.removed:
             reason = (
@@ -172,7 +176,7 @@ def _restore(config: Config, directory: Directory, survey: Survey) -> Decision |
         return None
     check_first_start(config)
     if offers.obstacles or offers.deciding:
-        remedy = ". To restore, stop all members and move their data away" if survey.clusters else ""
+        remedy = f". {_CLUSTER_EXISTS}" if survey.clusters else ""
         return Decision(Case.RESTORE_BLOCKED, ("; ".join(offers.obstacles) or "another member is deciding") + remedy)
     return Decision(Case.RESTORE_READY)
 
@@ -260,11 +264,11 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
     if not (is_new or is_needed or config.auto_rejoin) and (difference := _difference(config, survey, cluster)):
         return Decision(Case.OTHER_MEMBERS if _overdue(config, survey) else Case.NOT_ADDED, difference)
     if own is None:
-        remedy = "Add one with `raftctl member reconcile`, or stop this process"
+        remedy = "Add one with `raftctl member reconcile`, or stop this process or correct its flags"
         return Decision(Case.NOT_ADDED, f"{name} has no member at {','.join(urls)}. {remedy}")
     if proof:
         remedy = "Stop this process if that member runs elsewhere. If its data is lost, remove it, and add it again"
-        return Decision(Case.TAKEN, f"{name} has member {own.ID:x} at this URL, which has started before. {remedy}")
+        return Decision(Case.TAKEN, f"{name} has member {own.ID:x} at {urls[0]}, which has started before. {remedy}")
     if not _is_first_start(config, survey, cluster, known, own):
         reason = f"too few voters confirm that this is a first start: {_missing(survey, cluster.identity)}"
         return Decision(Case.UNCONFIRMED, reason)
@@ -374,7 +378,7 @@ def _missing(survey: Survey, wanted: Identity | None = None) -> str:
         if not answer.HasField("identity") or (answer.empty and wanted is None):
             problems.append(f"{url} has no data, and waits for an existing cluster")
         elif wanted is None:
-            problems.append(f"{url} has another history (only an empty member that lists it can enter)")
+            problems.append(f"{url} has another history (to enter it, add a member with an empty --data-dir)")
         elif not wanted.shares_history(answer.identity):
             problems.append(
                 f"{url} is of another cluster (check --initial-cluster and --initial-cluster-token of both)"

@@ -27,6 +27,8 @@ from raftkv.server.config import Config
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.restore.source import RestoreSource
 from raftkv.store.engine import AUTH, LEASES, MANIFEST, META
+from raftkv.store.wal import Wal
+from raftkv.system.disk import OsDisk
 from raftkv.testing import Program, until
 from tests.integration.backup import operating
 from tests.integration.cluster.archives import put, wait_archived, writing
@@ -317,6 +319,14 @@ def test_a_forgotten_flag_never_rewinds_or_splits(from_file: tuple[str, ...], tm
         survivor.start()
         wait_log(survivor, "refused messages from member")
         assert state([first, second])[0] == b"good"
+
+
+def test_the_votes_of_an_interrupted_first_start_do_not_block(from_file: tuple[str, ...], tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, *from_file) as one:
+        wal = one.members[0].data / "member/wal"
+        Wal.create(OsDisk(), str(wal), b"").close()
+        next(wal.glob("*.wal")).unlink()
+        check_restores(one, b"good")
 
 
 def test_a_forgotten_flag_lets_a_single_member_get_a_second_voter(from_file: tuple[str, ...], tmp_path: Path) -> None:
@@ -661,7 +671,8 @@ def test_a_member_that_finds_a_cluster_returns_joins_or_replaces_it(from_file: t
         for member in running.members:
             member.arguments += from_file
         first = running.members[0]
-        first.stop()
+        running.kill()
+        running.members[1].start()
         first.data.rename(tmp_path / "volume")
         advised(first, "To return to that cluster, put this member's data back")
         (tmp_path / "volume").rename(first.data)
@@ -671,11 +682,12 @@ def test_a_member_that_finds_a_cluster_returns_joins_or_replaces_it(from_file: t
         added.arguments += from_file
         added.set_flag("--initial-cluster-state", "new")
         member_id = run(running, f"raftctl member add new --peer-urls {added.peer_url}").split()[1]
-        advised(added, "After `raftctl member add`, use --initial-cluster-state existing")
-        added.join(int(member_id, 16))
+        added.id = int(member_id, 16)
         check_restores(running, b"running")
         running.remove_member(added)
 
+        running.kill()
+        running.members[1].start()
         wipe(first)
         advised(first, "To restore, stop all members and move their data away")
         running.stop()

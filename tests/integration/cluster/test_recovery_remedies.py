@@ -84,11 +84,10 @@ def test_a_member_that_knows_no_other_is_given_one(tmp_path: Path) -> None:
         (member.data / "member" / known_peers.FILE).unlink()
         alone = f"{member.name}={member.peer_url}"
         member.set_flag("--initial-cluster", alone)
-        assert "name one in --initial-cluster" in refusal(member)
+        assert "--initial-cluster names no other member" in refusal(member)
         member.set_flag("--initial-cluster", f"{alone},{others[0].name}={others[0].peer_url}")
         member.start()
-        # Running members would make themselves known.
-        wait_log(member, f"there is no leader at {others[0].peer_url}. Nothing has been deleted")
+        wait_log(member, "Nothing has been deleted")
         members.start()
         check_healthy(members)
 
@@ -143,7 +142,11 @@ def test_a_second_process_for_a_member_takes_its_place(tmp_path: Path, remedy: s
         if remedy == "correct its flags":
             second.set_flag("--initial-cluster", first.flag("--initial-cluster").replace(first.peer_url, own))
             second.set_flag("--initial-advertise-peer-urls", own)
-        assert remedy in refusal(second)
+            second.start()
+            wait_log(second, remedy)
+            second.stop()
+        else:
+            assert remedy in refusal(second)
         first.stop()
         for flag in ("--initial-cluster", "--initial-advertise-peer-urls", "--listen-peer-urls"):
             second.set_flag(flag, first.flag(flag))

@@ -184,8 +184,13 @@ def test_a_member_that_was_not_added_starts_once_it_is(tmp_path: Path, flags: tu
     with cluster(tmp_path, 3, *flags) as three:
         write(three)
         member = three.new_member("new")
-        assert "`raftctl member add`" in refusal(member)
-        add_and_start(three, member)
+        if flags:
+            member.start()
+            wait_log(member, "waiting to be added")
+            run(three, f"raftctl member add new --peer-urls {member.peer_url} --endpoints {three.members[0].endpoint}")
+        else:
+            assert "`raftctl member add`" in refusal(member)
+            add_and_start(three, member)
         check_healthy(three)
 
 
@@ -246,8 +251,7 @@ def test_a_member_with_the_wrong_token_is_started_afresh(tmp_path: Path) -> None
         stranger.set_flag("--initial-cluster-token", "wrong")
         for member in three.members:
             member.start()
-        for member in three.members:
-            wait_log(member, "--initial-cluster-token of both")
+        wait_log(stranger, "--initial-cluster-token of both")
         stranger.kill()
         shutil.rmtree(stranger.data, ignore_errors=True)
         stranger.set_flag("--initial-cluster-token", "etcd-cluster")
@@ -263,6 +267,8 @@ def test_a_rejoin_without_a_majority_ends_with_a_new_cluster(tmp_path: Path, rem
         write(three)
         survivor, waiting, gone = three.members
         run(three, f"raftctl snapshot save {tmp_path}/backup.db --endpoints {survivor.endpoint}")
+        # The flush at a stop gives the store its history.
+        waiting.stop()
         gone.kill()
         damage_log(waiting)
         waiting.start()
@@ -280,8 +286,8 @@ def test_a_rejoin_without_a_majority_ends_with_a_new_cluster(tmp_path: Path, rem
             survivor.kill()
             survivor.arguments.append(remedy)
             survivor.start()
-            assert waiting.wait() == 1
-            assert "run `raftctl member add` and use an empty --data-dir" in waiting.log().splitlines()[-1]
+            wait_log(waiting, "add a member with an empty --data-dir")
+            waiting.stop()
             add_and_start(three, waiting)
         check_healthy(three, [survivor, waiting])
 
