@@ -90,7 +90,7 @@ class CompactionTask:
             # Pause in proportion to the step's duration, so that compaction slows down on a busy machine.
             await asyncio.sleep(min(took * PAUSE, PAUSE_SECONDS_MAX))
             if self._is_blocked():
-                await self._until(lambda: not self._is_blocked())
+                await self._until(lambda: not self._is_blocked(), PAUSE_SECONDS_MAX)
                 # The puts of a long wait would make the next step stall the event loop.
                 puts = store.counts.puts
         times.compacted(started, clock())
