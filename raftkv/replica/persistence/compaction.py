@@ -26,7 +26,7 @@ PAUSE = 3
 """Ratio of a pause to the step before it. Several members may share the processors of a machine, and all compact at the
 same time."""
 PAUSE_SECONDS_MAX = 0.02
-"""Longest pause, so that a compaction also finishes on a slow machine."""
+"""Longest pause, so that a compaction also finishes on a slow machine. It also limits each wait for a read."""
 STEP_RECORDS = 500
 """Changes visited per step on a member without writes: about a millisecond."""
 RECORDS_PER_PUT = 3

@@ -14,7 +14,7 @@ WAIT_SECONDS = 10.0
 """Longest wait for memory. A read then fails with UNAVAILABLE, so that its client can try another member. A required
 reservation then exceeds the limits."""
 GATHER_SECONDS = 0.005
-"""Delay from a release until the waiting reads are examined. Thousands may wait, so many releases share one pass."""
+"""Delay from a release until the waiting reads are examined. Releases share a pass, because thousands may wait."""
 MEASURED_BYTES = 1 << 20
 """Size from which a reservation must also fit into the measured memory of the process."""
 

@@ -31,7 +31,7 @@ def has_quorum(facts: Facts) -> bool:
 
 
 def lacks_data_for_quorum(facts: Facts) -> bool:
-    """Return whether so many voters have lost their data that the others cannot form a quorum."""
+    """Return whether the voters that still have their data are too few for a quorum."""
     lost = sum(one.seen.rejoining for one in voters(facts))
     return not facts.unlisted and not has_quorum(facts) and 2 * lost >= len(voters(facts))
 
