@@ -43,7 +43,7 @@ MODULES = (
     "store/wal/format store/wal/log store/wal/reader",
     "store/watch/backlog store/watch/event store/watch/history store/watch/hub store/watch/index store/watch/queue",
     "store/watch/stream",
-    "system/disk system/histogram",
+    "system/budget system/disk system/histogram",
     "transport/grpc/app transport/grpc/cancellation transport/grpc/counters transport/grpc/framing",
     "transport/grpc/method transport/grpc/multiplexer transport/grpc/requests transport/grpc/stream_responses",
     "transport/grpc/unary_call transport/grpc/waiter",

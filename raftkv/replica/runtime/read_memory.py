@@ -85,7 +85,7 @@ class ReadMemory:
         reservation.deadline = self._loop.time() + (0 if may_deadlock else WAIT_SECONDS)
         self._waiting[reservation] = None
         self._loop.call_at(reservation.deadline, self._schedule)
-        self._load.wake_on_release(self._schedule)
+        self._load.memory.wake_on_release(self._schedule)
         return False
 
     def release(self, reservation: Reservation) -> None:
@@ -95,7 +95,7 @@ class ReadMemory:
             self._exempt = None
         size, reservation.bytes = reservation.bytes, 0
         self._reserved -= size
-        self._load.release(size)
+        self._load.memory.release(size)
         self._finished[0] += size
         self._schedule()
 
@@ -108,7 +108,7 @@ class ReadMemory:
             return False
         reservation.bytes += reservation.wanted
         self._reserved += reservation.wanted
-        self._load.reserve(reservation.wanted)
+        self._load.memory.reserve(reservation.wanted)
         return True
 
     def _has_room(self, reservation: Reservation) -> bool:
@@ -124,11 +124,11 @@ class ReadMemory:
 
     def _others(self, reservation: Reservation) -> int:
         """Return the bytes in flight besides those of a reservation."""
-        return self._load.bytes + sum(self._finished) - reservation.bytes
+        return self._load.memory.used_bytes + sum(self._finished) - reservation.bytes
 
     def _try_exempt(self, reservation: Reservation) -> bool:
         """Grant an overdue reservation, unless the response of an earlier one still exceeds the limit."""
-        if self._exempt is None and self._others(reservation) <= self._load.max_bytes:
+        if self._exempt is None and self._others(reservation) <= self._load.memory.max_bytes:
             self._exempt = reservation
         return reservation is self._exempt and self._try_grant(reservation)
 
@@ -152,6 +152,6 @@ class ReadMemory:
             else:
                 refused = min(refused, reservation.wanted)
         if self._waiting:
-            self._load.wake_on_release(self._schedule)
+            self._load.memory.wake_on_release(self._schedule)
         if any(self._finished):
             self._schedule()

@@ -283,7 +283,7 @@ class _Responses:
             await self._respond_unshared(Rope(self._chunks)[PREFIX_BYTES:])
 
     def _is_streamed(self, size: int) -> bool:
-        return size > max(_STREAMED_BYTES, self._load.max_bytes // STREAMED_SHARE)
+        return size > max(_STREAMED_BYTES, self._load.memory.max_bytes // STREAMED_SHARE)
 
     async def _respond_shared(self, shared: SharedMessage) -> None:
         if self._is_streamed(len(shared)):
@@ -325,18 +325,18 @@ class _Responses:
             StatusError: UNAVAILABLE if half of the bytes in flight are used. A stream may wait for its client forever,
                 so it must leave room for other calls.
         """
-        if self._load.bytes > self._load.max_bytes // 2:
+        if self._load.memory.used_bytes > self._load.memory.max_bytes // 2:
             raise no_room(self._load)
         with self._counting(3 * len(message)):
             await self._send_line(200, await self._line(message), more=True)
 
     @contextmanager
     def _counting(self, size: int) -> Iterator[None]:
-        self._load.reserve(size)
+        self._load.memory.reserve(size)
         try:
             yield
         finally:
-            self._load.release(size)
+            self._load.memory.release(size)
 
     @contextmanager
     def _holding(self, body: SharedBody) -> Iterator[None]:

@@ -32,6 +32,7 @@ from raftkv.server.member.memory_gauge import MemoryGauge
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import UNLIMITED
@@ -63,6 +64,7 @@ class ClientPort:
         repairs: RepairStatus,
         backup: Backup,
         *,
+        memory: MemoryBudget,
         audit: AuditLog | None,
         clock: Callable[[], float],
     ) -> None:
@@ -75,12 +77,14 @@ class ClientPort:
             current: the member's state, which decides whether clients are served or drained.
             repairs: read for its metrics.
             backup: read for its metrics.
+            memory: the member's budget.
             audit: the audit log; None: calls are not recorded.
             clock: returns monotonic seconds, for rate limits.
         """
         self._config = config
         self._budget = memory_budget(config)
         self._gauge = MemoryGauge(self._budget.ceiling_bytes)
+        self._memory = memory
         self._listeners = listeners
         self._scope = scope
         self._current = current
@@ -101,7 +105,7 @@ class ClientPort:
     async def start(self, monitors: Listeners) -> None:
         """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop_refusing`."""
         self._waiting = asyncio.get_running_loop().call_later(START_WAIT_SECONDS, self._begin_refusing)
-        load = ServerLoad(METRICS_INFLIGHT_BYTES, max_streams=METRICS_STREAMS)
+        load = ServerLoad(MemoryBudget(METRICS_INFLIGHT_BYTES), max_streams=METRICS_STREAMS)
         pages = Router(metrics_pages(self._checks, self._render_metrics))
         await monitors.serve(partial(App({}, load=load).pass_on, pages), load)
 
@@ -134,7 +138,7 @@ class ClientPort:
         budget = self._budget
         limited = budget.limit_bytes < UNLIMITED
         return ServerLoad(
-            budget.inflight_bytes,
+            self._memory,
             self._config.max_connections or min(connections_allowed(), budget.connections),
             budget.streams,
             max_response_bytes=budget.response_bytes,

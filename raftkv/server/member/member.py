@@ -15,6 +15,7 @@ from raftkv.replica.runtime.background import WorkerThread
 from raftkv.server.api.audit_log import AuditLog, RotatingFile
 from raftkv.server.api.rate_limits import check_rate_limits
 from raftkv.server.config import Config, StartError
+from raftkv.server.config.memory import memory_budget
 from raftkv.server.config.tls import check_files, make_files
 from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.first_start import etcd_import_command
@@ -28,6 +29,7 @@ from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
 from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.system.budget import MemoryBudget
 
 logger = logging.getLogger(__name__)
 
@@ -58,6 +60,8 @@ class MemberServer:
         repair has ended.
         """
         self.config = config
+        self.memory = MemoryBudget(memory_budget(config).inflight_bytes)
+        """The budget of all listeners and of the replica."""
         self._collect_garbage = collect_garbage
         self._clock = clock
         self._exit = contextlib.AsyncExitStack()
@@ -166,7 +170,9 @@ class MemberServer:
         make_files(config)
         self._listeners = {"client": clients, "peer": peers}
         audit = self._open_audit_log()
-        client_port = ClientPort(config, clients, scope, current, repairs, backup, audit=audit, clock=self._clock)
+        client_port = ClientPort(
+            config, clients, scope, current, repairs, backup, memory=self.memory, audit=audit, clock=self._clock
+        )
         self._exit.push_async_callback(scope.end)
         self._exit.push_async_callback(client_port.stop_refusing)
         self._exit.push_async_callback(monitors.stop)

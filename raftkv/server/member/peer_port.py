@@ -16,6 +16,7 @@ from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.peer_calls import absent_methods, peer_methods
 from raftkv.server.start.survey import Callers
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.peer import snapshot as peer_snapshot
@@ -142,7 +143,7 @@ class PeerPort:
         )
 
     async def _serve(self, methods: Mapping[str, Method], pages: Router) -> None:
-        load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
+        load = ServerLoad(MemoryBudget(PEER_INFLIGHT_BYTES), max_streams=PEER_STREAMS)
         await self._listeners.stop()
         self._scope.closing.push_async_callback(self._listeners.stop)
         await self._listeners.serve(Multiplexer(App(methods, load=load, urgent=methods), pages), load)

@@ -151,7 +151,7 @@ class App:
             self._not_grpc(scope, headers.get(b"content-type", b"")) is not None
             or headers.get(b"grpc-encoding", b"identity") != b"identity"
             or (message := single_message(request.body, self._max_receive_bytes)) is None
-            or self._load.bytes >= self._load.max_bytes
+            or self._load.memory.used_bytes >= self._load.memory.max_bytes
         ):
             return False
         try:
@@ -235,7 +235,7 @@ class App:
                     context = _context(scope, headers, cancel_scope, responses)
                 else:
                     context = _context(scope, headers, cancel_scope, None, responses.try_send if try_send else None)
-                if load.bytes >= load.max_bytes and path not in self._urgent:
+                if load.memory.used_bytes >= load.memory.max_bytes and path not in self._urgent:
                     load.refused_calls += 1
                     raise inflight_bytes_exceeded()
                 if is_stream:

@@ -40,10 +40,10 @@ class ByteReservation:
         more = size - self.bytes
         self.bytes = size
         if more <= 0:
-            self._load.release(-more)
+            self._load.memory.release(-more)
             return
-        self._load.reserve(more)
-        exceeded = self._load.bytes > self._load.max_bytes and self._load.bytes > size
+        self._load.memory.reserve(more)
+        exceeded = self._load.memory.used_bytes > self._load.memory.max_bytes and self._load.memory.used_bytes > size
         if exceeded or (size - more <= LARGE_REQUEST_BYTES < size and self._load.congestion.memory_is_short()):
             self._load.refused_calls += 1
             raise inflight_bytes_exceeded()
@@ -52,7 +52,7 @@ class ByteReservation:
 def check_response_fits(load: ServerLoad, size: int) -> None:
     """Raise UNAVAILABLE if a large response would exceed the limit. Any size is allowed while less than an
     eighth of the limit is in flight."""
-    if load.bytes + size > load.max_bytes and load.bytes > load.max_bytes >> 3:
+    if load.memory.used_bytes + size > load.memory.max_bytes and load.memory.used_bytes > load.memory.max_bytes >> 3:
         raise no_room(load)
 
 
@@ -61,8 +61,8 @@ def has_room(load: ServerLoad, size: int, others: int) -> bool:
 
     This is stricter than `check_response_fits`: it leaves an eighth of the limit to requests, so that writes continue.
     """
-    eighth = load.max_bytes >> 3
-    return others + size <= load.max_bytes - eighth or others <= eighth
+    eighth = load.memory.max_bytes >> 3
+    return others + size <= load.memory.max_bytes - eighth or others <= eighth
 
 
 def response_too_large(load: ServerLoad, size: int) -> StatusError:

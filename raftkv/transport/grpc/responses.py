@@ -86,7 +86,7 @@ async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) 
         OSError: the client disconnects or stops reading.
     """
     size = len(body)
-    load.reserve(size)
+    load.memory.reserve(size)
     try:
         chunks = body.chunks()
         chunk = next(chunks)
@@ -95,7 +95,7 @@ async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) 
                 await send({"type": "http.response.body", "body": chunk, "more_body": True})
             chunk = following
     finally:
-        load.release(size)
+        load.memory.release(size)
     return chunk
 
 

@@ -121,7 +121,7 @@ class UnaryCall(CancelScope):
 
     def _wait(self, future: "asyncio.Future[Any]") -> None:
         self._reserved = self._request_bytes + self._load.call_bytes
-        self._load.reserve(self._reserved)
+        self._load.memory.reserve(self._reserved)
         if self._deadline is not None and self._deadlines is not None:
             self._deadlines.add(self._deadline, self)
         if self._stream is not None and self._unsent is None:
@@ -150,7 +150,7 @@ class UnaryCall(CancelScope):
 
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self.close()
-        self._load.release(self._reserved)
+        self._load.memory.release(self._reserved)
         if future.cancelled():
             # Either its deadline has passed, or the client disconnected.
             self._fail(self._reason or Disconnected())
@@ -167,7 +167,7 @@ class UnaryCall(CancelScope):
             # A write has taken effect by now, so its response is sent even above the limit.
             load = None if self._context is not None and self._context.writes else self._load
             response = self._method.encode_response(result, self._max_send_bytes, load)
-            if load is not None and load.bytes >= load.max_bytes and self._stream is not None:
+            if load is not None and load.memory.used_bytes >= load.memory.max_bytes and self._stream is not None:
                 check_response_may_wait(load, len(response), self._stream)
         except Exception as error:
             self._fail(error)
@@ -183,11 +183,11 @@ class UnaryCall(CancelScope):
         # Count the response as in flight until the next iteration, when the task that sends it takes over.
         # Otherwise several responses could pass the limit's check against the same free bytes.
         self._reserved = len(response)
-        self._load.reserve(self._reserved)
+        self._load.memory.reserve(self._reserved)
         asyncio.get_running_loop().call_soon(self._release)
 
     def _release(self) -> None:
-        self._load.release(self._reserved)
+        self._load.memory.release(self._reserved)
 
     def _respond_shared(self, response: SharedMessage) -> None:
         if self._stream is not None and response.body.bytes <= DIRECT_SHARED_BYTES:

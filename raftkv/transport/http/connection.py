@@ -314,7 +314,7 @@ class Connection(Drainable):
         # Large headers count twice as bytes in flight, because a call keeps two copies: as they arrived, and as its
         # metadata.
         counted = 2 * request.header_bytes if request.header_bytes > SMALL_HEADER_BYTES else 0
-        above_limit = self.load.bytes >= self.load.max_bytes
+        above_limit = self.load.memory.used_bytes >= self.load.memory.max_bytes
         if (
             len(self._streams) + len(self._running) >= 2 * self._max_streams
             or len(self._streams) >= self._max_streams
@@ -326,7 +326,7 @@ class Connection(Drainable):
         self._last_started = stream_id
         stream = Stream(self, stream_id, STREAM_WINDOW_BYTES, request)
         stream.counted_bytes, stream.above_limit = counted, above_limit
-        self.load.reserve(counted)
+        self.load.memory.reserve(counted)
         self._streams[stream_id] = stream
         self.new_requests.append(stream)
         if flags & frames.END_STREAM:
@@ -507,7 +507,7 @@ class Connection(Drainable):
         self._streams.pop(stream.id, None)
         if stream.unread_bytes:
             self._acknowledge(stream.unread_bytes)
-        self.load.release(stream.counted_bytes + (stream.unsent_bytes if stream.counts_unsent else 0))
+        self.load.memory.release(stream.counted_bytes + (stream.unsent_bytes if stream.counts_unsent else 0))
         if stream.counted_bytes:
             stream.counted_bytes = 0
             if self._unread is not None:

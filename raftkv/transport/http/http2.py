@@ -316,7 +316,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         stream.unsent.append(memoryview(data))
         stream.unsent_bytes += size
         if stream.counts_unsent:
-            self.load.reserve(size)
+            self.load.memory.reserve(size)
         self._enqueue(stream)
         self._send_ready()
 
@@ -349,7 +349,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         stream.window_offset -= size
         stream.unsent_bytes -= size
         if stream.counts_unsent:
-            self.load.release(size)
+            self.load.memory.release(size)
         flags = 0 if stream.unsent else stream.last_flags
         start, full = 0, frames.FRAME_HEADER.pack(0, frames.FRAME_BYTES, frames.DATA, 0, stream.id)
         for end in range(frames.FRAME_BYTES, size, frames.FRAME_BYTES):

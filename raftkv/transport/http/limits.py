@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from raftkv.protocol.shared import SharedBody
 from raftkv.system import resources, sockets
+from raftkv.system.budget import MemoryBudget
 from raftkv.system.resources import UNLIMITED
 from raftkv.transport.http.congestion import Congestion
 from raftkv.transport.http.pacer import Pacer
@@ -120,12 +121,12 @@ class IterationBudget:
 class ServerLoad:
     """The current load and its limits, shared by the servers and applications of a process.
 
-    `bytes` counts request messages that are arriving or being processed, large headers of open HTTP/2 streams, and
+    `memory` counts request messages that are arriving or being processed, large headers of open HTTP/2 streams, and
     responses that are being assembled or wait for their client. A shared body counts once for all its responses.
     `streams` counts streaming calls, and requests of any kind that were incomplete when they started.
     """
 
-    max_bytes: int = UNLIMITED
+    memory: MemoryBudget = field(default_factory=MemoryBudget)
     max_connections: int = UNLIMITED
     max_streams: int = UNLIMITED
     paced_paths: frozenset[str] = frozenset()
@@ -136,8 +137,6 @@ class ServerLoad:
     """Memory above which a response is refused even if nothing else is in flight."""
     call_bytes: int = 0
     """Bytes in flight of a unary call that waits, in addition to its request."""
-    bytes: int = 0
-    """Only `reserve` and `release` change it."""
     connections: int = 0
     streams: int = 0
     refused_calls: int = 0
@@ -151,33 +150,17 @@ class ServerLoad:
     urgent_pacer: Pacer = field(default_factory=Pacer)
     """Paces those of `urgent_paths`. Unlike a priority, a second pacer cannot starve the other streams."""
     _senders: dict[SharedBody, int] = field(default_factory=dict)
-    _waiters: list[Callable[[], None]] = field(default_factory=list)
 
     def pacer_for(self, path: str) -> Pacer:
         """Return the pacer that starts and ends the streams of a method."""
         return self.urgent_pacer if path in self.urgent_paths else self.stream_pacer
-
-    def reserve(self, size: int) -> None:
-        """Count `size` more bytes as in flight. The caller decides whether they may exceed `max_bytes`."""
-        self.bytes += size
-
-    def release(self, size: int) -> None:
-        """Stop counting `size` bytes, and wake the waiters."""
-        self.bytes -= size
-        while self._waiters:
-            self._waiters.pop()()
-
-    def wake_on_release(self, wake: Callable[[], None]) -> None:
-        """Call `wake` once, within the next `release`. It may only schedule work."""
-        if wake not in self._waiters:
-            self._waiters.append(wake)
 
     def reserve_shared(self, body: SharedBody) -> None:
         """Count a shared body as in flight, until each call of this has been followed by `release_shared`."""
         senders = self._senders.get(body, 0)
         self._senders[body] = senders + 1
         if not senders:
-            self.reserve(body.bytes)
+            self.memory.reserve(body.bytes)
 
     def holds(self, body: SharedBody) -> bool:
         """Return whether a shared body is in flight."""
@@ -188,7 +171,7 @@ class ServerLoad:
         self._senders[body] -= 1
         if not self._senders[body]:
             del self._senders[body]
-            self.release(body.bytes)
+            self.memory.release(body.bytes)
 
 
 @dataclass(slots=True)

@@ -309,7 +309,7 @@ class Stream(SendQueue):
         self.counts_unsent, self._shared = False, body
         load.reserve_shared(body)
         self.counted_bytes += overhead_bytes
-        load.reserve(overhead_bytes)
+        load.memory.reserve(overhead_bytes)
 
     def respond_shared(self, headers: bytes, message: SharedMessage, trailers: bytes) -> None:
         """Send a complete response, with blocks as for `try_respond`. What must wait is queued without a copy."""

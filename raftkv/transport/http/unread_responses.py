@@ -44,12 +44,14 @@ class UnreadResponses:
         a write.
         """
         load, size = self._load, stream.unsent_bytes
-        if stream.above_limit or (size > UNREAD_STREAM_BYTES and load.bytes - size >= load.max_bytes):
+        if stream.above_limit or (
+            size > UNREAD_STREAM_BYTES and load.memory.used_bytes - size >= load.memory.max_bytes
+        ):
             if len(self._above_limit) >= MAX_UNREAD_ABOVE_LIMIT:
                 return False
             self._above_limit.add(stream)
         stream.counted_bytes += UNREAD_STREAM_BYTES
-        load.reserve(UNREAD_STREAM_BYTES)
+        load.memory.reserve(UNREAD_STREAM_BYTES)
         # If the timer is already running, record no size yet. It may fire at once, and would reset this stream for
         # making no progress.
         self._watch(stream, size if self._timer is None else None)

@@ -14,6 +14,7 @@ from raftkv.client import Client, ClientError, Closed, Get, OutcomeUnknown, Put,
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.audit import AUDIT_LOG_FAILING
+from raftkv.system.budget import MemoryBudget
 from raftkv.testing import until
 from raftkv.transport.grpc.inflight import ServerLoad, check_response_fits, inflight_bytes_exceeded, too_many_streams
 from tests.support.faulty import (
@@ -48,8 +49,8 @@ def failing(status: StatusError) -> Fault:
 
 
 def response_too_large() -> StatusError:
-    load = ServerLoad(1000)
-    load.bytes = 1000
+    load = ServerLoad(MemoryBudget(1000))
+    load.memory.used_bytes = 1000
     with pytest.raises(StatusError) as caught:
         check_response_fits(load, 1)
     return caught.value

@@ -17,6 +17,7 @@ from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.cooperative import Task, reserve, reserved_bytes
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.http import ServerLoad
 from tests.support.replica.alone import in_virtual_time
 from tests.support.store_steps import apply_put
@@ -28,7 +29,7 @@ class World:
     """Eight units may be in flight, and one response may have six."""
 
     def __init__(self, fits: Callable[[int], bool] = lambda size: True) -> None:
-        self.load = ServerLoad(8 * UNIT, max_response_bytes=6 * UNIT)
+        self.load = ServerLoad(MemoryBudget(8 * UNIT), max_response_bytes=6 * UNIT)
         self.scheduler = ReadScheduler(10)
         self.scheduler.limit_memory(ReadMemory(self.load, fits))
         self.most = 0
@@ -44,7 +45,7 @@ class World:
     def _task(self, units: tuple[int, ...]) -> Task[None]:
         for some in units:
             yield reserve(some * UNIT)
-            self.most = max(self.most, self.load.bytes // UNIT)
+            self.most = max(self.most, self.load.memory.used_bytes // UNIT)
             yield from [10] * 5
 
 
@@ -52,7 +53,7 @@ class World:
 async def test_reads_take_turns_and_leave_room_for_requests() -> None:
     world = World()
     await asyncio.gather(*[world.read(2) for _ in range(20)])
-    assert (world.most, world.load.bytes, world.load.refused_calls) == (6, 0, 0)
+    assert (world.most, world.load.memory.used_bytes, world.load.refused_calls) == (6, 0, 0)
 
 
 @in_virtual_time
@@ -67,26 +68,26 @@ async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_i
 @in_virtual_time
 async def test_a_small_read_passes_one_that_waits_until_it_is_refused() -> None:
     world, clock = World(), asyncio.get_running_loop().time
-    world.load.bytes, started = 4 * UNIT, clock()
+    world.load.memory.used_bytes, started = 4 * UNIT, clock()
     large = world.read(6)
     await world.read(1)
     with pytest.raises(Overloaded):
         await large
     assert clock() - started == pytest.approx(WAIT_SECONDS, abs=0.1)
-    assert world.load.bytes == 4 * UNIT
+    assert world.load.memory.used_bytes == 4 * UNIT
 
 
 @in_virtual_time
 async def test_a_waiting_read_sets_no_timer_until_a_release_wakes_it() -> None:
     world, loop = World(), asyncio.get_running_loop()
-    world.load.reserve(4 * UNIT)
+    world.load.memory.reserve(4 * UNIT)
     read = world.read(6)
-    world.load.release(UNIT)
+    world.load.memory.release(UNIT)
     await asyncio.sleep(1)
     with patch.object(loop, "call_later", wraps=loop.call_later) as timers:
         await asyncio.sleep(1)
     assert (timers.call_count, read.done()) == (1, False), "only this test sleeps"
-    world.load.release(3 * UNIT)
+    world.load.memory.release(3 * UNIT)
     await asyncio.wait_for(read, 0.1)
 
 
@@ -95,7 +96,7 @@ async def test_a_response_that_can_never_fit_fails_at_once() -> None:
     world = World()
     with pytest.raises(StatusError, match="in pages") as caught:
         await world.read(4, 3)
-    assert (caught.value.code, world.load.bytes) == (Code.RESOURCE_EXHAUSTED, 0)
+    assert (caught.value.code, world.load.memory.used_bytes) == (Code.RESOURCE_EXHAUSTED, 0)
 
 
 @in_virtual_time
@@ -110,23 +111,23 @@ async def test_responses_to_writes_neither_fail_nor_wait_for_each_other() -> Non
     world = World()
     await asyncio.wait_for(asyncio.gather(*[world.respond_to_write(3, 3) for _ in range(2)]), 1)
     await world.respond_to_write(4, 3)
-    assert (world.load.bytes, world.load.refused_calls) == (0, 0)
+    assert (world.load.memory.used_bytes, world.load.refused_calls) == (0, 0)
 
 
 @in_virtual_time
 async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> None:
     world = World(lambda size: False)
-    world.load.bytes = 4 * UNIT
+    world.load.memory.used_bytes = 4 * UNIT
     responses = asyncio.gather(*[world.respond_to_write(6) for _ in range(5)])
     await asyncio.sleep(WAIT_SECONDS - 1)
     assert world.most == 0
     # Like an earlier response that its client does not read.
-    world.load.reserve(6 * UNIT)
+    world.load.memory.reserve(6 * UNIT)
     await asyncio.sleep(2 * WAIT_SECONDS)
     assert world.most == 0
-    world.load.release(6 * UNIT)
+    world.load.memory.release(6 * UNIT)
     await responses
-    assert (world.most, world.load.bytes) == (10, 4 * UNIT)
+    assert (world.most, world.load.memory.used_bytes) == (10, 4 * UNIT)
 
 
 @in_virtual_time
@@ -147,7 +148,7 @@ async def test_a_cancellation_and_a_stop_end_the_wait() -> None:
     await asyncio.sleep(1)
     cancelled.cancel()
     await asyncio.sleep(0)
-    assert (world.load.bytes, world.scheduler.waiting_for_memory) == (0, 1)
+    assert (world.load.memory.used_bytes, world.scheduler.waiting_for_memory) == (0, 1)
     world.scheduler.fail_all(errors.Stopped)
     await asyncio.sleep(2 * WAIT_SECONDS)
     assert isinstance(stopped.exception(), errors.Stopped)

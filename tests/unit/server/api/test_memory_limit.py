@@ -17,6 +17,7 @@ from raftkv.server.api.maintenance import MaintenanceService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.responses import close_stream
 from raftkv.transport.http import ServerLoad
@@ -41,7 +42,7 @@ class World:
 
     def __init__(self, replica: Replica) -> None:
         self.store = replica.state.store
-        self.load = ServerLoad(130_000, max_response_bytes=100_000)
+        self.load = ServerLoad(MemoryBudget(130_000), max_response_bytes=100_000)
         replica.api.scheduler.limit_memory(ReadMemory(self.load))
         self._service = KVService(replica.api, RequestLimits())
 
@@ -59,7 +60,7 @@ def run(directory: Path, scenario: Callable[[World], Awaitable[None]]) -> None:
             apply_put(store, pb.PutRequest(key=b"k%d" % number, value=VALUE))
         world = World(await leading_replica(directory, store))
         await scenario(world)
-        assert world.load.bytes == 0
+        assert world.load.memory.used_bytes == 0
 
     virtual.run(main())
 
@@ -105,11 +106,11 @@ def test_a_write_that_returns_a_part_of_a_large_range_succeeds(tmp_path: Path, n
 
 def test_a_write_waits_for_memory_before_it_is_proposed(tmp_path: Path) -> None:
     async def scenario(world: World) -> None:
-        world.load.reserve(100_000)
+        world.load.memory.reserve(100_000)
         with pytest.raises(Overloaded):
             await world.txn(FITTING["a page"])
         assert world.store.revision == 11
-        world.load.release(100_000)
+        world.load.memory.release(100_000)
 
     run(tmp_path, scenario)
 

@@ -9,6 +9,7 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.server.gateway import Gateway, json_shared
 from raftkv.server.gateway.json_messages import encode, transcode
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.http import ServerLoad
 
@@ -54,7 +55,7 @@ def test_a_shared_body_is_converted_once(keys: int, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(json_shared, "transcode", counted)
     asyncio.run(scenario())
     assert converted.count(encoded) == (1 if keys else 0)
-    assert not load.bytes
+    assert not load.memory.used_bytes
 
 
 @pytest.mark.parametrize("shared", [True, False])
@@ -62,7 +63,7 @@ def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_flight(
     kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(10_000)) for number in range(300)]
     encoded = rpc_pb2.RangeResponse(kvs=kvs, count=len(kvs)).SerializeToString()
     chunks = [encoded[at : at + 77_777] for at in range(0, len(encoded), 77_777)]
-    load, events = ServerLoad(8 << 20), list[Any]()
+    load, events = ServerLoad(MemoryBudget(8 << 20)), list[Any]()
 
     async def handler(request: bytes, context: Context) -> SharedMessage | list[bytes]:
         return SharedMessage(head(1), SharedBody(chunks)) if shared else [head(1), *chunks]
@@ -71,7 +72,7 @@ def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_flight(
         return {"type": "http.request", "body": b"{}"}
 
     async def send(event: Any) -> None:
-        assert load.bytes > len(encoded)
+        assert load.memory.used_bytes > len(encoded)
         events.append(event)
 
     async def scenario() -> None:
@@ -84,4 +85,4 @@ def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_flight(
     assert b"".join(event["body"] for event in events[1:]) == encode(
         rpc_pb2.RangeResponse.FromString(head(1) + encoded)
     )
-    assert (events[-1]["more_body"], load.bytes) == (False, 0)
+    assert (events[-1]["more_body"], load.memory.used_bytes) == (False, 0)

@@ -40,7 +40,7 @@ async def serving(max_streams: int, **settings: int) -> AsyncIterator[tuple[Serv
         async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
             yield load, server.address, wire
         await until(lambda: not load.connections)
-        assert load.streams == load.bytes == 0
+        assert load.streams == load.memory.used_bytes == 0
     finally:
         await server.stop()
 

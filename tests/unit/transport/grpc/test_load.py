@@ -12,6 +12,7 @@ import pytest
 from h2.settings import SettingCodes
 
 from raftkv.protocol.status import Code, StatusError
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, FramedMessages, Method, responses
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Deframer
@@ -40,7 +41,7 @@ class World:
     """A server whose load the test controls."""
 
     def __init__(self, max_bytes: int) -> None:
-        self.load = ServerLoad(max_bytes)
+        self.load = ServerLoad(MemoryBudget(max_bytes))
         self.release = asyncio.Event()
         self.all: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Future that all calls of `later` wait for."""
@@ -77,7 +78,7 @@ class World:
         context.writes = "writes" in context.metadata
 
         def make() -> bytes:
-            self.most = max(self.most, self.load.bytes)
+            self.most = max(self.most, self.load.memory.used_bytes)
             return b"x" * int(request)
 
         return Deferred(self.all, make)
@@ -100,7 +101,7 @@ async def serving(max_bytes: int, **settings: int) -> AsyncIterator[tuple[World,
         async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
             yield world, wire
         await until(lambda: not world.load.connections)
-        assert world.load.bytes == 0, "bytes of finished calls are in flight"
+        assert world.load.memory.used_bytes == 0, "bytes of finished calls are in flight"
     finally:
         await server.stop()
 
@@ -121,11 +122,11 @@ def test_the_response_to_a_write_is_sent_above_the_limit(size: int) -> None:
             body = message(b"%d" % size)
             read, write = [await wire.open(LATER, extra, body=body, end=True) for extra in ([], [("writes", "1")])]
             await until(lambda: world.running == 2)
-            world.load.reserve(100_000)
+            world.load.memory.reserve(100_000)
             world.all.set_result(None)
             assert (await wire.end_of(read)).status == NO_ROOM
             assert (await wire.end_of(write)).messages == [b"x" * size]
-            world.load.release(100_000)
+            world.load.memory.release(100_000)
 
     run(scenario)
 
@@ -201,12 +202,12 @@ def test_an_incomplete_request_counts_as_in_flight() -> None:
             for path in (SLOW, "/test.Service/Total"):
                 half = await wire.open(path)
                 await wire.data(half, whole[:80_000])
-                await until(lambda: world.load.bytes == 80_000)
+                await until(lambda: world.load.memory.used_bytes == 80_000)
                 other = await wire.open(path)
                 await wire.data(other, whole[:40_000])
                 assert (await wire.end_of(other)).status == TOO_MUCH
                 await wire.reset(half)
-                await until(lambda: world.load.bytes == 0)
+                await until(lambda: world.load.memory.used_bytes == 0)
 
     run(scenario)
 
@@ -222,7 +223,7 @@ def test_the_limit_does_not_delay_members() -> None:
             slow = await wire.open(SLOW)
             await wire.data(slow, message(b"x" * 900), end=True)
             await until(lambda: world.running == 1)
-            assert world.load.bytes == 900
+            assert world.load.memory.used_bytes == 900
             await wire.data(stream, message(b"x" * 5000)[4000:], end=True)
             assert (await wire.end_of(stream)).status == (0, "")
             world.release.set()
@@ -252,14 +253,14 @@ def test_waiting_requests_of_a_complete_stream_count_as_in_flight() -> None:
         async with serving(1 << 20) as (world, wire):
             plain = [await wire.open(FIRST, body=message(b"x" * 1500) * 10, end=True) for _ in range(2)]
             await until(lambda: world.running == 2)
-            assert world.load.bytes == 2 * 9 * 1500
+            assert world.load.memory.used_bytes == 2 * 9 * 1500
             body = b"".join(message(gzip.compress(bytes(30_000)), 1) for _ in range(10))
             small = await wire.open(FIRST, [("grpc-encoding", "gzip")], body=body, end=True)
-            await until(lambda: world.load.bytes >= 2 * 9 * 1500 + 9 * 30_000)
+            await until(lambda: world.load.memory.used_bytes >= 2 * 9 * 1500 + 9 * 30_000)
             world.release.set()
             for stream in (*plain, small):
                 assert (await wire.end_of(stream)).messages == [b"done"]
-            assert world.load.bytes == 0
+            assert world.load.memory.used_bytes == 0
 
     run(scenario)
 
@@ -311,7 +312,7 @@ def test_unread_large_responses_are_limited_and_time_out(monkeypatch: pytest.Mon
             taken = [await wire.open(BLOB) for _ in range(4)]
             for stream in taken[:2]:
                 await wire.data(stream, message(b"1000000"), end=True)
-            await until(lambda: world.load.bytes > 2_000_000)
+            await until(lambda: world.load.memory.used_bytes > 2_000_000)
             await wire.data(taken[2], message(b"1000000"), end=True)
             assert (await wire.end_of(taken[2])).status == NO_ROOM
             wire.h2.increment_flow_control_window(2_000_000, taken[0])
@@ -356,14 +357,14 @@ def test_a_large_response_is_not_copied_for_a_slow_client() -> None:
             try:
                 stream = await wire.open(MANY)
                 await wire.data(stream, message(b"500"), end=True)
-                await until(lambda: world.load.bytes > 50_000_000)
+                await until(lambda: world.load.memory.used_bytes > 50_000_000)
                 await wire.until(lambda: len(wire.answers[stream].body) > 60_000)
                 _, peak = tracemalloc.get_traced_memory()
             finally:
                 tracemalloc.stop()
             assert peak < 5_000_000, "only some chunks are copied"
             await wire.reset(stream)
-            await until(lambda: not world.load.bytes)
+            await until(lambda: not world.load.memory.used_bytes)
 
     run(scenario)
 
@@ -390,10 +391,10 @@ def test_a_large_response_arrives_intact_with_any_window(window: int) -> None:
 
 
 def test_a_response_may_have_any_size_while_little_is_in_flight() -> None:
-    load = ServerLoad(1000)
-    load.bytes = 125
+    load = ServerLoad(MemoryBudget(1000))
+    load.memory.used_bytes = 125
     check_response_fits(load, 1 << 40)
-    load.bytes = 126
+    load.memory.used_bytes = 126
     check_response_fits(load, 874)
     with pytest.raises(StatusError):
         check_response_fits(load, 875)

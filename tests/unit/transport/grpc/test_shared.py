@@ -7,6 +7,7 @@ import tracemalloc
 import pytest
 
 from raftkv.protocol.shared import SharedBody, SharedMessage
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.grpc.framing import frame
 from raftkv.transport.grpc.unary_call import DIRECT_SHARED_BYTES
@@ -52,7 +53,7 @@ def test_each_client_receives_its_own_head_and_the_whole_body(size: int) -> None
             received = [one for one in client.received() if one.stream]
             assert b"".join(one.payload for one in received[1:-1]) == frame(b"%d" % number + data, 1 << 30)
             assert client.decoder.decode(received[-1].payload) == [("grpc-status", "0")]
-        assert (load.bytes, load.holds(body)) == (0, False)
+        assert (load.memory.used_bytes, load.holds(body)) == (0, False)
 
     asyncio.run(scenario())
 
@@ -60,7 +61,7 @@ def test_each_client_receives_its_own_head_and_the_whole_body(size: int) -> None
 @pytest.mark.parametrize("chunks", [10, 20], ids=["queued at once", "sent by a task"])
 def test_slow_clients_hold_one_body(chunks: int) -> None:
     async def scenario() -> None:
-        body, load = SharedBody([bytes(100_000)] * chunks), ServerLoad(max_bytes=chunks * 200_000)
+        body, load = SharedBody([bytes(100_000)] * chunks), ServerLoad(MemoryBudget(chunks * 200_000))
         tracemalloc.start()
         try:
             clients = waiting_clients(50, body, load)
@@ -68,11 +69,11 @@ def test_slow_clients_hold_one_body(chunks: int) -> None:
             assert tracemalloc.get_traced_memory()[1] < 3 * body.bytes
         finally:
             tracemalloc.stop()
-        assert body.bytes + 50 * UNREAD_STREAM_BYTES <= load.bytes < 1.5 * body.bytes
+        assert body.bytes + 50 * UNREAD_STREAM_BYTES <= load.memory.used_bytes < 1.5 * body.bytes
         assert not load.refused_calls
         for client in clients:
             client.transport.abort()
             await run_iterations()
-        assert not load.bytes
+        assert not load.memory.used_bytes
 
     asyncio.run(scenario())

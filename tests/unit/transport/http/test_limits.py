@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftkv.server.config import Config
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen, unread_responses
 from raftkv.transport.http import limits as http_limits
 from raftkv.transport.http.asgi import Receive, Scope, Send
@@ -99,19 +100,19 @@ def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch:
         client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
         client.send(client.headers(1, GET), client.headers(3, GET))
         await run_iterations()
-        assert load.bytes == 2 * (1000 + UNREAD)
+        assert load.memory.used_bytes == 2 * (1000 + UNREAD)
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
         client.connection._unread._check_progress()
         await run_iterations()
         assert client.resets() == [(1, frames.ErrorCode.CANCEL)]
-        assert load.bytes == 990 + UNREAD
+        assert load.memory.used_bytes == 990 + UNREAD
         for _ in range(5):
             client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
             client.connection._unread._check_progress()
         await run_iterations()
         assert client.resets() == []
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 1000))
-        assert load.bytes == 0
+        assert load.memory.used_bytes == 0
         assert not client.connection._streams
         client.connection._unread._check_progress()
         assert client.connection._unread._timer is None
@@ -143,9 +144,9 @@ def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) 
             closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
             await send_all(wild, closed + requests(1000, GET))
             async with asyncio.timeout(WAIT_SECONDS):
-                while load.bytes < 1000:
+                while load.memory.used_bytes < 1000:
                     await asyncio.sleep(0)
-                while load.bytes:
+                while load.memory.used_bytes:
                     await asyncio.sleep(0.01)
             assert (await get(server)).startswith(b"HTTP/1.1 200")
         await server.stop()
@@ -161,9 +162,9 @@ def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
         client.send(client.headers(1, GET), client.headers(3, GET))
         await run_iterations()
         client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
-        assert load.bytes == 1000 + UNREAD
+        assert load.memory.used_bytes == 1000 + UNREAD
         client.connection.connection_lost(None)
-        assert load.bytes == 0
+        assert load.memory.used_bytes == 0
 
     run(scenario)
 
@@ -172,7 +173,7 @@ def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None
     """Pages and urgent calls are served above the limit. They reach every client that reads, also with a delay."""
 
     async def scenario() -> None:
-        load, allowed = ServerLoad(2 * UNREAD), unread_responses.MAX_UNREAD_ABOVE_LIMIT
+        load, allowed = ServerLoad(MemoryBudget(2 * UNREAD)), unread_responses.MAX_UNREAD_ABOVE_LIMIT
         closed, app = [(frames.INITIAL_WINDOW_SIZE, 0)], App(plain(b"x"))
         idle, slow, prompt = (Client(app, settings=settings, load=load) for settings in (closed, closed, []))
         streams = range(1, 41, 2)
@@ -186,11 +187,11 @@ def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None
             slow.send(frames.number_frame(frames.WINDOW_UPDATE, stream, 1))
         await run_iterations()
         assert idle.goaway() is slow.goaway() is prompt.goaway() is None
-        assert load.bytes == (2 + allowed) * (1 + UNREAD)
+        assert load.memory.used_bytes == (2 + allowed) * (1 + UNREAD)
         idle.send(idle.headers(41, GET))
         await run_iterations()
         assert idle.goaway() == (41, CALM), "a reset of the stream would be a final error for gRPC clients"
-        assert load.bytes == 0
+        assert load.memory.used_bytes == 0
 
     run(scenario)
 
@@ -198,13 +199,13 @@ def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None
 @pytest.mark.parametrize(("size", "kept"), [(UNREAD, 20), (UNREAD + 1, 0)])
 def test_requests_that_arrived_below_the_limit_cannot_leave_many_large_responses(size: int, kept: int) -> None:
     async def scenario() -> None:
-        load = ServerLoad(UNREAD)
+        load = ServerLoad(MemoryBudget(UNREAD))
         client = Client(App(plain(b"x" * size)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
         await all_processed(client)
         client.send(*(client.headers(stream, GET) for stream in range(1, 41, 2)))
         await all_processed(client)
         await run_iterations()
-        assert (client.connection.closed, load.bytes) == (not kept, kept * (size + UNREAD))
+        assert (client.connection.closed, load.memory.used_bytes) == (not kept, kept * (size + UNREAD))
 
     run(scenario)
 
@@ -212,19 +213,19 @@ def test_requests_that_arrived_below_the_limit_cannot_leave_many_large_responses
 @pytest.mark.parametrize("name", ["x", "grpc-timeout"])
 def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
     async def scenario() -> None:
-        load, large = ServerLoad(30_000), [*GET, (name, "1" * 10_000)]
+        load, large = ServerLoad(MemoryBudget(30_000)), [*GET, (name, "1" * 10_000)]
         client = Client(App(wait), load=load)
         for stream, headers in ((1, large), (3, large), (5, large), (7, GET)):
             client.send(client.headers(stream, headers))
             await all_processed(client)
         await run_iterations()
         assert client.resets() == [(5, frames.ErrorCode.REFUSED_STREAM)]
-        assert 40_000 < load.bytes < 42_000
+        assert 40_000 < load.memory.used_bytes < 42_000
         assert load.refused_calls == 1
         client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
-        assert 20_000 < load.bytes < 21_000
+        assert 20_000 < load.memory.used_bytes < 21_000
         client.connection.connection_lost(None)
-        assert load.bytes == 0
+        assert load.memory.used_bytes == 0
 
     run(scenario)
 

@@ -7,6 +7,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.protocol.drain import FAILOVER_HEADER_BYTES
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Incoming, Method
 from raftkv.transport.http import ServerLoad, frames
@@ -129,15 +130,15 @@ def test_streams_are_paced_again_after_a_drain() -> None:
 
 def test_a_partial_message_at_the_limit_ends_only_its_stream() -> None:
     async def scenario() -> None:
-        load = ServerLoad(max_bytes=1000)
+        load = ServerLoad(MemoryBudget(1000))
         client = Client(GrpcApp({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
         client.send(client.headers(1, call("/s/Plain"), end=False))
         await run_iterations()
-        load.reserve(1 << 20)
+        load.memory.reserve(1 << 20)
         client.send(frames.frame(frames.DATA, 0, 1, b"\0" + (4000).to_bytes(4, "big") + bytes(3000)))
         await run_iterations()
         assert client.resets() == [(1, 0)]
-        assert load.bytes == 1 << 20
+        assert load.memory.used_bytes == 1 << 20
 
     run(scenario)
 
