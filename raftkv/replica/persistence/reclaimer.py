@@ -71,22 +71,40 @@ class Reclaimer:
         self._fail_stop = fail_stop
         self._timings = timings
         self._checked_at = self._loop.time()
+        self._urgent = False
+        """Whether `free_memory` was called since there was last nothing to rewrite."""
         self._task: asyncio.Task[None] | None = None
         self._defragmentation: asyncio.Task[tuple[int, int]] | None = None
 
     def tick(self) -> None:
         """Start to rewrite segments, if there is something to gain."""
-        pause = COMPACTION_WAIT_SECONDS if self._store.compacting else CHECK_SECONDS
+        pause = COMPACTION_WAIT_SECONDS if self._store.compacting and not self._urgent else CHECK_SECONDS
         if self._task is None and self._defragmentation is None and self._loop.time() - self._checked_at >= pause:
             self._checked_at = self._loop.time()
-            if (rewrite := self._store.backend.begin_rewrite()) is not None:
+            if (rewrite := self._begin_rewrite()) is not None:
                 self._task = self._loop.create_task(self._reclaim(self._store.backend, rewrite))
+
+    def free_memory(self) -> bool:
+        """Free the memory of compacted versions in the background, even if that copies many values.
+
+        Return whether `Store.index_bytes` is about to fall. On a full or stalled disk it may not, so limit any wait for
+        that. Each call visits all segments.
+        """
+        self._urgent = self._store.backend.can_free_memory
+        self.tick()
+        return self._urgent or self._store.compacting
+
+    def _begin_rewrite(self) -> Rewrite | None:
+        rewrite = self._store.backend.begin_rewrite(urgent=self._urgent)
+        if rewrite is None:
+            self._urgent = False
+        return rewrite
 
     async def _reclaim(self, backend: Backend, rewrite: Rewrite | None) -> None:
         try:
             while rewrite is not None:
                 await self._rewrite(backend, rewrite)
-                rewrite = backend.begin_rewrite() if self._defragmentation is None else None
+                rewrite = self._begin_rewrite() if self._defragmentation is None else None
         except (StoreDamaged, errors.Stopped, errors.NoSpace):
             # These errors have already been logged. A damaged segment is not chosen again.
             pass

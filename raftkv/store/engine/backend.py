@@ -405,9 +405,14 @@ class Backend(Tables):
 
     # Rewrites
 
-    def begin_rewrite(self) -> Rewrite | None:
-        """Prepare the next rewrite that `reclaim` asks for, if any."""
-        segments = reclaim.choose(self._stored(), self.history.live_bytes)
+    @property
+    def can_free_memory(self) -> bool:
+        """Whether urgent rewrites would free memory."""
+        return any(map(reclaim.frees_memory, self.history.segments))
+
+    def begin_rewrite(self, *, urgent: bool = False) -> Rewrite | None:
+        """Prepare the next rewrite that `reclaim` asks for, if any. It is `urgent` if memory is short."""
+        segments = reclaim.choose(self._stored(), self.history.live_bytes, urgent=urgent)
         self._rewrite = self._copy(segments) if segments else None
         return self._rewrite
 

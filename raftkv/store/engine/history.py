@@ -298,10 +298,7 @@ class RecordHistory:
         segment, row = self._alive(number)
         if row < 0:
             return False
-        segment.dead[row] = 1
-        size_bytes: int = len(segment.keys[row]) + segment.size[row] + RECORD_BYTES
-        segment.dead_bytes += size_bytes
-        self.live_bytes -= size_bytes
+        self.live_bytes -= segment.discard(row)
         return True
 
     def replace(self, sources: Sequence[tuple[Segment, bytes]], written: Segment | None) -> None:

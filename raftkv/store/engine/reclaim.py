@@ -1,4 +1,4 @@
-"""The policy for rewriting segments, which reclaims the space of dead records and keeps the number of files low.
+"""The policy for rewriting segments, which frees the space and memory of dead records, and keeps files few.
 
 Only adjacent segments are merged, so the history stays in order, and watches, hashes and backups read sequentially.
 """
@@ -12,17 +12,26 @@ SMALL_SHARE = 512
 """A segment counts as small below `SMALL_BYTES`, or below the store's size divided by this number."""
 MERGED = 4
 """Minimum number of small segments that become one."""
+COPY_RATIO = 32
+"""Maximum bytes that are copied to free one byte of an index, unless memory is short."""
+URGENT_SHARE = 1 / 20
+"""Dead share of an index from which its segment is rewritten when memory is short."""
 
 
-def choose(segments: Sequence[Segment], live_bytes: int) -> Sequence[Segment]:
+def choose(segments: Sequence[Segment], live_bytes: int, *, urgent: bool = False) -> Sequence[Segment]:
     """Return the adjacent segments to rewrite next, if any. All have files, and `live_bytes` is the size of the store.
 
     A segment is rewritten when half of it is dead. Each byte that is copied then frees another one, and the files are
-    less than twice as large as the data in use.
+    less than twice as large as the data in use. It is also rewritten when half of its index is dead, which takes memory
+    however small the values are. If memory is short, the choice is `urgent`, and a much smaller share suffices.
     """
     worst = max(filter(_rewritable, segments), key=lambda one: one.dead_bytes / one.stored_bytes, default=None)
     if worst is not None and worst.dead_bytes >= worst.live_bytes:
         return [worst]
+    for segment in filter(_rewritable, segments):
+        is_cheap = segment.live_bytes <= COPY_RATIO * segment.dead_index_bytes
+        if (is_cheap and _dead_index_share(segment) >= 1 / 2) or (urgent and frees_memory(segment)):
+            return [segment]
     small_bytes = max(SMALL_BYTES, live_bytes // SMALL_SHARE)
     sizes = [segment.live_bytes if _rewritable(segment) else small_bytes for segment in segments]
     for first in range(len(segments)):
@@ -36,6 +45,16 @@ def choose(segments: Sequence[Segment], live_bytes: int) -> Sequence[Segment]:
             if last + 1 - first >= MERGED and 2 * largest <= total:
                 return segments[first : last + 1]
     return []
+
+
+def frees_memory(segment: Segment) -> bool:
+    """Return whether a segment is worth rewriting when memory is short."""
+    return _rewritable(segment) and _dead_index_share(segment) >= URGENT_SHARE
+
+
+def _dead_index_share(segment: Segment) -> float:
+    assert segment.file is not None
+    return segment.dead_index_bytes / (segment.stored_bytes - segment.file.values_bytes)
 
 
 def _rewritable(segment: Segment) -> bool:

@@ -105,6 +105,8 @@ class Segment:
         )
         """Memory of the records that are not deletions, without their values."""
         self.dead_bytes = 0
+        self.dead_index_bytes = 0
+        """The part of `dead_bytes` that is not values."""
         self._packed = (0, b"")
         self._has_gaps = bool(keys) and self.number[-1] - first >= len(keys)
 
@@ -132,7 +134,17 @@ class Segment:
         self.dead = bytearray(flags)
         if count := flags.count(1):
             keys_bytes: int = sum(map(len, compress(self.keys, flags)))
-            self.dead_bytes = sum(compress(self.size, flags)) + keys_bytes + RECORD_BYTES * count
+            self.dead_index_bytes = keys_bytes + RECORD_BYTES * count
+            self.dead_bytes = sum(compress(self.size, flags)) + self.dead_index_bytes
+
+    def discard(self, row: int) -> int:
+        """Mark a live record as dead, and return its size (bytes)."""
+        index_bytes = len(self.keys[row]) + RECORD_BYTES
+        size_bytes: int = index_bytes + self.size[row]
+        self.dead[row] = 1
+        self.dead_index_bytes += index_bytes
+        self.dead_bytes += size_bytes
+        return size_bytes
 
     def alive(self) -> bytes:
         """Return 1 for each record that is not dead now, and 0 for the others."""

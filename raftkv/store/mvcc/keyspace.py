@@ -113,6 +113,10 @@ class Keyspace:
         self._readers = {}
         self.generation += 1
 
+    def index_bytes(self) -> int:
+        """Return the memory of all keys and versions, without their values."""
+        return self.history.index_bytes()
+
     # New revisions
 
     @property

@@ -51,6 +51,17 @@ async def test_only_a_mostly_dead_segment_is_rewritten_by_itself(tmp_path: Path,
 
 
 @in_virtual_time
+async def test_a_few_dead_versions_are_reclaimed_when_memory_is_short(tmp_path: Path) -> None:
+    async with follower(tmp_path) as member:
+        await waste(member, 2)
+        assert member.components.reclaimer.free_memory()
+        await tick(member)
+        await member.flush()
+        assert stored_values(member) == 8
+        assert not member.components.reclaimer.free_memory()
+
+
+@in_virtual_time
 async def test_a_defragmentation_waits_for_a_rewrite_and_outlives_its_caller(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await waste(member, 7)

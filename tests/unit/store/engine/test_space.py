@@ -60,6 +60,18 @@ def test_a_trickle_of_flushes_leaves_few_files_and_copies_little(sizes: list[int
     assert copied < 8 * store.backend.size_in_use_bytes
 
 
+def test_small_dead_versions_between_large_live_values_are_reclaimed() -> None:
+    store = new_store(FaultyDisk())
+    for document in b"abc":
+        put(store, b"0123456789" * 100, 1)
+        put(store, bytes([document]), 400_000)
+    store.flush()
+    before = store.index_bytes()
+    compact(store, store.revision)
+    reclaim(store.backend)
+    assert store.index_bytes() < before / 4
+
+
 def previous_values(store: Store) -> list[bool]:
     """Return whether each event of the compacted revision has its previous value."""
     first = store.history.first_at(store.compacted_revision)
