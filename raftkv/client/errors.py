@@ -23,7 +23,7 @@ from typing import Any
 from raftkv import errors
 from raftkv.client._results import Header, Item
 from raftkv.protocol.drain import DRAIN_MESSAGE
-from raftkv.protocol.overload import LOGIN_SUFFIX, OVERLOAD_PREFIX, RATE_LIMIT_PREFIX
+from raftkv.protocol.overload import LOGIN_SUFFIX, OVERLOAD_PREFIX
 from raftkv.protocol.status import Code
 
 
@@ -159,7 +159,6 @@ _REFUSED_BY_MEMBER = (
     errors.NotSupportedForLearner.TEXT,
     errors.RequestTooManyRequests.TEXT,
     OVERLOAD_PREFIX,
-    RATE_LIMIT_PREFIX,
     "raftkv: the audit log cannot be written",
     # Only reads fail like this. A member that needs a damaged value for a write stops instead.
     "raftkv: the store is damaged",

@@ -4,8 +4,6 @@ from raftkv.protocol.status import Code, StatusError
 
 OVERLOAD_PREFIX = "raftkv: too many "
 """Beginning of the message. Clients conclude from it that the request had no effect, and may repeat even a write."""
-RATE_LIMIT_PREFIX = "raftkv: rate limit exceeded"
-"""Beginning of the message of a call that `--rate-limit` refuses. Such a call has had no effect either."""
 LOGIN_SUFFIX = " (during a login)"
 """Appended to etcd's message if a login fails temporarily, so that etcd's Go client goes by the code."""
 

@@ -58,12 +58,6 @@ def test_guesses_over_many_connections_do_not_delay_agents_on_the_same_host(tmp_
         assert len(refused) - before < connections * 0.8
 
 
-def test_a_fleet_with_one_user_waits_for_its_rate_limit(tmp_path: Path) -> None:
-    with serving(Workload(agents=100, tls=False, ttl=600), tmp_path, "--rate-limit=*=300:1") as fleet:
-        for step in ("join", "list"):
-            assert not passed(fleet, step).retried
-
-
 @pytest.mark.soak
 @pytest.mark.parametrize("members", [1, 3])
 @pytest.mark.parametrize("step", ["connections", "logins", "list"])

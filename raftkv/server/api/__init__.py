@@ -6,7 +6,7 @@
 - `lock`, `election`: the concurrency services, both built on `lock_queue`.
 - `backup`: raftkv's own service, which names the cluster's timeline.
 - `messages`: request limits and response encoding.
-- `audit`, `call_checks`, `rate_limits`: the interceptors, in the order in which a call passes them.
+- `audit`, `call_checks`: the interceptors, in the order in which a call passes them.
 - `access`: what each RPC requires of its caller.
 - `audit_fields`, `audit_log`: what the audit log records, and its file.
 - `drain`: the calls that a member still serves while it drains its clients.

@@ -2,7 +2,6 @@
 
 import inspect
 import re
-import time
 from collections.abc import Callable
 from functools import partial
 
@@ -22,12 +21,10 @@ from raftkv.server.api.lock import LockService
 from raftkv.server.api.maintenance import MaintenanceService
 from raftkv.server.api.members import MembersService
 from raftkv.server.api.messages import RequestLimits
-from raftkv.server.api.rate_limits import EXCLUDED_FROM_TOTAL, with_rate_limit
 from raftkv.server.api.watch import WatchService
 from raftkv.server.config import Config
 from raftkv.server.config.memory import memory_budget
 from raftkv.transport.grpc import Method, health, reflection
-from raftkv.transport.grpc.rate_limits import RateLimiter
 from raftkv.transport.grpc.timing import with_timing
 
 
@@ -37,7 +34,6 @@ def client_methods(
     *,
     absence: Callable[[], str] = str,
     audit: AuditLog | None = None,
-    clock: Callable[[], float] = time.monotonic,
 ) -> dict[str, Method]:
     """Return the methods by path, with all interceptors that the settings ask for.
 
@@ -46,7 +42,6 @@ def client_methods(
         replica: the replica that the handlers call.
         absence: returns why the member serves no data, or an empty string. By default, it always serves its data.
         audit: the audit log; None: calls are not recorded.
-        clock: returns monotonic seconds, for rate limits.
 
     Raises:
         RuntimeError: a method cannot be served safely, for example because it has no access rule.
@@ -68,9 +63,6 @@ def client_methods(
     public = health.methods(lambda: not replica.status.failed and not absence(), partial(replica.until, lazy=True))
     public |= reflection.methods({path.split("/")[1] for path in (*methods, *public)})
     check_access_rules((*methods, *public))
-    if config.rate_limit:
-        rates = RateLimiter(config.rate_limit, clock, EXCLUDED_FROM_TOTAL)
-        methods = {path: with_rate_limit(replica, path, method, rates) for path, method in methods.items()}
     methods = {path: with_call_checks(replica, path, method, absence) for path, method in methods.items()} | public
     if audit is not None:
         methods = {

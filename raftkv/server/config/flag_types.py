@@ -6,7 +6,6 @@ from typing import Any, NamedTuple
 
 from raftkv.protocol.duration import parse_duration
 from raftkv.server.config.etcd_flags import FEATURE_GATES
-from raftkv.transport.grpc.rate_limits import Rate, parse_rate
 from raftkv.transport.peer.addresses import url_problem
 
 _BOOLEANS = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True)
@@ -73,10 +72,6 @@ def _urls(text: str, *, listen: bool, unix: bool = False) -> tuple[str, ...]:
     return urls
 
 
-def _rates(text: str) -> tuple[Rate, ...]:
-    return tuple(map(parse_rate, _texts(text)))
-
-
 def _members(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
     """Return the name and peer URLs of every member. A member with several URLs is listed once for each.
 
@@ -124,7 +119,6 @@ ADVERTISED_URLS: FlagType = FlagType("URLS", partial(_urls, listen=False, unix=T
 PEER_LISTEN_URLS: FlagType = FlagType("URLS", partial(_urls, listen=True))
 PEER_ADVERTISED_URLS: FlagType = FlagType("URLS", partial(_urls, listen=False))
 INITIAL_CLUSTER: FlagType = FlagType("NAME=URL,…", _members)
-RATES: FlagType = FlagType("RATE,…", _rates)
 GATES: FlagType = FlagType("GATES", _feature_gates)
 
 

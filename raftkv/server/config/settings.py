@@ -10,7 +10,6 @@ from typing import TypeVar
 
 from raftkv.protocol.duration import parse_duration
 from raftkv.server.config import flag_types as kinds
-from raftkv.transport.grpc.rate_limits import Rate
 
 T = TypeVar("T")
 
@@ -168,9 +167,6 @@ class Config:
     )
     grpc_keepalive_min_time_seconds: float = _setting(
         5.0, "Disconnect clients that send keepalive pings more often than this; 0s: no limit.", shown="5s"
-    )
-    rate_limit: tuple[Rate, ...] = _setting(
-        (), "Maximum calls per second of users and methods: USER[/METHOD]=RATE[:BURST],…", kinds.RATES
     )
     enable_grpc_gateway: bool = _setting(True, "Serve the API as JSON under /v3/.")
     cors: tuple[str, ...] = _setting(("*",), "Web origins that may use the client port from a browser; *: all.")

@@ -10,7 +10,6 @@ from raftkv.replica.runtime.read_memory import ReadMemory
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE, unavailable
 from raftkv.server.api.drain import served_when_joining, served_without_replica
-from raftkv.server.api.rate_limits import URGENT
 from raftkv.server.api.services import client_methods
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
@@ -46,6 +45,12 @@ from raftkv.transport.http.congestion import Congestion
 from raftkv.transport.http.limits import connections_allowed
 from raftkv.transport.peer import PeerTransport
 
+URGENT = (
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Lease/LeaseRevoke",
+    "/grpc.health.v1.Health/Check",
+)
+"""Small calls that overtake others. Without them, clients lose their leases and load balancers their targets."""
 METRICS_INFLIGHT_BYTES = 64 << 20
 """Limit on the bytes in flight on the metrics port: large HTTP/2 headers, and responses that wait."""
 METRICS_STREAMS = 1024
@@ -66,7 +71,6 @@ class ClientPort:
         *,
         memory: MemoryBudget,
         audit: AuditLog | None,
-        clock: Callable[[], float],
     ) -> None:
         """Create the port, which serves nothing yet.
 
@@ -79,7 +83,6 @@ class ClientPort:
             backup: read for its metrics.
             memory: the member's budget.
             audit: the audit log; None: calls are not recorded.
-            clock: returns monotonic seconds, for rate limits.
         """
         self._config = config
         self._budget = memory_budget(config)
@@ -91,7 +94,6 @@ class ClientPort:
         self._repairs = repairs
         self._backup = backup
         self._audit = audit
-        self._clock = clock
         self._drain = ClientDrain(listeners.set_drain_policy)
         self._serving: tuple[Replica, App] | None = None
         self._refusing: asyncio.Task[None] | None = None
@@ -182,9 +184,7 @@ class ClientPort:
         """
         config, current, checks, load = self._config, self._current, self._checks, self._new_load()
         replica.api.scheduler.limit_memory(ReadMemory(load, self._gauge.fits))
-        methods = client_methods(
-            config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
-        )
+        methods = client_methods(config, replica.api, absence=lambda: current.absence, audit=self._audit)
         versions = ClientVersionCounter(b"client-api-version")
         metrics = Metrics(
             config, replica.components, transport, checks, methods, versions, log_times, flush_seconds, load

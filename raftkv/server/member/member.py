@@ -13,7 +13,6 @@ from collections.abc import Callable
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import WorkerThread
 from raftkv.server.api.audit_log import AuditLog, RotatingFile
-from raftkv.server.api.rate_limits import check_rate_limits
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.memory import memory_budget
 from raftkv.server.config.tls import check_files, make_files
@@ -36,7 +35,6 @@ logger = logging.getLogger(__name__)
 
 def check_config(config: Config) -> None:
     """Raise StartError if a setting, or a certificate or key that it names, cannot be used. Needs an event loop."""
-    check_rate_limits(config.rate_limit)
     try:
         check_files(config)
         make_tokens(config)
@@ -56,7 +54,7 @@ class MemberServer:
     ) -> None:
         """Describe a member. `start` runs it.
 
-        `clock` returns monotonic seconds, for leases and rate limits. `collect_garbage` is called when a replica or a
+        `clock` returns monotonic seconds, for leases. `collect_garbage` is called when a replica or a
         repair has ended.
         """
         self.config = config
@@ -170,9 +168,7 @@ class MemberServer:
         make_files(config)
         self._listeners = {"client": clients, "peer": peers}
         audit = self._open_audit_log()
-        client_port = ClientPort(
-            config, clients, scope, current, repairs, backup, memory=self.memory, audit=audit, clock=self._clock
-        )
+        client_port = ClientPort(config, clients, scope, current, repairs, backup, memory=self.memory, audit=audit)
         self._exit.push_async_callback(scope.end)
         self._exit.push_async_callback(client_port.stop_refusing)
         self._exit.push_async_callback(monitors.stop)

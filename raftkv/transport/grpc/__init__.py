@@ -11,7 +11,7 @@ In reading order:
     requests, stream_responses  the two directions of a streaming call
     waiter                      wakes the task of a stream
     cancellation                deadlines and disconnected clients
-    inflight, rate_limits       limits on memory and on calls per second
+    inflight                    limits on memory
     drain                       which calls are served while clients are drained
     counters, timing            metrics
     health, reflection          gRPC's standard services

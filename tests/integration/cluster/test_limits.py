@@ -9,7 +9,6 @@ import socket
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -28,110 +27,9 @@ from raftkv.transport.peer.unary import ConnectionPool
 from tests.integration.cluster.audit_log import await_line, lines, of
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
 from tests.support.promises import SECURITY
-from tests.support.users import CHEAP, PASSWORD, call, client_of, set_up, token_of
+from tests.support.users import call, client_of
 
 CHANNEL = [("grpc.max_send_message_length", -1)]
-NEVER = 1e-6
-"""A rate in calls per second that allows the next call only after days, so that the results depend on counts and not on
-time."""
-RATES = f"*/Put={NEVER}:3,root/Put=1000000,ann/Range={NEVER}:2,*/LeaseKeepAlive={NEVER}:2,*/Watch={NEVER}:1"
-
-
-@pytest.fixture(scope="module")
-def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
-    with cluster(tmp_path_factory.mktemp("limits"), 1, *CHEAP, "--rate-limit", RATES) as running:
-        with client_of(running) as client:
-            set_up(client)
-        yield running.members[0]
-
-
-def refused(client: Client, key: str) -> str:
-    try:
-        client.put(key, "x")
-    except Refused as error:
-        return str(error)
-    return ""
-
-
-def test_a_user_over_its_rate_limit_is_rejected_and_others_are_not(member: Process) -> None:
-    with client_of(member, "ann") as ann, client_of(member, "root") as root:
-        assert [bool(refused(ann, "/ann/a")) for _ in range(5)] == [False] * 3 + [True] * 2
-        assert "rate limit exceeded: calls of Put of ann are limited to 1e-06 a second" in refused(ann, "/ann/a")
-        assert root.get("/ann/a") is not None
-        for _ in range(20):
-            root.put("a", "x")
-        assert ann.get("/ann/a") is not None, "other methods have limits of their own"
-        assert ann.get("/ann/a") is not None
-    request = pb.RangeRequest(key=b"/ann/a").SerializeToString()
-    code, text = call(member.endpoint, "/etcdserverpb.KV/Range", token_of(member.endpoint, "ann"), request)
-    assert (code, "calls of Range of ann" in text) == (grpc.StatusCode.UNAVAILABLE, True)
-
-
-def test_json_is_limited_like_grpc(member: Process) -> None:
-    token = token_of(member.endpoint, "ann")
-    with client_of(member, "ann") as ann:
-        while not refused(ann, "/ann/a"):
-            pass
-    request = urllib.request.Request(
-        f"http://{member.endpoint}/v3/kv/put", b'{"key":"L2Fubi9h","value":""}', {"Authorization": token}
-    )
-    with pytest.raises(urllib.error.HTTPError) as error:
-        urllib.request.urlopen(request, timeout=60)
-    with error.value as response:
-        assert response.code == 503
-        assert "rate limit exceeded" in json.load(response)["error"]
-
-
-def test_each_request_of_a_stream_counts_towards_the_rate_limit(member: Process) -> None:
-    with client_of(member, "root") as root:
-        lease = root.lease(1000).id
-    renewal = pb.LeaseKeepAliveRequest(ID=lease).SerializeToString()
-    answers = 0
-    with grpc.insecure_channel(member.endpoint) as channel:
-        method = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
-        metadata = (("token", token_of(member.endpoint, "root")),)
-        with pytest.raises(grpc.RpcError) as error:  # noqa: PT012
-            for _ in method(iter([renewal] * 5), timeout=60, metadata=metadata):
-                answers += 1
-    assert answers == 2
-    assert error.value.code() is grpc.StatusCode.UNAVAILABLE  # type: ignore[attr-defined]
-    create = pb.WatchRequest(create_request={"key": b"/ann/"}).SerializeToString()
-    token = token_of(member.endpoint, "ann")
-    assert call(member.endpoint, "/etcdserverpb.Watch/Watch", token, create)[0] is grpc.StatusCode.OK
-    code, text = call(member.endpoint, "/etcdserverpb.Watch/Watch", token, create)
-    assert (code, "calls of Watch of ann" in text) == (grpc.StatusCode.UNAVAILABLE, True)
-
-
-def test_failed_logins_are_limited(tmp_path: Path) -> None:
-    """Passwords cannot be guessed without limit."""
-    rate = f"*/Authenticate={NEVER}:6"
-    with cluster(tmp_path, 1, *CHEAP, "--rate-limit", rate) as running:
-        with client_of(running) as client:
-            set_up(client)
-        [member] = running.members
-        codes = []
-        for _ in range(8):
-            guess = pb.AuthenticateRequest(name="ann", password="s3cret").SerializeToString()
-            codes.append(call(member.endpoint, "/etcdserverpb.Auth/Authenticate", "", guess)[0])
-        wrong, late = grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNAVAILABLE
-        assert codes == [wrong] * 6 + [late] * 2
-        with Client(member.endpoint, user="ann", password=PASSWORD) as ann, pytest.raises(ClientError):
-            ann.get("/ann/a", timeout=2)
-
-
-@pytest.mark.parametrize(
-    ("rate", "error"),
-    [("*/Putt=5", "there is no method Putt"), ("ann", "is not of the form USER[/METHOD]=RATE[:BURST]")],
-)
-def test_a_member_does_not_start_with_an_invalid_rate_limit(tmp_path: Path, rate: str, error: str) -> None:
-    running = Cluster(tmp_path, 1, "--rate-limit", rate)
-    [member] = running.members
-    member.start()
-    with contextlib.ExitStack() as stack:
-        stack.callback(running.close)
-        assert member.wait() == 1
-        assert error in member.log()
-        assert len(member.log().splitlines()) == 1
 
 
 def gauge(member: Process, name: str) -> float:

@@ -296,7 +296,6 @@ def test_a_joining_member_reaches_its_cluster(stopped: Cluster, remedy: str) -> 
         (f"--backup-recipient={AGE_KEY} {ARCHIVE}", "pass its public key", f"{RECIPIENT} {ARCHIVE}"),
         (f"--backup-recipient=key.txt {ARCHIVE}", "pass the age1… that age-keygen prints", f"{RECIPIENT} {ARCHIVE}"),
         (f"--auth-token={JWT}=none", "HS256", f"--auth-token={JWT}=HS256"),
-        ("--rate-limit=ann/put=5", "methods are named as in the API: Put", "--rate-limit=ann/Put=5"),
     ],
     ids=lambda value: value.partition("=")[0] if value.startswith("--") else "",
 )

@@ -306,9 +306,9 @@ def test_a_request_that_ends_the_stream_ends_only_its_own_watch(code: Code) -> N
 
 
 @scenario(Members)
-async def test_a_rate_limit_only_delays_a_watch(client: AsyncClient, members: Members) -> None:
+async def test_an_overload_only_delays_a_watch(client: AsyncClient, members: Members) -> None:
     async with client.watch("k") as watch:
-        members.fatal[b"k"] = (Code.UNAVAILABLE, "raftkv: rate limit exceeded: calls of ann")
+        members.fatal[b"k"] = (Code.UNAVAILABLE, "raftkv: too many bytes are in flight")
         members.stream.end()
         assert not await watch.wait(3)
         members.fatal.clear()
