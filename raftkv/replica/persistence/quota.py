@@ -48,7 +48,7 @@ _FULL_LEARNER = "this learner is not promoted: raise the memory limit or --max-i
 
 def index_bytes(store: Store) -> int:
     """Return the estimated memory of a store's keys, versions and leases."""
-    return store.history.index_bytes() + LEASE_BYTES * len(store.leases)
+    return store.index_bytes() + LEASE_BYTES * len(store.leases)
 
 
 class Quota:

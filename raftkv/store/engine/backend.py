@@ -184,12 +184,12 @@ class Backend(Tables):
         self._received = manifest == RECEIVED
         self.files = Files(disk, directory or "", found.generation)
         try:
-            segments = [load_segment(self.files, entry) for entry in found.segments]
+            segments = (load_segment(self.files, entry) for entry in found.segments)
+            self.history = RecordHistory(segments, end=found.end, swept=found.swept)
         except BaseException:
             self.files.close()
             raise
-        self.history = RecordHistory(segments, end=found.end, swept=found.swept)
-        self.durable: tuple[bytes, Sequence[Segment]] = data, segments
+        self.durable: tuple[bytes, Sequence[Segment]] = data, self._stored()
         self._journal: Journal | None = None
         self._journal_first = 0
         """Number of the journal's first record."""
@@ -301,7 +301,7 @@ class Backend(Tables):
             journal.revisions.extend(segment.mod_revision[row:])
             journal.keys.extend(segment.keys[row:])
             journal.values.extend(segment.values[row:])
-            position += len(segment.keys) - row
+            position += segment.rows - row
         return journal
 
     # Views

@@ -6,7 +6,7 @@ as dead. A rewrite then leaves them out (`reclaim`).
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import compress
 from typing import Final
 
@@ -14,7 +14,7 @@ from google_crc32c import value as crc32c
 
 from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, Task
 from raftkv.store.engine.files import StoreDamaged
-from raftkv.store.engine.segment import INDEX_BYTES, RECORD_BYTES, Segment
+from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, RECORD_BYTES, Segment
 
 SEGMENT_RECORDS = 1 << 15
 SEGMENT_BYTES = 32 << 20
@@ -65,25 +65,59 @@ class RecordHistory:
     3. From `swept` on, no record is dead or missing.
     """
 
-    def __init__(self, segments: list[Segment], *, end: int, swept: int) -> None:
-        self._last = Segment.empty(end)
-        self.segments = [*segments, self._last]
-        self._firsts = [segment.first for segment in self.segments]
+    def __init__(self, segments: Iterable[Segment], *, end: int, swept: int) -> None:
+        """`segments` should load them one by one, so that few copies of a key are in memory at once."""
+        self.segments: list[Segment] = []
+        self._firsts: list[int] = []
         self.end = end
         """Number of the next record."""
         self.swept = swept
         """Number of the first record that compaction has not visited."""
-        self.live_bytes: int = sum([segment.live_bytes for segment in segments])
+        self.live_bytes = 0
         """Size of all records that are not dead."""
         self.pending_bytes = 0
         """Size of the records that were appended since the last flush began."""
+        for segment in segments:
+            self._add(segment)
+            self._share_keys(segment)
+        self._begin_segment()
 
-    def index_bytes(self) -> int:
-        """Return the memory of all versions without their values. A dead one counts until its segment is rewritten.
+    def _add(self, segment: Segment) -> None:
+        self.segments.append(segment)
+        self._firsts.append(segment.first)
+        self.live_bytes += segment.live_bytes
 
-        Deletions do not count. Compaction keeps those of the last revision, and a full index allows no put after them.
+    def _begin_segment(self) -> None:
+        self._columns: dict[str, array[int]] = {name: array("q") for name in COLUMNS}
+        """The columns of the last segment."""
+        self._last: Segment = Segment([], self._columns, None, first=self.end)
+        self._add(self._last)
+
+    def _share_keys(self, segment: Segment) -> None:
+        """Let the records of a loaded segment use the key objects of the versions that they replaced."""
+        keys, links = segment.chain_keys, segment.chain_previous
+        segment.superseded = bytearray(len(keys))
+        # Dead records keep their own objects.
+        segment.memory_bytes += segment.dead_index_bytes * len(keys) // segment.rows
+        first = segment.chains_before(bisect_left(segment.number, self.swept))
+        for chain in compress(range(first, len(keys)), links[first:]):
+            earlier, row = self._alive(abs(links[chain]))
+            if row >= 0:
+                replaced = earlier.chain(row)
+                keys[chain] = earlier.chain_keys[replaced]
+                earlier.superseded[replaced] = 1
+
+    def memory_bytes(self, first_exempt: int, end_exempt: int) -> int:
+        """Return the memory of the records and of deleted keys. Dead ones count until their segment is rewritten.
+
+        The deleted keys of the segments with the records [first_exempt, end_exempt) do not count.
         """
-        return sum([segment.index_bytes for segment in self.segments])
+        size_bytes = 0
+        for segment in self.segments:
+            size_bytes += segment.memory_bytes
+            if segment.deleted_key_bytes and (segment.first >= end_exempt or segment.number[-1] < first_exempt):
+                size_bytes += segment.deleted_key_bytes
+        return size_bytes
 
     # Finding records
 
@@ -105,7 +139,7 @@ class RecordHistory:
     def first_at(self, revision: int) -> int:
         """Return the number of the first record at or after a revision; `end` if there is none."""
         segments = self.segments
-        count = len(segments) if self._last.keys else len(segments) - 1
+        count = len(segments) if self._last.rows else len(segments) - 1
         at = bisect_left(segments, revision, 0, count, key=_last_revision)
         if at == count:
             return self.end
@@ -117,7 +151,8 @@ class RecordHistory:
 
         Unlike record numbers, revisions identify the same record on all members.
         """
-        for segment in self.segments:
+        at = max(0, bisect_right(self._firsts, self.first_at(revision)) - 1)
+        for segment in self.segments[at:]:
             first, end = bisect_left(segment.mod_revision, revision), bisect_right(segment.mod_revision, revision)
             row = bisect_left(segment.sub_revision, sub_revision, first, end)
             if row < end and segment.sub_revision[row] == sub_revision:
@@ -130,7 +165,7 @@ class RecordHistory:
         Return that segment and a half-open range of its rows. `first` must be at least `swept`.
         """
         segment, row = self.find(first)
-        return segment, row, min(len(segment.keys), row + end - first)
+        return segment, row, min(segment.rows, row + end - first)
 
     def column(self, name: str, numbers: Sequence[int]) -> list[int]:
         """Return one field of some records. `name` is one of `COLUMNS`."""
@@ -145,7 +180,7 @@ class RecordHistory:
         size = 0
         for number in numbers:
             segment, row = self.find(number)
-            size += len(segment.keys[row])
+            size += len(segment.chain_keys[segment.chain(row)])
         return size
 
     # Reading values
@@ -209,22 +244,21 @@ class RecordHistory:
         """
         checksum: int = crc32c(value)
         skip = self._skip(abs(previous), checksum)
-        last = self._last
-        last.keys.append(key)
+        last, columns = self._last, self._columns
+        last.chain_keys.append(key)
         last.values.append(value)
-        last.number.append(self.end)
-        last.mod_revision.append(revision)
-        last.sub_revision.append(sub)
-        last.create_revision.append(create_revision)
-        last.version.append(version)
-        last.lease.append(lease)
-        last.previous.append(previous)
-        last.skip.append(skip)
-        last.growth.append(0 if previous > 0 else 1)
-        last.size.append(len(value))
-        last.checksum.append(checksum)
+        columns["number"].append(self.end)
+        columns["mod_revision"].append(revision)
+        columns["sub_revision"].append(sub)
+        columns["create_revision"].append(create_revision)
+        columns["version"].append(version)
+        columns["lease"].append(lease)
+        columns["previous"].append(previous)
+        columns["skip"].append(skip)
+        columns["growth"].append(0 if previous > 0 else 1)
+        columns["size"].append(len(value))
+        columns["checksum"].append(checksum)
         last.dead.append(0)
-        last.index_bytes += len(key) + INDEX_BYTES
         self._appended(1, len(key) + len(value) + RECORD_BYTES)
 
     def _skip(self, number: int, checksum: int) -> int:
@@ -235,9 +269,10 @@ class RecordHistory:
         """
         while number >= self.swept:
             segment, row = self.find(number)
-            if segment.size[row] and segment.checksum[row] > checksum:
+            chain = segment.chain(row)
+            if segment.size[row] and segment.chain_height[chain] > checksum:
                 break
-            number = segment.skip[row]
+            number = segment.chain_skip[chain]
         return number
 
     def append_deletions(self, keys: list[bytes], previous: list[int], *, revision: int, first_sub: int) -> None:
@@ -249,37 +284,39 @@ class RecordHistory:
             revision: the main revision of the write.
             first_sub: sub revision of the first deletion. The others follow consecutively.
         """
-        last, count = self._last, len(keys)
+        last, columns, count = self._last, self._columns, len(keys)
         zeros = array("q", [0]) * count
-        last.keys += keys
+        last.chain_keys += keys
         last.values += [b""] * count
-        last.number.extend(range(self.end, self.end + count))
-        last.mod_revision.extend(array("q", [revision]) * count)
-        last.sub_revision.extend(range(first_sub, first_sub + count))
-        for column in (last.create_revision, last.version, last.lease, last.size):
-            column.extend(zeros)
-        last.previous.extend(previous)
-        last.skip.extend(map(abs, previous))
-        last.growth.extend([-1 if number > 0 else 0 for number in previous])
-        last.checksum.extend(map(crc32c, keys))
+        columns["number"].extend(range(self.end, self.end + count))
+        columns["mod_revision"].extend(array("q", [revision]) * count)
+        columns["sub_revision"].extend(range(first_sub, first_sub + count))
+        for name in ("create_revision", "version", "lease", "size"):
+            columns[name].extend(zeros)
+        columns["previous"].extend(previous)
+        columns["skip"].extend(map(abs, previous))
+        columns["growth"].extend([-1 if number > 0 else 0 for number in previous])
+        columns["checksum"].extend(map(crc32c, keys))
         last.dead += bytes(count)
-        self._appended(count, sum(map(len, keys)) + RECORD_BYTES * count)
+        keys_bytes: int = sum(map(len, keys))
+        last.deleted_key_bytes += keys_bytes + KEY_BYTES * count
+        self._appended(count, keys_bytes + RECORD_BYTES * count)
 
     def _appended(self, count: int, size_bytes: int) -> None:
         last = self._last
         self.end += count
+        last.rows += count
+        last.memory_bytes += RECORD_BYTES * count
         last.stored_bytes += size_bytes
         self.live_bytes += size_bytes
         self.pending_bytes += size_bytes
-        if len(last.keys) >= SEGMENT_RECORDS or last.stored_bytes >= SEGMENT_BYTES:
+        if last.rows >= SEGMENT_RECORDS or last.stored_bytes >= SEGMENT_BYTES:
             self.seal()
 
     def seal(self) -> None:
         """Start a new segment, unless the last one is empty."""
-        if self._last.keys:
-            self._last = Segment.empty(self.end)
-            self.segments.append(self._last)
-            self._firsts.append(self.end)
+        if self._last.rows:
+            self._begin_segment()
 
     # Removing
 

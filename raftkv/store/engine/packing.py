@@ -97,7 +97,7 @@ class Packer:
 def _chunks(data: bytes, segments: Sequence[Segment]) -> Iterator[bytes | DamagedValue]:
     yield _LENGTH.pack(len(data)) + data
     for segment, entry in zip(segments, decode_manifest(MANIFEST, data).segments, strict=True):
-        alive = inverted(unpack_flags(entry.dead, len(segment.keys)))
+        alive = inverted(unpack_flags(entry.dead, segment.rows))
         values = _values(segment, list(rows_of(alive)))
         padded = (next(values) if flag else bytes(size) for flag, size in zip(alive, segment.size, strict=True))
         for kind, run in groupby(padded, type):

@@ -53,8 +53,7 @@ def frees_memory(segment: Segment) -> bool:
 
 
 def _dead_index_share(segment: Segment) -> float:
-    assert segment.file is not None
-    return segment.dead_index_bytes / (segment.stored_bytes - segment.file.values_bytes)
+    return segment.dead_index_bytes / (segment.stored_bytes - segment.values_bytes)
 
 
 def _rewritable(segment: Segment) -> bool:

@@ -1,20 +1,25 @@
 """A segment: consecutive records of the history. A record is one version of a key, or its deletion.
 
-Everything except the values is in memory, as one array for each field, so a record costs about 45 bytes and no Python
-object besides its key. The values are in memory until the segment is flushed, and in its file afterwards.
+Everything except the values is in memory, as one column for each field. A record costs 25 to 45 bytes, or about 15 as
+part of a long chain (`chains`), and no Python object. The values are in memory until the segment is flushed, and in its
+file afterwards.
 
 The checksum of a value is kept in the index, whose own checksum is in the manifest. A block that is intact but old or
 misplaced therefore fails as well.
 """
 
+import sys
 from array import array
 from bisect import bisect_left
 from collections.abc import Sequence
-from itertools import accumulate, compress
+from itertools import accumulate, compress, repeat
+from operator import not_, sub
 from typing import Final
 
 from google_crc32c import value as crc32c
 
+from raftkv.store.engine.chains import Chains, Links, Shared, Versions
+from raftkv.store.engine.columns import ascending, narrowest
 from raftkv.store.engine.files import SegmentFile
 
 COLUMNS: Final = (
@@ -23,26 +28,12 @@ COLUMNS: Final = (
 )  # fmt: skip
 RECORD_BYTES: Final = 40
 """Bytes accounted for each record in addition to its key and value: about the size of its columns."""
-INDEX_BYTES: Final = 100
-"""Memory of a flushed record besides its key, including its share of the key index (docs/guides/sizing.md)."""
+KEY_BYTES: Final = 60
+"""Memory of a key besides its bytes: its object, and its entry in the key index."""
 
 _NOT: Final = bytes.maketrans(b"\0\1", b"\1\0")
 _TO_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
 _FROM_DIGITS: Final = bytes.maketrans(b"01", b"\0\1")
-
-
-def narrowest(values: Sequence[int]) -> "array[int]":
-    """Return an array with the smallest type that holds these integers.
-
-    >>> narrowest([1, 300]), narrowest([-1])
-    (array('H', [1, 300]), array('b', [-1]))
-    """
-    for code in "BbHIi":
-        try:
-            return array(code, values)
-        except OverflowError:
-            pass
-    return array("q", values)
 
 
 def unpack_flags(packed: bytes, count: int) -> bytes:
@@ -64,56 +55,99 @@ class Segment:
     """
 
     def __init__(
-        self, keys: list[bytes], columns: "Sequence[array[int]]", file: SegmentFile | None, *, first: int
+        self, keys: list[bytes], columns: "dict[str, array[int]]", file: SegmentFile | None, *, first: int
     ) -> None:
         """Build a segment in which no record is dead.
 
         Args:
-            keys: the key of each record.
-            columns: one array per field, in the order of `COLUMNS`.
+            keys: the key of each chain.
+            columns: the arrays of `COLUMNS`, followed by those of `CHAIN_COLUMNS` if the records are grouped.
             file: the file that holds the values; None if it has not been written.
             first: number of the first record.
         """
         self.first = first
-        self.keys = keys
-        self.number = columns[0]
+        self.rows = len(columns["number"])
+        """Number of records."""
+        self.columns: dict[str, Sequence[int]] = dict(columns)
+        """The columns as they are stored."""
+        self._chains = Chains(columns) if "chain" in columns else None
+
+        # One element for each row.
+        self.keys: list[bytes] | Shared[bytes] = keys if self._chains is None else Shared(self._chains, keys)
+        self.number: Sequence[int] = columns["number"]
         """Place of the record in the history, from 1. It never changes, but may differ between members."""
-        self.mod_revision = columns[1]
-        self.sub_revision = columns[2]
-        self.create_revision = columns[3]
-        self.version = columns[4]
-        self.lease = columns[5]
-        self.previous = columns[6]
+        self.mod_revision: Sequence[int] = columns["mod_revision"]
+        self.sub_revision = columns["sub_revision"]
+        self.create_revision: Sequence[int] = columns["create_revision"]
+        self.version: Sequence[int] = columns["version"]
+        self.lease: Sequence[int] = columns["lease"]
+        self.previous: Sequence[int] = columns["previous"]
         """Number of the key's previous record: negative if that is a deletion, 0 if there is none."""
-        self.skip = columns[7]
+        self.skip: Sequence[int] = columns["skip"]
         """Number of any earlier record of the key, or 0: a shortcut through a long history."""
-        self.growth = columns[8]
-        """Change in the number of keys: 1, 0 or -1."""
-        self.size = columns[9]
+        self.size = columns["size"]
         """Bytes of the value; 0 for a deletion."""
-        self.checksum = columns[10]
+        self.checksum = columns["checksum"]
         """CRC-32C of the value; for a deletion, of the key."""
-        self.file = file
         self.values: list[bytes] = []
-        self.offset = narrowest(list(accumulate(self.size, initial=0)))
-        """Place of each value in the file, and the end of the last one."""
-        self.dead = bytearray(len(keys))
+        self.dead = bytearray(self.rows)
         """1 for each record that compaction has removed."""
-        self.stored_bytes: int = self.offset[-1] + sum(map(len, keys)) + RECORD_BYTES * len(keys)
-        self.index_bytes: int = sum(map(len, compress(keys, self.size))) + INDEX_BYTES * (
-            len(keys) - self.size.count(0)
-        )
-        """Memory of the records that are not deletions, without their values."""
+
+        # One element for each chain.
+        self.chain_keys = keys
+        self._chain_create_revision = columns["create_revision"]
+        self._chain_version = columns["version"]
+        self.chain_lease = columns["lease"]
+        self.chain_previous = columns["previous"]
+        self.chain_skip = columns["skip"]
+        self.chain_height = columns.get("height", self.checksum)
+        """Highest checksum, which is the height in the skip list."""
+        self.chain_growth = columns["growth"]
+        """Change in the number of keys: 1, 0 or -1."""
+        self.superseded = bytearray()
+        """1 if a later record of the key was noticed when the segment was loaded. It is empty in other segments."""
+
+        self._has_gaps = bool(keys) and self.number[-1] - first >= self.rows
+        if keys and not self._has_gaps:
+            self.number = self.columns["number"] = range(first, first + self.rows)
+        if self._chains is not None:
+            self._compute_columns(self._chains)
+
+        self.file = file
+        self.values_bytes: int = sum(self.size)
+        self._mean_size: int = round(self.values_bytes / max(1, self.rows))
+        self._drift = narrowest(accumulate(map(sub, self.size, repeat(self._mean_size)), initial=0))
+        """Distance of each value from where it would be if all had the mean size. That is narrower than an offset."""
+        self.stored_bytes: int = self.values_bytes + sum(map(len, self.keys)) + RECORD_BYTES * self.rows
         self.dead_bytes = 0
         self.dead_index_bytes = 0
         """The part of `dead_bytes` that is not values."""
+        self.memory_bytes: int = sum(map(sys.getsizeof, [keys, self.dead, self._drift, *self.columns.values()]))
+        """Memory without the values, and without the keys that the key index holds. Until a flush, an estimate."""
+        deleted = set(compress(self.keys, map(not_, self.size))) if 0 in self.size else set()
+        self.deleted_key_bytes: int = sum(map(len, deleted)) + KEY_BYTES * len(deleted)
+        """Memory of the keys of the deletions."""
         self._packed = (0, b"")
-        self._has_gaps = bool(keys) and self.number[-1] - first >= len(keys)
 
-    @staticmethod
-    def empty(first: int) -> "Segment":
-        """Return a segment to append to."""
-        return Segment([], [array("q") for _ in COLUMNS], None, first=first)
+    def _compute_columns(self, chains: Chains) -> None:
+        """Give the columns that are stored by chain an element for each row."""
+        self.mod_revision = self.columns["mod_revision"] = ascending(self.mod_revision)
+        self.create_revision = Shared(chains, self.create_revision)
+        self.version = Versions(chains, self.version)
+        self.lease = Shared(chains, self.lease)
+        self.previous = Links(chains, self.previous, self.number)
+        self.skip = Shared(chains, self.skip)
+
+    @property
+    def growth(self) -> Sequence[int]:
+        """Change in the number of keys for each row: 1, 0 or -1."""
+        chains = self._chains
+        if chains is None:
+            return self.chain_growth
+        growth = [0] * self.rows
+        for chain, change in enumerate(self.chain_growth):
+            growth[chains.rows[chains.start[chain]]] = change
+        return growth
 
     @property
     def live_bytes(self) -> int:
@@ -122,12 +156,53 @@ class Segment:
 
     def row(self, number: int) -> int:
         """Return the row of a record, or -1 if it is not here. `number` must be at least `first`."""
-        rows = len(self.keys)
+        rows = self.rows
         if not self._has_gaps:
             return number - self.first if number - self.first < rows else -1
         numbers = self.number
         row = bisect_left(numbers, number)
         return row if row < rows and numbers[row] == number else -1
+
+    def offset(self, row: int) -> int:
+        """Return the place of a value in the file (bytes)."""
+        drift: int = self._drift[row]
+        return row * self._mean_size + drift
+
+    def chain(self, row: int) -> int:
+        """Return the chain of a row."""
+        return row if self._chains is None else self._chains.chain[row]
+
+    def fields(self, row: int) -> tuple[bytes, int, int, int]:
+        """Return the key, create revision, version and lease of a record. This is faster than reading each column."""
+        chain, rank = row, 0
+        if self._chains is not None:
+            chain = self._chains.chain[row]
+            rank = self._chains.rank(chain, row)
+        version: int = self._chain_version[chain]
+        return self.chain_keys[chain], self._chain_create_revision[chain], version + rank, self.chain_lease[chain]
+
+    def chains_before(self, row: int) -> int:
+        """Return the number of chains that begin before a row."""
+        return row if self._chains is None else self._chains.before(row)
+
+    def at_ends(self, column: Sequence[int]) -> Sequence[int]:
+        """Return the element of a column for the last row of each chain."""
+        return column if self._chains is None else [column[row] for row in self._chains.last_rows()]
+
+    def hop(self, row: int, position: int) -> int:
+        """Return an earlier record of a row's key, without passing the last one whose number is below `position`.
+
+        The row's own number must not be below `position`. A result below it is signed like `previous`.
+        """
+        chain = self.chain(row)
+        skip: int = self.chain_skip[chain]
+        if skip >= position:
+            return skip
+        if self._chains is not None and position > self.first:
+            before = self._chains.row_before(chain, bisect_left(self.number, position))
+            if before >= 0:
+                return self.number[before]
+        return self.chain_previous[chain]
 
     def set_dead(self, flags: bytes) -> None:
         """Set `dead`, before the segment is used."""
@@ -139,7 +214,7 @@ class Segment:
 
     def discard(self, row: int) -> int:
         """Mark a live record as dead, and return its size (bytes)."""
-        index_bytes = len(self.keys[row]) + RECORD_BYTES
+        index_bytes = len(self.chain_keys[self.chain(row)]) + RECORD_BYTES
         size_bytes: int = index_bytes + self.size[row]
         self.dead[row] = 1
         self.dead_index_bytes += index_bytes
@@ -166,7 +241,7 @@ class Segment:
         file = self.file
         if file is None:
             return self.values[row]
-        value = file.file.read_cached(self.offset[row], self.size[row])
+        value = file.file.read_cached(self.offset(row), self.size[row])
         return None if value is None else self.verified(row, value)
 
     def read(self, row: int) -> bytes:
@@ -178,7 +253,7 @@ class Segment:
         file = self.file
         if file is None:
             return self.values[row]
-        return self.verified(row, file.read(self.offset[row], self.size[row], self.keys[row]))
+        return self.verified(row, file.read(self.offset(row), self.size[row], self.keys[row]))
 
     def verified(self, row: int, value: bytes) -> bytes:
         """Verify a value that was read from the file against its checksum, and return it.
@@ -189,6 +264,6 @@ class Segment:
         if crc32c(value) != self.checksum[row]:
             assert self.file is not None
             raise self.file.damaged(
-                f"fails a checksum at byte {self.offset[row]}, in revision {self.mod_revision[row]}", self.keys[row]
+                f"fails a checksum at byte {self.offset(row)}, in revision {self.mod_revision[row]}", self.keys[row]
             )
         return value

@@ -8,15 +8,18 @@ and is not compiled, because compiled loops do not yield the interpreter to the 
 
 import sys
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, compress
+from collections.abc import Iterable, Iterator, MutableSequence, Sequence
+from itertools import accumulate, chain, compress
+from typing import Any
 
 from google.protobuf.message import DecodeError
 from google_crc32c import value as crc32c
 
 from raftkv.pb import storage_pb2
+from raftkv.store.engine.chains import CHAIN_COLUMNS, SHARED_COLUMNS, grouped
+from raftkv.store.engine.columns import narrowest
 from raftkv.store.engine.files import Files, SegmentFile
-from raftkv.store.engine.segment import COLUMNS, Segment, narrowest, unpack_flags
+from raftkv.store.engine.segment import COLUMNS, Segment, unpack_flags
 
 CHUNK_BYTES = 1 << 20
 """Size of reads and writes. It is large because each call can lose the GIL for a whole switch interval."""
@@ -34,18 +37,16 @@ def write_segment(files: Files, serial: int, sources: Sequence[Source]) -> Segme
         OSError: the file cannot be written. It has been removed.
         StoreDamaged: a value cannot be read, or fails its checksum.
     """
-    keys = list(chain.from_iterable(compress(segment.keys, wanted) for segment, wanted in sources))
+    keys = list(_gather(sources, "keys"))
     if not keys:
         return None
-    columns = [
-        narrowest(list(chain.from_iterable(compress(getattr(segment, name), wanted) for segment, wanted in sources)))
-        for name in COLUMNS
-    ]
-    written = Segment(keys, columns, None, first=columns[0][0])
+    keys, fields = grouped(keys, {name: _gather(sources, name) for name in COLUMNS})
+    columns = {name: narrowest(values) for name, values in fields.items()}
+    written = Segment(keys, columns, None, first=columns["number"][0])
     index = encode_index(written)
     values = chain.from_iterable(read_values(segment, rows_of(wanted)) for segment, wanted in sources)
     try:
-        file = files.create_segment(serial, written.offset[-1] + len(index))
+        file = files.create_segment(serial, written.values_bytes + len(index))
         offset = 0
         for chunk in in_chunks(chain(values, [index])):
             file.file.write(offset, chunk)
@@ -54,15 +55,29 @@ def write_segment(files: Files, serial: int, sources: Sequence[Source]) -> Segme
     except Exception:
         files.remove(files.segment_path(serial))
         raise
-    file.values_bytes, file.index_bytes, file.index_checksum = written.offset[-1], len(index), crc32c(index)
+    file.values_bytes, file.index_bytes, file.index_checksum = written.values_bytes, len(index), crc32c(index)
     written.file = file
     return written
 
 
+def _gather(sources: Sequence[Source], name: str) -> Sequence[Any]:
+    """Return one field of the wanted rows."""
+    found: MutableSequence[Any] = [] if name == "keys" else array("q")
+    for segment, wanted in sources:
+        column = getattr(segment, name)
+        if 0 in wanted:
+            found.extend(map(column.__getitem__, rows_of(wanted)))
+        elif len(sources) == 1 and isinstance(column, array):
+            return column
+        else:
+            found.extend(iter(column))
+    return found
+
+
 def encode_index(segment: Segment) -> bytes:
     """Return the index of a segment as it is in its file."""
-    columns = (_encode_column(getattr(segment, name)) for name in COLUMNS)
-    return storage_pb2.SegmentIndex(keys=segment.keys, columns=columns).SerializeToString()
+    columns = map(_encode_column, segment.columns.values())
+    return storage_pb2.SegmentIndex(keys=segment.chain_keys, columns=columns).SerializeToString()
 
 
 def entry_of(segment: Segment) -> storage_pb2.SegmentEntry:
@@ -93,18 +108,26 @@ def load_segment(files: Files, entry: storage_pb2.SegmentEntry) -> Segment:
         raise file.damaged(f"is truncated: it ends before byte {end}")
     try:
         index = storage_pb2.SegmentIndex.FromString(read_index(file))
-        columns = list(map(_decode_column, index.columns))
-    except (DecodeError, TypeError, ValueError) as error:
+        names = COLUMNS if len(index.columns) == len(COLUMNS) else COLUMNS + CHAIN_COLUMNS
+        columns = dict(zip(names, map(_decode_column, index.columns), strict=True))
+        _check_lengths(columns, len(index.keys))
+        segment = Segment(index.keys[:], columns, file, first=columns["number"][0])
+    except (DecodeError, IndexError, OverflowError, TypeError, ValueError) as error:
         raise file.damaged("has a malformed index") from error
-    rows = len(index.keys)
-    if not rows or list(map(len, columns)) != [rows] * len(COLUMNS):
-        raise file.damaged("has a malformed index")
-    segment = Segment(index.keys[:], columns, file, first=columns[0][0])
-    if segment.offset[-1] != file.values_bytes or int.from_bytes(entry.dead, "big") >> rows:
+    if segment.values_bytes != file.values_bytes or int.from_bytes(entry.dead, "big") >> segment.rows:
         raise file.damaged("does not match its entry in the manifest")
-    segment.set_dead(unpack_flags(entry.dead, len(segment.keys)))
+    segment.set_dead(unpack_flags(entry.dead, segment.rows))
     file.is_loading = False
     return segment
+
+
+def _check_lengths(columns: "dict[str, array[int]]", chains: int) -> None:
+    """Raise ValueError unless the columns of a segment fit each other, and its number of chains."""
+    rows = len(columns["chain"]) if "chain" in columns else chains
+    lengths = dict.fromkeys([*SHARED_COLUMNS, "height"], chains) | {"start": chains + 1}
+    for name, column in columns.items():
+        if len(column) != lengths.get(name, rows):
+            raise ValueError(f"column {name} has {len(column)} elements")
 
 
 def read_index(file: SegmentFile) -> bytes:
@@ -129,7 +152,7 @@ def read_values(segment: Segment, rows: Iterable[int]) -> Iterator[bytes]:
     if file is None:
         yield from map(segment.values.__getitem__, rows)
         return
-    offsets, verified = segment.offset, segment.verified
+    offsets, verified = array("q", accumulate(segment.size, initial=0)), segment.verified
     chunk, chunk_start, chunk_end = b"", 0, 0
     for row in rows:
         start, end = offsets[row], offsets[row + 1]
@@ -177,9 +200,11 @@ def little_endian(column: "array[int]") -> "array[int]":
     return column
 
 
-def _encode_column(column: "array[int]") -> storage_pb2.Column:
+def _encode_column(values: Sequence[int]) -> storage_pb2.Column:
+    column = values if isinstance(values, array) else narrowest(values)
     return storage_pb2.Column(type=column.typecode, data=little_endian(column).tobytes())
 
 
 def _decode_column(column: storage_pb2.Column) -> "array[int]":
-    return little_endian(array(column.type, column.data))
+    # A copy has no spare capacity.
+    return little_endian(array(column.type, column.data)[:])

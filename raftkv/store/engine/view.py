@@ -3,12 +3,12 @@
 import hashlib
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import compress
-from typing import Final
+from operator import not_
+from typing import Any, Final
 
-from raftkv.store.engine.segment import Segment
-from raftkv.store.engine.segment_file import Source, little_endian, read_values
+from raftkv.store.engine.segment_file import Source, little_endian, read_values, rows_of
 
 META: Final = b"meta"
 LEASES: Final = b"leases"
@@ -58,21 +58,20 @@ class View(Tables):
         Raises:
             StoreDamaged: a value cannot be read, or fails its checksum.
         """
-        for segment, rows in self._rows(first, end):
-            mains, subs = map(segment.mod_revision.__getitem__, rows), map(segment.sub_revision.__getitem__, rows)
-            yield from zip(mains, subs, map(segment.keys.__getitem__, rows), read_values(segment, rows), strict=True)
+        for segment, wanted in self._between(first, end):
+            fields = _select(wanted, segment.mod_revision, segment.sub_revision, segment.keys)
+            yield from zip(*fields, read_values(segment, rows_of(wanted)), strict=True)
 
     def sizes(self) -> Iterator[tuple[int, int, bytes, int]]:
         """Iterate like `records`, but yield each value's size in bytes instead of reading the value."""
-        for segment, rows in self._rows(0, _NO_END):
-            for row in rows:
-                yield segment.mod_revision[row], segment.sub_revision[row], segment.keys[row], segment.size[row]
+        for segment, wanted in self._sources:
+            fields = _select(wanted, segment.mod_revision, segment.sub_revision, segment.keys, segment.size)
+            yield from zip(*fields, strict=True)
 
     def changes(self, first: int = 0, end: int = _NO_END) -> Iterator[tuple[int, bytes, bool]]:
         """Iterate over main revision and key of the records, and whether each is a deletion. Nothing is read."""
-        for segment, rows in self._rows(first, end):
-            for row in rows:
-                yield segment.mod_revision[row], segment.keys[row], not segment.size[row]
+        for segment, wanted in self._between(first, end):
+            yield from zip(*_select(wanted, segment.mod_revision, segment.keys, map(not_, segment.size)), strict=True)
 
     def digest(self, end: int = _NO_END) -> bytes:
         """Return a SHA-256 over the revisions and checksums of the records. Nothing is read.
@@ -80,13 +79,17 @@ class View(Tables):
         It does not depend on how the records are divided into segments.
         """
         hashes = {name: hashlib.sha256() for name in ("mod_revision", "sub_revision", "size", "checksum")}
-        for segment, rows in self._rows(0, end):
+        for segment, wanted in self._between(0, end):
             for name, running in hashes.items():
-                running.update(little_endian(array("q", map(getattr(segment, name).__getitem__, rows))))
+                running.update(little_endian(array("q", compress(getattr(segment, name), wanted))))
         return hashlib.sha256(b"".join(running.digest() for running in hashes.values())).digest()
 
-    def _rows(self, first: int, end: int) -> Iterator[tuple[Segment, list[int]]]:
+    def _between(self, first: int, end: int) -> Iterator[Source]:
         for segment, wanted in self._sources:
             low, high = (bisect_left(segment.mod_revision, bound, 0, len(wanted)) for bound in (first, end))
-            if rows := list(compress(range(low, high), wanted[low:high])):
-                yield segment, rows
+            if low < high:
+                yield segment, bytes(low) + wanted[low:high]
+
+
+def _select(wanted: bytes, *columns: Iterable[Any]) -> list[Iterator[Any]]:
+    return [compress(column, wanted) for column in columns]

@@ -8,8 +8,10 @@ A deleted key stays in the index, with a negative number, until compaction remov
 
 from array import array
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
 from typing import Final
 
+from raftkv.store.engine.segment import KEY_BYTES
 from raftkv.store.mvcc.interval import Interval
 
 PAGE_KEYS = 512
@@ -37,11 +39,22 @@ class KeyIndex:
     2. `_live[i]` is the number of its keys that are not deleted.
     """
 
-    def __init__(self, pages: list[Page]) -> None:
-        """`pages` are in order and not empty."""
-        self._pages = pages or [Page([], array("q"), 0)]
-        self._bounds = [_FIRST] + [page.keys[0] for page in pages[1:]]
-        self._live = [_count_live(page.heads) for page in self._pages]
+    def __init__(self, pages: Iterable[Page]) -> None:
+        """`pages` are in order and not empty. An iterator that is not compiled lets other threads run meanwhile."""
+        self._pages: list[Page] = []
+        self._live: list[int] = []
+        self.live_bytes = 0
+        """Memory of the keys that are not deleted."""
+        for page in pages:
+            live = page.keys
+            if min(page.heads) < 0:
+                live = [key for at, key in enumerate(live) if page.heads[at] > 0]
+            self._pages.append(page)
+            self._live.append(len(live))
+            self.live_bytes += _memory_bytes(live)
+        if not self._pages:
+            self._pages, self._live = [Page([], array("q"), 0)], [0]
+        self._bounds = [_FIRST] + [page.keys[0] for page in self._pages[1:]]
 
     def get(self, key: bytes) -> int:
         """Return the number of a key's newest record: negative for a deletion, 0 if there is none."""
@@ -69,7 +82,9 @@ class KeyIndex:
             keys.insert(at, key)
             page.heads.insert(at, head)
         if (head > 0) != (previous > 0):
-            self._live[number] += 1 if head > 0 else -1
+            growth = 1 if head > 0 else -1
+            self._live[number] += growth
+            self.live_bytes += growth * (len(key) + KEY_BYTES)
         if len(keys) > PAGE_KEYS:
             self._split(number)
         return key, previous
@@ -179,7 +194,12 @@ class KeyIndex:
                     keys.append(key)
                     previous.append(head)
             self._live[number] -= len(keys)
+            self.live_bytes -= _memory_bytes(keys)
         return keys, previous, rest
+
+
+def _memory_bytes(keys: list[bytes]) -> int:
+    return sum(map(len, keys)) + KEY_BYTES * len(keys)
 
 
 def _count_live(heads: "array[int]") -> int:

@@ -114,8 +114,12 @@ class Keyspace:
         self.generation += 1
 
     def index_bytes(self) -> int:
-        """Return the memory of all keys and versions, without their values."""
-        return self.history.index_bytes()
+        """Return the memory of all keys and versions, without their values.
+
+        The keys that the compacted revision has deleted do not count. Only a compaction after another write frees them,
+        and a full index would refuse that write.
+        """
+        return self.index.live_bytes + self.history.memory_bytes(self._floor, self._after)
 
     # New revisions
 
@@ -219,8 +223,7 @@ class Keyspace:
         cost = 1
         while abs(head) >= position:
             segment, row = self.history.find(abs(head))
-            skip: int = segment.skip[row]
-            head = skip if skip >= position else segment.previous[row]
+            head = segment.hop(row, position)
             cost += HOP_COST
         return max(head, 0), cost
 
@@ -247,16 +250,33 @@ class Keyspace:
                 numbers.append(number)
         return numbers, rest, cost
 
+    def count_batch(self, span: Interval, position: int) -> tuple[int, Interval | None, int]:
+        """Count one batch of the keys that an interval had before a position.
+
+        Return their number, the rest of the interval, and the cost.
+        """
+        _, heads, rest = self.index.batch(span, self.batch_keys, since=position)
+        count, cost = 0, OPERATION_COST + len(heads) // _SCANNED_PER_UNIT
+        for head in heads:
+            if abs(head) < position:
+                count += head > 0
+            else:
+                number, hops = self._follow(head, position)
+                count += number > 0
+                cost += hops
+        return count, rest, cost
+
     def growth(self, span: Interval, first: int, end: int) -> tuple[int, int, int]:
         """Scan one batch of the records [first, end) for keys that were created or deleted in an interval.
 
         Return the net change in the number of keys, the position after the batch, and the cost.
         """
         segment, low, high = self.history.run(first, min(end, first + 8 * BATCH_ITEMS))
-        changes = segment.growth[low:high]
+        chains = slice(segment.chains_before(low), segment.chains_before(high))
+        changes = segment.chain_growth[chains]
         lowest, limit = span
         growth = counted = 0
-        for key, change in compress(zip(segment.keys[low:high], changes, strict=True), changes):
+        for key, change in compress(zip(segment.chain_keys[chains], changes, strict=True), changes):
             counted += 1
             if lowest <= key and (limit is None or key < limit):
                 growth += change
@@ -370,8 +390,7 @@ class Keyspace:
         end = min([history.swept + max_records, self._floor, *self._readers])
         while history.swept < end:
             segment, low, high = history.run(history.swept, end)
-            for row in range(low, high):
-                previous = segment.previous[row]
+            for row, previous in enumerate(segment.previous[low:high], low):
                 if previous > 0:
                     self.counts.compacted += history.discard(previous)
                 if not segment.size[row]:

@@ -104,8 +104,8 @@ def append_versions(
 def without_value(history: RecordHistory, number: int) -> bytes:
     """Return an encoded version with an empty value. This does not read the disk."""
     segment, row = history.find(number)
-    create, mod, version = segment.create_revision[row], segment.mod_revision[row], segment.version[row]
-    return enc.encode_kv(segment.keys[row], create, mod, version, b"", segment.lease[row])
+    key, create, version, lease = segment.fields(row)
+    return enc.encode_kv(key, create, segment.mod_revision[row], version, b"", lease)
 
 
 def append_put(view: ReadView, request: rpc_pb2.PutRequest, number: int, response: ChunkedMessage) -> Task[None]:

@@ -44,10 +44,10 @@ class Writer:
         keyspace = self._keyspace
         history, main, lease = keyspace.history, keyspace.revision + 1, request.lease
         key, previous = keyspace.index.set(request.key, history.end)
-        create, version, old_lease = main, 1, 0
+        create, version, old_lease = main, 0, 0
         if previous > 0:
             segment, row = history.find(previous)
-            create, version, old_lease = segment.create_revision[row], segment.version[row] + 1, segment.lease[row]
+            _, create, version, old_lease = segment.fields(row)
             if lease != old_lease and request.ignore_lease:
                 lease = old_lease
         if lease != old_lease:
@@ -55,6 +55,7 @@ class Writer:
                 keyspace.leases.detach(old_lease, key)
             if lease:
                 keyspace.leases.attach(lease, key)
+        version += 1
         history.append(
             key,
             enc.encode_kv(key, create, main, version, value, lease),

@@ -98,7 +98,7 @@ class SalvageableStore:
                     if target.pending_bytes >= FLUSH_BYTES:
                         target.flush()
                     if row % _PROGRESS_RECORDS == 0:
-                        progress(done + segment.offset[row], total)
+                        progress(done + segment.offset(row), total)
             done += entry.values_bytes
             progress(done, total)
         return self._doubts(Store(target), suspect_before, report)

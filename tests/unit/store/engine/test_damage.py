@@ -127,7 +127,7 @@ def dead_bytes(original: Original) -> list[tuple[str, int]]:
         for segment in Backend(DIRECTORY, disk_with(original.images)).history.segments
         for row in range(len(segment.keys))
         if segment.file is not None and segment.dead[row]
-        for offset in range(segment.offset[row], segment.offset[row + 1])
+        for offset in range(segment.offset(row), segment.offset(row + 1))
     ]
 
 
@@ -243,7 +243,7 @@ def test_a_damaged_segment_is_not_rewritten_and_can_be_compacted_away() -> None:
     store = small_store(disk)
     segment = store.history.segments[0]
     assert segment.file is not None
-    disk.flip(segment.file.path, segment.offset[2] + 8, 0)
+    disk.flip(segment.file.path, segment.offset(2) + 8, 0)
     before, rewrite = files(disk), store.backend.begin_rewrite()
     assert rewrite is not None
     with pytest.raises(StoreDamaged, match="in revision 4"):
@@ -311,7 +311,7 @@ def test_a_bad_sector_names_its_key_and_stops_no_backup_once_the_value_is_dead(m
     store = sound_store(FaultyDisk())
     segment, row = store.history.find(store.newest(b"c"))
     assert segment.file is not None
-    read, bad = segment.file.file.read, segment.offset[row]
+    read, bad = segment.file.file.read, segment.offset(row)
 
     def read_around_bad_sector(offset: int, length: int) -> bytes:
         if offset <= bad < offset + length:
