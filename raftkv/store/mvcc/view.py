@@ -12,6 +12,9 @@ from raftkv.store.engine import RecordHistory
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.keyspace import Keyspace
 
+CHANGES_PER_UNIT = 16
+"""Number of later changes for which a count may spend one unit on visiting its keys instead."""
+
 
 class StoreReplacedError(Exception):
     """A snapshot has replaced the store during a read. Its history may be compacted further, so the read must start
@@ -88,11 +91,25 @@ class ReadView:
             raise errors.Compacted
 
     def count(self, span: Interval, position: int) -> Task[int]:
-        """Return the number of keys in an interval before a position: the current number minus its growth since."""
+        """Return the number of keys in an interval before a position.
+
+        It is the current number minus the growth since. If there are more changes to scan than keys, visiting the keys
+        is tried first, until that has cost as much as the scan would.
+        """
         yield OPERATION_COST
         if span[1] == span[0] + b"\0":
             return 1 if self.keyspace.version_at(span[0], position)[0] else 0
         count, end = self.keyspace.count(span), self.history.end
+        budget = (end - position - count) // CHANGES_PER_UNIT
+        counted, unvisited = 0, span
+        while budget > 0:
+            some, rest, cost = self.keyspace.count_batch(unvisited, position)
+            counted += some
+            budget -= cost
+            yield cost
+            if rest is None:
+                return counted
+            unvisited = rest
         while position < end:
             growth, position, cost = self.keyspace.growth(span, position, end)
             count -= growth
