@@ -12,8 +12,13 @@ from raftkv.supervision.program import RAFTKV, Program
 from raftkv.system.memory import control_groups
 from raftkv.testing import MemberProcess, until
 
-CONFINED = Program(["sh", "-c", 'echo $$ >"$TEST_CGROUP/cgroup.procs" && exec "$@"', "sh", *RAFTKV.command])
-"""A member that enters its control group before its interpreter starts."""
+
+def confined(program: Program) -> Program:
+    """Return a program that enters its control group before it starts."""
+    return Program(["sh", "-c", 'echo $$ >"$TEST_CGROUP/cgroup.procs" && exec "$@"', "sh", *program.command])
+
+
+CONFINED = confined(RAFTKV)
 
 
 class MemoryGroup:

@@ -1,0 +1,107 @@
+"""Under the same memory limit, raftkv holds at least as many small versions as etcd, and can still be operated."""
+
+import contextlib
+from collections import deque
+from collections.abc import Iterator
+from itertools import count, cycle, islice
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.testing import MemberGroup, MemberProcess, until
+from tests.support import etcd_programs
+from tests.support.cgroups import CONFINED, confined, memory_group
+from tests.support.processes import STABLE_LEADER, Cluster
+from tests.support.watching import Stream
+
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(7200), etcd_programs.required]
+
+LIMIT_BYTES = 384 << 20
+SECONDS = 900.0
+KEYS = 1000
+TXN_PUTS = 128
+MAX_TXNS = 200_000
+ALL: dict[str, Any] = {"key": b"/", "range_end": b"0"}
+_GROUP = b"@@@@@@"
+
+
+def txns(*, distinct: bool) -> Iterator[bytes]:
+    """Yield encoded Txns that put values of 40 B: to `KEYS` keys in turn, or always to `distinct` keys."""
+    puts = cycle(
+        pb.RequestOp(request_put={"key": b"/s/%b/%03d" % (_GROUP, n), "value": bytes(40)}) for n in range(KEYS)
+    )
+    encoded = [pb.TxnRequest(success=islice(puts, TXN_PUTS)).SerializeToString() for _ in range(KEYS)]
+    for number, txn in zip(count(), cycle(encoded)):
+        yield txn.replace(_GROUP, b"%06d" % number) if distinct else txn
+
+
+def fill(member: MemberProcess, requests: Iterator[bytes], most: int) -> int:
+    """Send up to `most` Txns, until one fails. Return how many were acknowledged."""
+    done = 0
+    pending: deque[Any] = deque()
+    with grpc.insecure_channel(member.endpoint) as channel:
+        txn = channel.unary_unary("/etcdserverpb.KV/Txn")
+        while done < most:
+            while len(pending) < min(4, most - done):
+                pending.append(txn.future(next(requests), SECONDS))
+            if (error := pending.popleft().exception()) is not None:
+                print(f"after {done * TXN_PUTS} versions: {error.details()}")
+                break
+            done += 1
+    return done
+
+
+def call(member: MemberProcess, method: str, request: Any) -> bytes:
+    with grpc.insecure_channel(member.endpoint) as channel:
+        return bytes(channel.unary_unary(f"/etcdserverpb.{method}")(request.SerializeToString(), SECONDS))
+
+
+def txns_that_etcd_holds(directory: Path, *, distinct: bool) -> int:
+    with memory_group(LIMIT_BYTES) as group:
+        etcd = MemberGroup(1, program=confined(etcd_programs.ETCD), directory=directory, start=False)
+        with etcd:
+            group.confine(etcd.members[0])
+            etcd.start()
+            return fill(etcd.members[0], txns(distinct=distinct), MAX_TXNS)
+
+
+def check_oldest_revision(member: MemberProcess) -> None:
+    assert (
+        len(pb.RangeResponse.FromString(call(member, "KV/Range", pb.RangeRequest(**ALL, revision=2))).kvs) == TXN_PUTS
+    )
+    with contextlib.closing(Stream(member.endpoint)) as stream:
+        stream.create(**ALL, start_revision=2)
+        assert stream.next().created
+        assert stream.next().events[0].kv.mod_revision == 2
+
+
+@pytest.mark.parametrize("distinct", [False, True], ids=["updates", "distinct keys"])
+def test_a_member_holds_as_many_versions_as_etcd(tmp_path: Path, distinct: bool) -> None:
+    held = txns_that_etcd_holds(tmp_path / "etcd", distinct=distinct)
+    assert held * TXN_PUTS > 500_000, "etcd has failed for another reason than its memory"
+    with contextlib.ExitStack() as stack:
+        groups = [stack.enter_context(memory_group(LIMIT_BYTES)) for _ in range(3)]
+        flags = [*STABLE_LEADER, "--snapshot-count", "10", "--snapshot-catchup-entries", "10"]
+        running = stack.enter_context(Cluster(tmp_path, 3, *flags, program=CONFINED))
+        for member, group in zip(running.members, groups, strict=True):
+            group.confine(member)
+        running.start()
+        leader, requests, missed = running.leader(), txns(distinct=distinct), held // 10
+        follower = next(member for member in running.members if member is not leader)
+        assert fill(leader, requests, held - missed) == held - missed
+        follower.stop()
+        assert fill(leader, requests, missed) == missed
+        # The follower loads its own store, and then the leader's beside it.
+        snapshots = follower.log().count("continues from a snapshot")
+        follower.start()
+        until(lambda: follower.log().count("continues from a snapshot") > snapshots, "it has a snapshot", SECONDS)
+        check_oldest_revision(follower)
+        hashes = [call(member, "Maintenance/HashKV", pb.HashKVRequest()) for member in (leader, follower)]
+        assert len({pb.HashKVResponse.FromString(one).hash for one in hashes}) == 1
+        call(follower, "KV/Compact", pb.CompactionRequest(revision=held, physical=True))
+        assert fill(follower, requests, 1) == 1
+        print("peak resident MiB:", [member.peak_resident_bytes() >> 20 for member in running.members])
+        assert not any(group.kills() for group in groups)
