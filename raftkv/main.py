@@ -26,7 +26,7 @@ from raftkv.server.config.flags import (
     with_sources,
 )
 from raftkv.server.config.help import help_text, versions
-from raftkv.server.config.memory import MIN_LIMIT_BYTES, describe, memory_budget
+from raftkv.server.config.memory import MIN_LIMIT_BYTES, describe
 from raftkv.server.config.tls import tls_warnings
 from raftkv.system import failpoints, logs, memory, platforms, resources, signals, systemd
 from raftkv.system.build_info import VERSION
@@ -84,7 +84,7 @@ def _with_memory_limit(config: Config) -> Config:
     limit = config.memory_limit_bytes or memory.limit_bytes() or 0
     config = replace(config, memory_limit_bytes=limit)
     if limit > 0:
-        logger.info(describe(memory_budget(config)))
+        logger.info(describe(limit))
     if 0 < limit < MIN_LIMIT_BYTES:
         logger.warning(
             "the memory limit of %d MiB is too low, so this member may be killed under load: raise it to %d MiB",

@@ -26,6 +26,7 @@ from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub
+from raftkv.system.budget import MemoryBudget
 
 
 class StateView(Protocol):
@@ -74,6 +75,8 @@ class ReplicaApi:
     """Serves ranges and read-only transactions."""
     scheduler: ReadScheduler
     """Runs other cooperative tasks."""
+    memory: MemoryBudget
+    """Counts whatever a call holds."""
     quota: Quota
     """Admits writes that need space."""
     hub: WatchHub

@@ -6,7 +6,7 @@ events in virtual time. The replica cannot tell the difference, so every simulat
 
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from raftkv.raft import Message, NodeId
 from raftkv.replica.driver.watches import WATCH_BUDGET
@@ -16,10 +16,12 @@ from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.store.auth.passwords import DEFAULT_COST
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
-from raftkv.system.resources import UNLIMITED
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.peer.addresses import AddressBook
 from raftkv.transport.peer.client import PeerClient
 
+LOG_WINDOWS = 4
+"""Windows of the memory budget that may wait in the log to be committed, or applied. Each member submits one."""
 APPLY_BUDGET = 500
 """Small operations applied in one event loop iteration: a few milliseconds. A busy follower may find thousands of small
 entries that expire leases with a million keys, and must answer heartbeats in between."""
@@ -59,6 +61,8 @@ class Environment:
     clock: Callable[[], float]
     """Seconds, on the event loop's time scale. Unlike `loop.time()`, which uvloop caches, it advances within one
     iteration of the loop."""
+    memory: MemoryBudget = field(default_factory=MemoryBudget)
+    """The budget of the member, which outlives the replica."""
     volume: Volume | None = None
     """The file system that holds the data; None: its free space is not watched."""
     is_connected: Callable[[NodeId], bool] = lambda peer: True
@@ -84,18 +88,6 @@ class ReplicaOptions:
     """Maximum bytes of proposals that wait to be committed."""
     watch_fragment_bytes: int = 2 << 20
     """Size above which a watch response is split, for clients that ask for it."""
-    max_watch_bytes: int = UNLIMITED
-    """Maximum bytes buffered for all watchers together."""
-    max_event_bytes: int = UNLIMITED
-    """Maximum size of the events of one revision for one watcher."""
-    max_index_bytes: int = UNLIMITED
-    """Memory of the index at which the member raises NOSPACE."""
-    max_log_bytes: int = UNLIMITED
-    """Memory for applied entries, and separately for entries that are not applied yet."""
-    max_unflushed_bytes: int = UNLIMITED
-    """Memory for records that wait for a flush."""
-    max_cached_bytes: int = UNLIMITED
-    """Memory for shared ranges that no call waits for."""
     slow_request_seconds: float = 0.1
     """Requests that take longer are logged."""
     snapshot_count: int = 10_000

@@ -79,6 +79,7 @@ class Replica:
         self.fail_stop.close()
         components.ticker.cancel()
         components.compaction.cancel()
+        self.api.memory.release_holdings()
         self._end_requests()
         await components.jobs.until_idle()
         components.installer.stop()

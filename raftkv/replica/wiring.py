@@ -34,7 +34,7 @@ from raftkv.replica.driver.responder import Responder
 from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.driver.ticker import Ticker
 from raftkv.replica.driver.watches import Watches
-from raftkv.replica.environment import Environment, ReplicaOptions
+from raftkv.replica.environment import LOG_WINDOWS, Environment, ReplicaOptions
 from raftkv.replica.integrity.consistency import ConsistencyChecker
 from raftkv.replica.integrity.repairs import Repairs
 from raftkv.replica.integrity.scrubber import Scrubber
@@ -75,7 +75,7 @@ from raftkv.store.lease import Lessor
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Log
 from raftkv.store.watch import WatchHub
-from raftkv.system.resources import UNLIMITED
+from raftkv.system.budget import Holding
 
 TOKEN_TTL_SECONDS = 300.0
 
@@ -161,6 +161,7 @@ def connect(
         status=requests.status,
         reader=requests.reader,
         scheduler=runtime.scheduler,
+        memory=environment.memory,
         quota=persistence.quota,
         hub=appliers.hub,
         authenticator=requests.authenticator,
@@ -243,11 +244,11 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
     read_job = partial(jobs.run, environment.read_threads)
     timings = Timings()
     slow_requests = SlowRequestLog(environment.clock, options.slow_request_seconds)
-    index_limit = options.max_index_bytes if options.max_index_bytes < UNLIMITED else 0
+    index_limit = environment.memory.max_index_bytes if environment.memory.limited else 0
     disk = DiskMonitor(
         election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
     )
-    scheduler = ReadScheduler(options.read_budget, read_job)
+    scheduler = ReadScheduler(options.read_budget, read_job, environment.memory)
     return _Runtime(
         node,
         environment,
@@ -290,6 +291,7 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
         runtime.timings,
         timeout_seconds=options.request_seconds,
         max_pending_bytes=options.max_pending_bytes,
+        memory=environment.memory,
     )
     reads = LinearizableReads(
         node, environment.rng, runtime.slow_requests, runtime.timings, options.request_seconds, runtime.wakeup.set
@@ -297,7 +299,13 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
     conf_changes = ConfChanges(
         node, membership, set_addresses=environment.set_addresses, on_removed=runtime.fail_stop.set_removed
     )
-    inbox = Inbox(node, leadership, runtime.fail_stop, runtime.wakeup, max_unapplied_bytes=options.max_log_bytes)
+    inbox = Inbox(
+        node,
+        leadership,
+        runtime.fail_stop,
+        runtime.wakeup,
+        max_unapplied_bytes=LOG_WINDOWS * environment.memory.window_bytes,
+    )
     return _Inputs(leadership, proposals, reads, conf_changes, inbox)
 
 
@@ -363,7 +371,6 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         timings=runtime.timings,
         slow_requests=runtime.slow_requests,
         clock=environment.clock,
-        max_cached_bytes=options.max_cached_bytes,
     )
     authenticator = Authenticator(
         state.auth,
@@ -400,7 +407,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         forwarder=forwarder,
         is_connected=environment.is_connected,
         is_damaged=lambda: state.store.backend.damage is not None,
-        index_bytes=lambda: index_bytes(state.store),
+        index_bytes=lambda: min(index_bytes(state.store), environment.memory.max_index_bytes),
         scrub=scrubber.scrub_now,
         rng=environment.rng,
         timeout_seconds=options.request_seconds,
@@ -455,7 +462,7 @@ def _build_persistence(
         runtime.disk,
         propose=core.consensus.propose,
         max_bytes=options.quota_bytes,
-        max_index_bytes=options.max_index_bytes,
+        memory=environment.memory,
         jobs=runtime.jobs,
         thread=environment.wal_thread,
         fail_stop=runtime.fail_stop,
@@ -475,7 +482,7 @@ def _build_persistence(
         node,
         snapshot_count=options.snapshot_count,
         catch_up_entries=options.catch_up_entries,
-        max_bytes=options.max_log_bytes,
+        memory=Holding(environment.memory),
     )
     writer = LogWriter(
         node,
@@ -500,7 +507,7 @@ def _build_persistence(
         thread=environment.flush_thread,
         fail_stop=runtime.fail_stop,
         disk=runtime.disk,
-        max_bytes=options.max_unflushed_bytes,
+        max_bytes=environment.memory.window_bytes,
     )
     reclaimer = Reclaimer(
         state.store,
@@ -548,8 +555,7 @@ def _build_appliers(
         rng=random.Random(environment.rng.getrandbits(64)),
         clock=environment.clock,
         fragment_bytes=options.watch_fragment_bytes,
-        max_bytes=options.max_watch_bytes,
-        max_event_bytes=options.max_event_bytes,
+        memory=environment.memory,
     )
     watches = Watches(hub, unsynced, run_job=runtime.read_job, fail_stop=runtime.fail_stop, budget=options.watch_budget)
     applier = Applier(
@@ -597,6 +603,7 @@ def _build_appliers(
         accept=accept,
         install=installer.install,
         space=persistence.space,
+        memory=environment.memory,
         purpose=SNAPSHOT,
         thread=environment.background_thread,
         fail=runtime.fail_stop.fail,

@@ -14,14 +14,13 @@ from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind, HardState, RaftConfig, RaftNode, Role
 from raftkv.replica.driver.headers import HeaderEncoder
-from raftkv.replica.environment import Environment, ReplicaOptions
+from raftkv.replica.environment import LOG_WINDOWS, Environment, ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.replica.requests.replacement import ReplacementRefused, has_healthy_majority
 from raftkv.replica.state.membership import Membership, added_voter
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.api.messages import decode
 from raftkv.server.config import Config
-from raftkv.server.config.memory import memory_budget
 from raftkv.server.datadir.identity import Identity
 from raftkv.store import cluster_version
 from raftkv.store.auth import MEMBER
@@ -39,20 +38,12 @@ PUBLISH_RETRY_SECONDS = 1.0
 
 def replica_options(config: Config) -> ReplicaOptions:
     """Return the options of a replica with these settings."""
-    budget = memory_budget(config)
     return ReplicaOptions(
         tick_seconds=config.heartbeat_interval_ms / 1000,
         election_ticks=max(2, round(config.election_timeout_ms / config.heartbeat_interval_ms)),
         bcrypt_cost=config.bcrypt_cost,
         quota_bytes=config.quota_backend_bytes,
         watch_fragment_bytes=config.max_request_bytes + REQUEST_OVERHEAD_BYTES,
-        max_pending_bytes=budget.proposal_bytes,
-        max_watch_bytes=budget.watch_bytes,
-        max_event_bytes=budget.event_bytes,
-        max_index_bytes=budget.index_bytes,
-        max_log_bytes=budget.log_bytes,
-        max_unflushed_bytes=budget.unflushed_bytes,
-        max_cached_bytes=budget.cached_bytes,
         slow_request_seconds=config.warning_apply_duration_seconds,
         snapshot_count=config.snapshot_count,
         catch_up_entries=config.snapshot_catchup_entries,
@@ -87,8 +78,8 @@ def assemble(
         raft_config = RaftConfig(id=identity.member_id, random=environment.rng, election_ticks=options.election_ticks)
         raft_config = replace(
             raft_config,
-            max_inflight_bytes=min(raft_config.max_inflight_bytes, options.max_log_bytes // 4),
-            max_uncommitted_bytes=min(raft_config.max_uncommitted_bytes, options.max_log_bytes),
+            max_inflight_bytes=min(raft_config.max_inflight_bytes, environment.memory.window_bytes),
+            max_uncommitted_bytes=min(raft_config.max_uncommitted_bytes, LOG_WINDOWS * environment.memory.window_bytes),
         )
     found = contents or WalContents(b"")
     term, voted_for, commit = found.hard_state

@@ -6,13 +6,14 @@ fails. What differs is the question that a user asks first:
 - Whatever is large, or stays for as long as a client likes, asks `has_room(size)`. It can use all of `max_bytes`.
 - Whatever must work on a full member asks `has_room(size, essential=True)`, and can also use `reserve_bytes`: small
   calls, a page of a list, and the connections that carry them.
-- Raft, applying and lease renewals do not ask. They have their own flow control.
+- Raft, applying and lease renewals do not ask. What the member keeps for them is a `Holding`, and what is on its way
+  is bounded by `window_bytes`.
 
 A shortage is met in this order:
 
 1. Reclaimers free what no client misses, such as caches.
 2. The caller waits (`wake_on_release`), and refuses its call if that takes too long.
-3. If even the reserve is used up, evictors take memory back from clients, for example from those that do not read.
+3. If waiting does not help, or even the reserve is used up, evictors take memory back from clients that do not read.
 
 The budget belongs to the thread of the event loop. It has no clock, so it is deterministic in a simulation.
 """
@@ -20,6 +21,9 @@ The budget belongs to the thread of the event loop. It has no clock, so it is de
 from collections.abc import Callable
 
 from raftkv.system.resources import UNLIMITED
+
+MEASURED_BYTES = 1 << 20
+"""Growth after which the process is measured again."""
 
 Relief = Callable[[int], None]
 """Is asked to release a number of bytes. It runs inside `has_room`, so it must be cheap if it has nothing to release,
@@ -29,23 +33,79 @@ and must schedule any work that could disturb the caller, such as closing a conn
 class MemoryBudget:
     """Counts bytes of memory, and decides whether there is room for more."""
 
-    def __init__(self, max_bytes: int = UNLIMITED, reserve_bytes: int = 0) -> None:
-        """Create a budget of `max_bytes` for any use, and of another `reserve_bytes` for essential work."""
+    def __init__(
+        self,
+        max_bytes: int = UNLIMITED,
+        reserve_bytes: int = 0,
+        *,
+        limited: bool = False,
+        fits: Callable[[int], bool] | None = None,
+    ) -> None:
+        """Create an unused budget.
+
+        Args:
+            max_bytes: the memory for any use.
+            reserve_bytes: additional memory for essential work.
+            limited: whether the whole member must fit. Otherwise only clients are bounded, and no `Holding` counts.
+            fits: measures whether the process can allocate a number of bytes. This covers what nobody counts, such as
+                the freed memory that the allocator keeps.
+        """
         self.max_bytes = max_bytes
         self.reserve_bytes = reserve_bytes
+        self.limited = limited
+        self.max_index_bytes = max_bytes // 2 if limited else UNLIMITED
+        """Size at which the index is full. A member that receives a snapshot holds two."""
+        self.window_bytes = reserve_bytes // 4 if limited else UNLIMITED
+        """Bytes that one stage of replication passes on before it waits for the next one."""
+        self.own_bytes = 0
+        """Size of all holdings."""
+        self.index_bytes = 0
+        """The part of `own_bytes` for keys, versions and leases, which no waiting frees."""
+        self.generation = 0
+        """Number of calls of `release_holdings`."""
+        self.shortages = 0
+        """Number of times that `max_bytes` has not been enough."""
+        self._fits = fits
+        self._lowest_bytes = 0
+        """Lowest `used_bytes` seen since the last successful measurement."""
         self.used_bytes = 0
         """Only `reserve` and `release` change it."""
         self.reclaimers: list[Relief] = []
         """Called in order while memory is short. An owner that ends before the budget removes its entry."""
         self.evictors: list[Relief] = []
-        """Called in order while essential work has no room."""
+        """Called in order by `evict`."""
         self._waiters: dict[Callable[[], None], None] = {}
+
+    @property
+    def free_bytes(self) -> int:
+        """Unused part of `max_bytes`; negative while the reserve is in use."""
+        return self.max_bytes - self.used_bytes
+
+    @property
+    def client_bytes(self) -> int:
+        """The part of `used_bytes` that no `Holding` accounts for."""
+        return self.used_bytes - self._counted(self.own_bytes)
 
     def has_room(self, size: int = 1, *, essential: bool = False) -> bool:
         """Return whether `size` more bytes fit, after trying to free them if necessary."""
-        if self.used_bytes + size <= self.max_bytes or self._relieve(self.reclaimers, self.max_bytes - size):
+        is_free = size <= self.free_bytes or self._relieve(self.reclaimers, self.max_bytes - size)
+        if is_free and (essential or self._process_has_room(size)):
             return True
-        return essential and self._relieve(self.evictors, self.max_bytes + self.reserve_bytes - size)
+        self.shortages += 1
+        return essential and self.evict(size - self.reserve_bytes)
+
+    def evict(self, free_bytes: int) -> bool:
+        """Take memory back from clients until `free_bytes` are free. Return whether they are already."""
+        return self._relieve(self.evictors, self.max_bytes - free_bytes)
+
+    def _process_has_room(self, size: int) -> bool:
+        self._lowest_bytes = min(self._lowest_bytes, self.used_bytes)
+        if self._fits is None or self.used_bytes + size < self._lowest_bytes + MEASURED_BYTES:
+            return True
+        if not self._fits(size):
+            return False
+        self._lowest_bytes = self.used_bytes
+        return True
 
     def _relieve(self, reliefs: list[Relief], target_bytes: int) -> bool:
         for relief in reliefs:
@@ -68,3 +128,50 @@ class MemoryBudget:
     def wake_on_release(self, wake: Callable[[], None]) -> None:
         """Call `wake` once, within the next `release`. It may only schedule work."""
         self._waiters[wake] = None
+
+    def add_own(self, change: int) -> None:
+        """Count a change in the size of a `Holding`. If it grows beyond the reserve, clients give way."""
+        more = self._counted(self.own_bytes + change) - self._counted(self.own_bytes)
+        self.own_bytes += change
+        if more < 0:
+            self.release(-more)
+        elif more > 0:
+            self.reserve(more)
+            self.has_room(0, essential=True)
+
+    def release_holdings(self) -> None:
+        """End all existing holdings, because the replica that they belong to has closed."""
+        self.generation += 1
+        self.index_bytes = 0
+        self.add_own(-self.own_bytes)
+
+    def _counted(self, own_bytes: int) -> int:
+        # Holdings never take the reserve: the deletions that would shrink them need it.
+        return min(own_bytes, self.max_bytes) if self.limited else 0
+
+
+class Holding:
+    """Memory that the member keeps for itself, such as its index or its log. It never waits, and is never refused."""
+
+    def __init__(self, budget: MemoryBudget | None = None) -> None:
+        self._budget = budget or MemoryBudget()
+        self._shortages = self._budget.shortages
+        self._generation = self._budget.generation
+        self.size_bytes = 0
+
+    def resize(self, size: int) -> None:
+        """Set the size (bytes); 0 releases it."""
+        change, self.size_bytes = size - self.size_bytes, size
+        if self._generation == self._budget.generation:
+            self._budget.add_own(change)
+
+    def allowance(self) -> int:
+        """Return the bytes to which a holding that can shrink should keep: half of what others leave free.
+
+        It is never less than the size of the reserve, and not more if memory has been short since the last call.
+        """
+        budget = self._budget
+        if not budget.limited:
+            return UNLIMITED
+        was_short, self._shortages = budget.shortages != self._shortages, budget.shortages
+        return max(budget.reserve_bytes, 0 if was_short else (budget.free_bytes + self.size_bytes) // 2)

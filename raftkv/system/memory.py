@@ -8,12 +8,15 @@ import functools
 import mmap
 import re
 import sys
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 _NO_LIMIT = 1 << 62
 """Version 1 of control groups reports a missing limit as a number above this one."""
+TRIM_SECONDS = 0.1
+"""Minimum pause between two attempts to return freed memory to the kernel."""
 
 
 class ControlGroup(NamedTuple):
@@ -91,6 +94,21 @@ def release_free_memory() -> None:
     """
     if (trim := _malloc_trim()) is not None:
         trim(0)
+
+
+class Ceiling:
+    """A bound on the anonymous memory of this process, which is measured on demand."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
+        self._trimmed_at = float("-inf")
+
+    def fits(self, size: int) -> bool:
+        """Return whether the process can allocate `size` more bytes, after returning freed memory if necessary."""
+        if anonymous_bytes() + size > self._max_bytes and time.monotonic() - self._trimmed_at >= TRIM_SECONDS:
+            release_free_memory()
+            self._trimmed_at = time.monotonic()
+        return anonymous_bytes() + size <= self._max_bytes
 
 
 @functools.cache

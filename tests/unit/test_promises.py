@@ -6,7 +6,6 @@ import re
 import yaml
 
 from raftctl.kubernetes.yaml import _Loader
-from raftkv.server.config.flags import parse
 from raftkv.server.config.help import shown_default
 from raftkv.server.config.memory import memory_budget
 from raftkv.server.member.peer_port import PEER_INFLIGHT_BYTES
@@ -39,10 +38,7 @@ def test_no_code_can_execute_its_input() -> None:
 
 
 def test_the_default_limits_are_the_documented_ones() -> None:
-    budget = memory_budget(parse([], {}))
-    assert f"{budget.streams:,} streams" in SECURITY
-    assert f"{budget.inflight_bytes / 2**30:g} GiB for requests" in SECURITY
-    assert f"{budget.watch_bytes / 2**30:g} GiB for watchers" in SECURITY
+    assert f"{memory_budget(0).max_bytes / 2**30:g} GiB for requests" in SECURITY
     assert f"{PEER_INFLIGHT_BYTES / 2**20:g} MiB of request bodies" in SECURITY
 
 

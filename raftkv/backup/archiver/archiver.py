@@ -27,6 +27,7 @@ from raftkv.protocol.status import StatusError
 from raftkv.replica.archive_source import is_timeline_marker
 from raftkv.replica.state.changes import EntryChanges, StateHash
 from raftkv.replica.state.state_machine import ancestry_of_child
+from raftkv.system.budget import Holding
 
 logger = logging.getLogger(__name__)
 
@@ -59,7 +60,7 @@ class Archiver:
         self._loop = asyncio.get_running_loop()
         self._access = ArchiveAccess(context)
         self._clock = ArchiveClock(context)
-        self._backlog = Backlog(source.index, context.options.backlog_bytes)
+        self._backlog = Backlog(source.index, context.options.backlog_bytes, Holding(context.environment.memory))
         self._uploaded, self._uploaded_at = 0, self._loop.time()
         """The last entry that is archived or lost, and when this member learned that (loop time, seconds)."""
         self._exposed_at: float | None = None
@@ -134,7 +135,7 @@ class Archiver:
             self._begin_term(changes.term, changes.applied_index)
         stamp = self._clock.stamp() if self._source.leads(changes.term) else (self._clock.now_us(), 0)
         self._waiting_bytes += self._backlog.add(changes, stamp, self._loop.time()).size_bytes
-        if self._waiting_bytes > self._options.backlog_bytes // 4:
+        if self._waiting_bytes > self._backlog.capacity_bytes // 4:
             self._filling.set()
         for table, key, value, _ in changes.journal.tables:
             if is_timeline_marker(table, key) and value is not None:
@@ -315,7 +316,7 @@ class Archiver:
             stranded = bool(self._hashes) and self._uploaded == self._source.index
             changed = stranded or marked != (self._writes, maintenance.exposed_at)
             due = self._loop.time() - marked_at >= (options.marker_seconds if changed else options.idle_seconds)
-            if self._source.leads(first.term) and (due or self._unmarked_bytes > options.backlog_bytes // 8):
+            if self._source.leads(first.term) and (due or self._unmarked_bytes > self._backlog.capacity_bytes // 8):
                 exposed_at = maintenance.exposed_at
                 marked_at, marked, self._unmarked_bytes = self._loop.time(), (self._writes, exposed_at), 0
                 marker = TimelineMarker(

@@ -11,6 +11,7 @@ from raftkv.backup.archive.blocks import Applied
 from raftkv.backup.archive.limits import MAX_ENTRY_BYTES
 from raftkv.replica.archive_source import is_timeline_marker
 from raftkv.replica.state.changes import EntryChanges
+from raftkv.system.budget import Holding
 
 ENTRY_BYTES, CHANGE_BYTES = 640, 100
 """Memory of an entry and of each of its changes, besides keys and values."""
@@ -21,7 +22,11 @@ TOMBSTONE_BYTES = 24
 class Backlog:
     """Consecutive entries, up to the last one that was applied."""
 
-    def __init__(self, start: int, max_bytes: int) -> None:
+    def __init__(self, start: int, max_bytes: int, memory: Holding | None = None) -> None:
+        """Keep up to `max_bytes`, or the allowance of `memory` if that is less."""
+        self._memory = memory or Holding()
+        self.capacity_bytes = max_bytes
+        """The size to which the last `add` has kept."""
         self.start = start
         """Index before that of the first entry."""
         self.size_bytes = 0
@@ -33,6 +38,7 @@ class Backlog:
         if changes.applied_index != self.start + len(self._entries) + 1:
             self.trim(changes.applied_index - 1)
             self.start = changes.applied_index - 1
+        self.capacity_bytes = min(self._max_bytes, self._memory.allowance())
         _, keys, values, tables = changes.journal
         size = ENTRY_BYTES + CHANGE_BYTES * len(keys) + sum(map(len, keys)) + sum(map(len, values))
         is_write = bool(keys)
@@ -42,12 +48,13 @@ class Backlog:
         too_large = size - (CHANGE_BYTES - TOMBSTONE_BYTES) * len(keys) > MAX_ENTRY_BYTES
         # Cap the counted size, so that deleting a million keys does not overflow the backlog and cause a gap. The
         # journal of such an entry shares its keys with the store.
-        size = min(size, self._max_bytes // 2)
+        size = min(size, self.capacity_bytes // 2)
         entry = Applied(changes, *stamp, applied_at, size, is_write, too_large)
         self._entries.append(entry)
         self.size_bytes += size
-        while self.size_bytes > self._max_bytes:
+        while self.size_bytes > self.capacity_bytes:
             self.trim(self.start + 1)
+        self._memory.resize(self.size_bytes)
         return entry
 
     def trim(self, index: int) -> None:
@@ -55,6 +62,7 @@ class Backlog:
         while self._entries and self.start < index:
             self.size_bytes -= self._entries.popleft().size_bytes
             self.start += 1
+        self._memory.resize(self.size_bytes)
 
     def after(self, index: int, max_bytes: int) -> list[Applied]:
         """Return the oldest entries after `index`, until their size reaches `max_bytes`.

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from raftkv.replica.runtime.background import Blocking
+from raftkv.system.budget import MemoryBudget
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +82,8 @@ class ArchiveEnvironment:
     monotonic: Callable[[], float]
     """Seconds on a clock that nobody sets. Unlike `loop.time()`, it is not cached."""
     rng: Random
+    memory: MemoryBudget | None = None
+    """Counts the backlog."""
     verify: Callable[[str, int], Awaitable[None]] | None = None
     """Runs a `Verification` of a timeline from the base backup at an index, without slowing the member down. It raises
     `Damaged` after a failed verdict, and another `ArchiveError` without a verdict. None: the operator verifies."""

@@ -1,7 +1,7 @@
 """The policy for compacting the log."""
 
 from raftkv.raft import RaftNode, SnapshotMetadata
-from raftkv.system.resources import UNLIMITED
+from raftkv.system.budget import Holding
 
 LOG_BYTES = 16 << 20
 """Growth of the log after which it is compacted, however few entries it holds. Raft keeps the entries in memory."""
@@ -22,7 +22,7 @@ class LogRetention:
     """
 
     def __init__(
-        self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, max_bytes: int = UNLIMITED
+        self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, memory: Holding | None = None
     ) -> None:
         """Create the policy for one log.
 
@@ -30,9 +30,9 @@ class LogRetention:
             node: the Raft node, which is only read.
             snapshot_count: the number of new entries after which the log is compacted.
             catch_up_entries: the number of entries that stay.
-            max_bytes: the memory for the log. It lowers the four sizes of this module.
+            memory: counts the log. Its allowance lowers the four sizes of this module.
         """
-        self._max_bytes = max_bytes
+        self._memory = memory or Holding()
         self._node = node
         self._snapshot_count = snapshot_count
         self._catch_up_entries = catch_up_entries
@@ -41,6 +41,7 @@ class LogRetention:
     def logged(self, size_bytes: int) -> None:
         """Record that the log has grown."""
         self._grown_bytes += size_bytes
+        self._memory.resize(self._memory.size_bytes + size_bytes)
 
     def point(self, durable_index: int, *, disk_full: bool, sending: bool) -> SnapshotMetadata | None:
         """Return the point to compact to, given that the store is durable up to `durable_index`; None: not yet.
@@ -51,8 +52,10 @@ class LogRetention:
         """
         node = self._node
         entries = durable_index - node.log.snapshot_index
-        quarter = self._max_bytes // 4
+        allowance = self._memory.allowance()
+        quarter = allowance // 4
         few = entries < self._snapshot_count + self._catch_up_entries and self._grown_bytes < min(LOG_BYTES, quarter)
+        few = few and self._memory.size_bytes < allowance // 2
         if entries <= 0 or (few and not (disk_full and entries > self._catch_up_entries)):
             return None
         if sending and self._grown_bytes < min(HELD_BYTES, 3 * quarter):
@@ -62,4 +65,5 @@ class LogRetention:
         if point.index <= node.log.snapshot_index:
             return None
         self._grown_bytes = 0
+        self._memory.resize(sum(len(entry.data) for entry in node.log.slice(point.index + 1, node.log.last_index + 1)))
         return point

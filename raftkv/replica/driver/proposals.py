@@ -21,7 +21,13 @@ from raftkv.raft import ProposalDropped
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.state.entries import Proposal, encode_proposal
 from raftkv.store.auth import Caller
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc.framing import decode
+
+COPIES = 2
+"""Number of times that a waiting proposal is in memory, besides its request: encoded and decoded."""
+SMALL_BYTES = 16 << 10
+"""Size up to which a proposal is never refused for lack of memory."""
 
 
 class _Call:
@@ -45,7 +51,7 @@ class Proposals:
     Invariants:
     1. `_waiting` holds exactly the calls that have not been answered, by ID and in the order of their deadlines.
     2. `_queued` holds the waiting calls that have not been submitted to a leader, and calls that have ended.
-    3. `pending_bytes` is the size of all proposals in `_waiting`.
+    3. `pending_bytes` is the size of all proposals in `_waiting`, and `_submitted_bytes` of those that have a term.
     """
 
     def __init__(
@@ -57,6 +63,7 @@ class Proposals:
         *,
         timeout_seconds: float,
         max_pending_bytes: int = 256 << 20,
+        memory: MemoryBudget | None = None,
     ) -> None:
         """Create an empty queue.
 
@@ -67,7 +74,10 @@ class Proposals:
             timings: the histograms to update.
             timeout_seconds: the timeout of a request.
             max_pending_bytes: the maximum total size of the waiting proposals.
+            memory: counts them. Only one of its windows is submitted at a time, because all members must hold that.
         """
+        self._memory = memory or MemoryBudget()
+        self._submitted_bytes = 0
         self._loop = loop
         self._timings = timings or Timings()
         self.timeout_seconds = timeout_seconds
@@ -109,12 +119,18 @@ class Proposals:
         """Queue a prepared proposal. The future returns the chunks of the encoded response once it is applied.
 
         Raises:
-            Overloaded: `max_pending_bytes` are waiting already.
+            Overloaded: `max_pending_bytes` are waiting already, or a large proposal has no room.
         """
-        pending_bytes = self.pending_bytes + len(proposal.framed)
-        if pending_bytes > self.max_pending_bytes:
+        size = len(proposal.framed)
+        pending_bytes = self.pending_bytes + size
+        # A small one was admitted with its call, and may be a deletion.
+        has_room = (
+            size <= SMALL_BYTES or pending_bytes <= self._memory.window_bytes or self._memory.has_room(COPIES * size)
+        )
+        if pending_bytes > self.max_pending_bytes or not has_room:
             raise Overloaded("bytes of proposals are waiting")
         self.pending_bytes = pending_bytes
+        self._memory.reserve(COPIES * size)
         future: asyncio.Future[list[bytes]] = self._loop.create_future()
         call = self._waiting[proposal.id] = _Call(proposal, future, self._loop.time() + self.timeout_seconds)
         self._queued.append(call)
@@ -134,7 +150,7 @@ class Proposals:
 
         If `propose` raises ProposalDropped, the remaining proposals stay queued.
         """
-        while self._queued:
+        while self._queued and self._submitted_bytes <= self._memory.window_bytes:
             batch = self._take_batch(max_bytes)
             if not batch:
                 continue
@@ -146,6 +162,7 @@ class Proposals:
                 self._queued.extendleft(reversed(batch))
                 return
             self._submitted.append((data, proposals))
+            self._submitted_bytes += len(data)
             now = self._loop.time()
             for call in batch:
                 call.term = term
@@ -179,6 +196,7 @@ class Proposals:
         lost = [call for call in self._waiting.values() if 0 < call.term < term]
         for call in lost:
             call.term = 0
+            self._submitted_bytes -= len(call.proposal.framed)
         self._queued.extendleft(reversed(lost))
 
     # Answers
@@ -211,7 +229,10 @@ class Proposals:
     def _remove(self, proposal_id: int, *, answered: bool = True) -> _Call | None:
         call = self._waiting.pop(proposal_id, None)
         if call is not None:
-            self.pending_bytes -= len(call.proposal.framed)
+            size = len(call.proposal.framed)
+            self.pending_bytes -= size
+            self._submitted_bytes -= size if call.term else 0
+            self._memory.release(COPIES * size)
             seconds = self._loop.time() - call.deadline + self.timeout_seconds
             self._timings.requests[call.proposal.operation, answered].observe(seconds)
         return call

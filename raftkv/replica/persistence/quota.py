@@ -23,7 +23,7 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import Proposer
 from raftkv.replica.state.alarms import NOSPACE, Alarms, clear_alarm, raise_alarm
 from raftkv.store.mvcc import Store
-from raftkv.system.resources import UNLIMITED
+from raftkv.system.budget import Holding, MemoryBudget
 
 logger = logging.getLogger(__name__)
 
@@ -38,12 +38,10 @@ LEASE_BYTES = 600
 """Memory of a lease with one key, and of its timer on the leader."""
 
 _FULL_VOTER = (
-    "puts are refused: delete keys or revoke leases, compact to the current revision (`raftctl compaction --physical "
-    "REVISION`), and defragment this member (`raftctl defrag`). If that is not enough, raise the memory limit or "
-    "--max-index-bytes"
+    "puts are refused: delete keys or revoke leases, and compact to the current revision (`raftctl compaction "
+    "--physical REVISION`). If that is not enough, raise the memory limit"
 )
-# A learner refuses to defragment.
-_FULL_LEARNER = "this learner is not promoted: raise the memory limit or --max-index-bytes"
+_FULL_LEARNER = "this learner is not promoted if it has less memory than the leader: raise the memory limit"
 
 
 def index_bytes(store: Store) -> int:
@@ -55,7 +53,7 @@ class Quota:
     """The space quota of one member, with etcd's rules and costs.
 
     The size is that of the data in use, flushed or not, so it falls with each compaction. A nearly full disk counts
-    as an exceeded quota, and so does an index that fills its share of the memory.
+    as an exceeded quota, and so does an index that has reached its limit. Memory that clients hold does not count.
     """
 
     def __init__(
@@ -71,7 +69,7 @@ class Quota:
         jobs: BackgroundJobs,
         thread: Blocking,
         fail_stop: FailStop,
-        max_index_bytes: int = UNLIMITED,
+        memory: MemoryBudget | None = None,
     ) -> None:
         """Start by assuming that this member may need a snapshot.
 
@@ -86,7 +84,7 @@ class Quota:
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: the log's thread, which measures `space`.
             fail_stop: shows whether the member has stopped.
-            max_index_bytes: the maximum memory of the keys, versions and leases.
+            memory: counts and limits the keys, versions and leases.
         """
         self._node = node
         self._store = store
@@ -108,7 +106,9 @@ class Quota:
         """The last proposal to raise or clear an alarm that no request waits for."""
         self.bytes = max_bytes or DEFAULT_BYTES
         """Maximum size of the store; less than 0: no limit."""
-        self.max_index_bytes = max_index_bytes
+        self._memory = memory or MemoryBudget()
+        self._index = Holding(self._memory)
+        self.max_index_bytes = self._memory.max_index_bytes
         self.index_bytes = 0
         """Estimated memory of the keys, versions and leases at the last tick."""
         self.index_full = False
@@ -146,10 +146,11 @@ class Quota:
             space.forget(REPAIR)
         full = not space.check_entries(is_voter=node.id in node.conf_state.voters)
         shortage = space.problem(SNAPSHOT) or space.problem(ENTRIES)
-        self._disk.report(full=full, damaged=damaged, shortage=shortage, has_capacity=not (full or self.index_full))
+        self._disk.report(full=full, damaged=damaged, shortage=shortage, has_capacity=not full)
 
     def _measure_index(self) -> None:
-        self.index_bytes = index_bytes(self._store)
+        self.index_bytes = self._memory.index_bytes = index_bytes(self._store)
+        self._index.resize(self.index_bytes)
         was_full, self.index_full = self.index_full, self.index_bytes >= self.max_index_bytes
         if self.index_full and not was_full:
             is_learner = self._node.id in self._node.conf_state.learners

@@ -24,6 +24,7 @@ from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from raftkv.system.backoff import Backoff
+from raftkv.system.budget import Holding, MemoryBudget
 
 logger = logging.getLogger(__name__)
 
@@ -32,6 +33,8 @@ T = TypeVar("T")
 RETRY_SECONDS = (1.0, 30.0)
 HOLD_SECONDS = 30.0
 """Time for which the log is kept for a follower that has installed its snapshot, but is not catching up."""
+INDEX_FACTOR = 20
+"""Upper bound on the memory of an index for each byte of its store. A store of leases comes closest."""
 REPAIR_TERM = 0
 """Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
 
@@ -202,6 +205,7 @@ class IncomingSnapshots:
         purpose: str,
         thread: Blocking,
         fail: Fail,
+        memory: MemoryBudget | None = None,
     ) -> None:
         """Start without any transfer.
 
@@ -212,7 +216,9 @@ class IncomingSnapshots:
             purpose: the purpose under which `space` reports what is missing.
             thread: writes the files.
             fail: stops the member if it cannot read the format of a snapshot.
+            memory: counts the index of the new store, which is loaded beside the old one.
         """
+        self._memory = memory or MemoryBudget()
         self._accept = accept
         self._install = install
         self._space = space
@@ -244,6 +250,7 @@ class IncomingSnapshots:
             purpose=self._purpose,
             thread=self._thread,
             fail=self._fail,
+            memory=self._memory,
             on_end=self._idle.set,
         )
 
@@ -268,6 +275,7 @@ class IncomingSnapshot:
         purpose: str,
         thread: Blocking,
         fail: Fail,
+        memory: MemoryBudget,
         on_end: Callable[[], None],
     ) -> None:
         """Record the start of the transfer.
@@ -280,6 +288,7 @@ class IncomingSnapshot:
             purpose: the purpose under which `space` reports what is missing.
             thread: runs the methods of `receiver`.
             fail: stops the member if it cannot read the format of the snapshot.
+            memory: counts the index of the new store.
             on_end: called once the snapshot has been installed or discarded.
         """
         self._receiver = receiver
@@ -292,6 +301,8 @@ class IncomingSnapshot:
         self._thread = thread
         self._fail = fail
         self._on_end = on_end
+        self._max_index_bytes = memory.max_index_bytes
+        self._index = Holding(memory)
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         times.began()
@@ -306,6 +317,8 @@ class IncomingSnapshot:
         self._size_bytes = size_bytes
         if not await self._space.make_room(self._purpose, size_bytes):
             raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {self._space.problem(self._purpose)}")
+        # Count the index now, so that clients have given way by the time it is loaded.
+        self._index.resize(min(INDEX_FACTOR * size_bytes, self._max_index_bytes))
 
     async def write(self, data: bytes) -> None:
         """Write the next bytes.
@@ -355,6 +368,7 @@ class IncomingSnapshot:
             if self._filled_disk:
                 await self._space.make_room(self._purpose, self._size_bytes)
         finally:
+            self._index.resize(0)
             self._on_end()
 
     async def _in_thread(self, work: Callable[[], T]) -> T:

@@ -23,7 +23,6 @@ from raftkv.store.cooperative import Task, reserve
 from raftkv.store.mvcc import TxnExecutor, estimate
 from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, UNRESERVED_BYTES, VERSION_BYTES
 from raftkv.store.mvcc.validate import is_plain_get
-from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Deferred, Response
 
 Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
@@ -44,7 +43,6 @@ class KeyReader:
         timings: Timings,
         slow_requests: SlowRequestLog,
         clock: Callable[[], float],
-        max_cached_bytes: int = UNLIMITED,
     ) -> None:
         """Create the reader of one replica.
 
@@ -56,7 +54,6 @@ class KeyReader:
             timings: the histograms to update.
             slow_requests: logs slow ranges.
             clock: returns monotonic time in seconds.
-            max_cached_bytes: the memory for shared ranges that no call waits for.
         """
         self._store = state.store
         self._auth = state.auth
@@ -67,7 +64,7 @@ class KeyReader:
         self._timings = timings
         self._slow_requests = slow_requests
         self._clock = clock
-        self.shared = SharedRanges(state.store, scheduler, status.header, clock, max_cached_bytes)
+        self.shared = SharedRanges(state.store, scheduler, status.header, clock)
         """Serves the ranges that are requested repeatedly."""
 
     def read(self, request: Read, caller: Caller | None, serializable: bool) -> Deferred | asyncio.Future[Response]:
@@ -97,7 +94,7 @@ class KeyReader:
         """
         store = self._store
         whole = store.history.live_bytes + store.position * (KEY_ONLY_BYTES + VERSION_BYTES)
-        return bounded_bytes + intervals * whole > self._scheduler.max_response_bytes
+        return bounded_bytes + intervals * whole > self._scheduler.memory.max_response_bytes
 
     def check_response(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> asyncio.Future[None]:
         """Wait until this member has the memory for the response to a write, before the write is proposed.

@@ -87,7 +87,7 @@ class MemberChanges:
             forwarder: finds the leader.
             is_connected: returns whether messages reach a member.
             is_damaged: returns whether this member's store has known damage.
-            index_bytes: returns the memory of this member's index.
+            index_bytes: returns the memory of this member's index, but at most its limit.
             scrub: verifies the store, and returns whether that has ended within the given seconds.
             rng: chooses the IDs of members and of changes.
             timeout_seconds: the timeout of a request.
@@ -266,11 +266,11 @@ class MemberChanges:
     # Checks
 
     def lacks_memory(self, follower: NodeId) -> bool:
-        """As the leader, return whether this member's index reaches a follower's limit.
+        """As the leader, return whether this member's index exceeds a follower's limit. An equal limit is enough.
 
         The follower's own index shows that too late, because it acknowledges entries before it has applied them.
         """
-        return 0 < self._node.followers()[follower].max_index_bytes <= self._index_bytes()
+        return 0 < self._node.followers()[follower].max_index_bytes < self._index_bytes()
 
     def _decide(self, wanted: peer_pb2.MemberChange) -> log_pb2.ConfChange:
         kind = wanted.WhichOneof("change")

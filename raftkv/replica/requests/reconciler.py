@@ -186,7 +186,7 @@ class Reconciler:
         stalled = progress.disk_ticks >= node.config.election_ticks
         problem = _disk_problem(full=progress.disk_full, stalled=stalled, damaged=progress.damaged)
         if not (problem or progress.has_capacity) and member in node.conf_state.learners:
-            return "has a full index, or has only just reconnected"
+            return "has only just reconnected"
         return problem or ("has not caught up yet" if progress.match < commit else "")
 
 

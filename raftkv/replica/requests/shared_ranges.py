@@ -22,7 +22,6 @@ from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.cooperative import BYTES_PER_UNIT, Task
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import interval
-from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Response
 
 MAX_RANGES = 256
@@ -113,7 +112,6 @@ class SharedRanges:
         scheduler: ReadScheduler,
         header: Callable[[], bytes],
         clock: Callable[[], float],
-        max_bytes: int = UNLIMITED,
     ) -> None:
         """Start without any shared range.
 
@@ -122,10 +120,9 @@ class SharedRanges:
             scheduler: runs the reads.
             header: encodes the current response header.
             clock: returns monotonic time in seconds.
-            max_bytes: lowers `MAX_KEPT_BYTES`, and `MAX_BUSY_BYTES` to eight times as much.
         """
-        self._max_kept_bytes = min(MAX_KEPT_BYTES, max_bytes)
-        self._max_busy_bytes = min(MAX_BUSY_BYTES, 8 * max_bytes)
+        self._memory = scheduler.memory.budget
+        self._memory.reclaimers.append(self._drop_kept)
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._store = store
@@ -170,7 +167,7 @@ class SharedRanges:
         shared.used = True
         if not shared.busy:
             shared.busy = True
-            self._kept_bytes -= 0 if shared.body is None else shared.body.bytes
+            self._uncount(shared)
             self._ready.append(shared)
             self._work()
 
@@ -189,13 +186,28 @@ class SharedRanges:
         self._remembered.clear()
         for encoded, shared in list(self._ranges.items()):
             if not shared.used and not shared.busy:
-                self._kept_bytes -= 0 if shared.body is None else shared.body.bytes
+                self._uncount(shared)
                 del self._ranges[encoded]
             shared.used = False
 
+    def _uncount(self, shared: _Range) -> None:
+        if shared.body is not None:
+            self._kept_bytes -= shared.body.bytes
+            self._memory.release(shared.body.bytes)
+
+    def _drop_kept(self, _: int) -> None:
+        if self._kept_bytes:
+            for shared in self._ranges.values():
+                if not shared.busy:
+                    self._uncount(shared)
+                    shared.body = None
+
     def close(self) -> None:
         """End every waiting call with `Stopped`, and share nothing from now on."""
+        if not self._closed:
+            self._memory.reclaimers.remove(self._drop_kept)
         self._closed = True
+        self._drop_kept(self._kept_bytes)
         for shared in self._ranges.values():
             for call in [*shared.admitted, *shared.arrived]:
                 call.fail(errors.Stopped())
@@ -226,7 +238,10 @@ class SharedRanges:
             self._ready.append(shared)
             return
         shared.busy = False
-        if shared.body is not None and self._kept_bytes + shared.body.bytes <= self._max_kept_bytes:
+        if shared.body is not None and shared.body.bytes <= min(
+            MAX_KEPT_BYTES - self._kept_bytes, self._memory.free_bytes // 2
+        ):
+            self._memory.reserve(shared.body.bytes)
             self._kept_bytes += shared.body.bytes
         else:
             shared.body = None
@@ -313,7 +328,8 @@ class SharedRanges:
         """Return whether a new body may wait beside those of the ready ranges. `MAX_RANGES` limits the small ones."""
         if body.bytes <= CHUNK_BYTES:
             return True
-        return sum([other.body.bytes for other in self._ready if other.body is not None]) <= self._max_busy_bytes
+        busy_bytes = sum([other.body.bytes for other in self._ready if other.body is not None])
+        return busy_bytes <= min(MAX_BUSY_BYTES, max(self._memory.free_bytes, self._memory.reserve_bytes))
 
     def _respond(self, shared: _Range) -> None:
         """Answer the next call of the round, if there is one."""

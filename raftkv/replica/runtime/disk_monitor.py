@@ -83,7 +83,7 @@ class DiskMonitor:
             full: whether the disk is full.
             damaged: whether the store is damaged.
             shortage: why the disk has no room to catch up with the leader; empty if it has.
-            has_capacity: whether neither the disk nor the index is full.
+            has_capacity: whether the disk has been measured, and is not full.
         """
         self._full, self._damaged, self.shortage, self._has_capacity = full, damaged, shortage, has_capacity
 

@@ -6,17 +6,18 @@ The index has the size of every value, so a read reserves its memory before it r
 import asyncio
 from collections.abc import Callable
 
+from raftkv.protocol.overload import Overloaded
+from raftkv.protocol.status import Code, StatusError
+from raftkv.system.budget import MemoryBudget
 from raftkv.system.resources import UNLIMITED
-from raftkv.transport.grpc.inflight import has_room, inflight_bytes_exceeded, response_too_large
-from raftkv.transport.http import ServerLoad
 
 WAIT_SECONDS = 10.0
 """Longest wait for memory. A read then fails with UNAVAILABLE, so that its client can try another member. A required
-reservation then exceeds the limits."""
+reservation then exceeds the budget."""
+EVICT_SECONDS = 1.0
+"""Time without any grant after which the waiting reads take memory from clients that do not read."""
 GATHER_SECONDS = 0.005
 """Delay from a release until the waiting reads are examined. Releases share a pass, because thousands may wait."""
-MEASURED_BYTES = 1 << 20
-"""Size from which a reservation must also fit into the measured memory of the process."""
 
 
 class Reservation:
@@ -39,33 +40,34 @@ class Reservation:
 
 
 class ReadMemory:
-    """Counts reservations as bytes in flight, and lets them wait until there is room.
+    """The queue of the reads that wait for the budget. Smaller ones may pass larger ones.
 
     Invariants:
-    1. `_reserved` is the size of all reservations, and is part of the bytes in flight.
-    2. Two waiting reservations that hold memory could wait for each other. So the second is refused, or is overdue
+    1. Two waiting reservations that hold memory could wait for each other. So the second is refused, or is overdue
        at once if it is required.
-    3. A pass is scheduled while `_finished` is not zero. While a reservation waits, the next release schedules one.
+    2. A pass is scheduled while `_finished` is not zero. While a reservation waits, the next release schedules one.
     """
 
-    def __init__(self, load: ServerLoad, fits: Callable[[int], bool] = lambda size: True) -> None:
-        """Reserve from `load`. `fits` returns whether the process can allocate that many more bytes."""
-        self._loop = asyncio.get_running_loop()
-        self._load = load
-        self._fits = fits
-        self._reserved = 0
+    def __init__(self, budget: MemoryBudget) -> None:
+        self.budget = budget
+        self.refused = 0
+        """Number of reads that were refused."""
+        self._page_bytes = budget.reserve_bytes // 2
+        """The part of the reserve that pages may use together, and so the size up to which a response is a page."""
         self._finished = [0, 0]
         """Size of the reads that ended after the last pass, and before it. The transport counts a response only one
         or two event loop iterations later, and no other read may take its memory meanwhile."""
         self._waiting: dict[Reservation, None] = {}
-        self._exempt: Reservation | None = None
-        """The one required reservation that may exceed the limits, from when it is overdue until it is released."""
-        self._timer: asyncio.TimerHandle | None = None
+        self._pass: asyncio.TimerHandle | None = None
+        self._eviction: asyncio.TimerHandle | None = None
 
     @property
     def max_response_bytes(self) -> int:
-        """Size of the largest reservation."""
-        return self._load.max_response_bytes
+        """Size above which waiting cannot help, because the index and the shortest log leave too little."""
+        budget = self.budget
+        if not budget.limited:
+            return UNLIMITED
+        return max(self._page_bytes, budget.max_bytes - budget.index_bytes - budget.reserve_bytes)
 
     def reserve(self, reservation: Reservation, size: int) -> bool:
         """Add `size` bytes to a reservation. Return False if it waits; `Reservation.then` is then called later.
@@ -74,84 +76,101 @@ class ReadMemory:
             StatusError: RESOURCE_EXHAUSTED if the response can never fit, or `Overloaded` if it cannot wait. Neither
                 applies to a required reservation.
         """
-        if reservation.bytes + size > self._load.max_response_bytes and not reservation.required:
-            raise response_too_large(self._load, reservation.bytes + size)
+        if reservation.bytes + size > self.max_response_bytes and not reservation.required:
+            raise self._too_large(reservation.bytes + size)
         reservation.wanted = size
-        if self._try_grant(reservation):
+        if self._has_room(reservation):
+            self._grant(reservation)
             return True
         may_deadlock = reservation.bytes > 0 and any(other.bytes for other in self._waiting)
         if may_deadlock and not reservation.required:
             raise self._refusal()
-        reservation.deadline = self._loop.time() + (0 if may_deadlock else WAIT_SECONDS)
+        # A response that has been overdue once does not wait again.
+        if may_deadlock or not reservation.deadline:
+            reservation.deadline = asyncio.get_running_loop().time() + (0 if may_deadlock else WAIT_SECONDS)
         self._waiting[reservation] = None
-        self._loop.call_at(reservation.deadline, self._schedule)
-        self._load.memory.wake_on_release(self._schedule)
+        self._schedule()
         return False
 
     def release(self, reservation: Reservation) -> None:
         """End a reservation and its wait. Safe to call twice."""
         self._waiting.pop(reservation, None)
-        if reservation is self._exempt:
-            self._exempt = None
         size, reservation.bytes = reservation.bytes, 0
-        self._reserved -= size
-        self._load.memory.release(size)
+        self.budget.release(size)
         self._finished[0] += size
         self._schedule()
 
-    def _refusal(self) -> Exception:
-        self._load.refused_calls += 1
-        return inflight_bytes_exceeded()
+    def _refusal(self) -> StatusError:
+        self.refused += 1
+        return Overloaded("bytes of requests and responses are in flight")
 
-    def _try_grant(self, reservation: Reservation) -> bool:
-        if reservation is not self._exempt and not self._has_room(reservation):
-            return False
-        reservation.bytes += reservation.wanted
-        self._reserved += reservation.wanted
-        self._load.memory.reserve(reservation.wanted)
-        return True
+    def _too_large(self, size: int) -> StatusError:
+        self.refused += 1
+        return StatusError(
+            Code.RESOURCE_EXHAUSTED,
+            f"raftkv: the response needs at least {size} bytes of memory, but this member allows "
+            f"{self.max_response_bytes}: read the keys in pages with a limit, delete smaller ranges with prev_kv, or "
+            "raise the member's memory limit. The request has had no effect",
+        )
+
+    def _is_page(self, reservation: Reservation) -> bool:
+        return reservation.bytes + reservation.wanted <= self._page_bytes
+
+    def _needed(self, reservation: Reservation) -> int:
+        """Return the `free_bytes` of the budget from which a reservation fits."""
+        return reservation.wanted + sum(self._finished) - (self._page_bytes if self._is_page(reservation) else 0)
 
     def _has_room(self, reservation: Reservation) -> bool:
-        size, own = reservation.wanted, reservation.bytes
-        if not has_room(self._load, own + size, self._others(reservation)):
-            return False
-        # The other reservations may not be allocated yet.
-        if own + size < MEASURED_BYTES or self._fits(size + self._reserved - own):
+        if self.budget.has_room(reservation.wanted + sum(self._finished)):
             return True
-        # The kernel does not announce that the process has shrunk, so measure again.
-        self._schedule()
-        return False
+        return self._is_page(reservation) and self._needed(reservation) <= self.budget.free_bytes
 
-    def _others(self, reservation: Reservation) -> int:
-        """Return the bytes in flight besides those of a reservation."""
-        return self._load.memory.used_bytes + sum(self._finished) - reservation.bytes
+    def _may_exceed(self) -> bool:
+        """Return whether an overdue response may exceed the budget, because no earlier one still does."""
+        held = sum(other.bytes for other in self._waiting)
+        return self.budget.evict(sum(self._finished) - held - self.budget.reserve_bytes)
 
-    def _try_exempt(self, reservation: Reservation) -> bool:
-        """Grant an overdue reservation, unless the response of an earlier one still exceeds the limit."""
-        if self._exempt is None and self._others(reservation) <= self._load.memory.max_bytes:
-            self._exempt = reservation
-        return reservation is self._exempt and self._try_grant(reservation)
+    def _grant(self, reservation: Reservation) -> None:
+        reservation.bytes += reservation.wanted
+        self.budget.reserve(reservation.wanted)
 
     def _schedule(self) -> None:
-        if self._timer is None:
-            self._timer = self._loop.call_later(GATHER_SECONDS, self._grant_waiting)
+        if self._pass is None:
+            self._pass = asyncio.get_running_loop().call_later(GATHER_SECONDS, self._grant_waiting)
 
     def _grant_waiting(self) -> None:
-        self._timer, self._finished = None, [0, self._finished[0]]
-        now, refused = self._loop.time(), UNLIMITED
+        self._pass, self._finished = None, [0, self._finished[0]]
+        loop = asyncio.get_running_loop()
+        now, refused, may_exceed = loop.time(), UNLIMITED, True
         for reservation in list(self._waiting):
-            # After one refusal, skip the larger ones: thousands may wait, and `_fits` is a system call.
-            granted = (reservation.bytes > 0 or reservation.wanted < refused) and self._try_grant(reservation)
+            # After one refusal, skip the larger ones: thousands may wait, and each check may measure the process.
+            granted = (reservation.bytes > 0 or reservation.wanted < refused) and self._has_room(reservation)
             overdue = now >= reservation.deadline
-            if granted or (overdue and reservation.required and self._try_exempt(reservation)):
-                del self._waiting[reservation]
-                reservation.then(None)
+            if not granted and overdue and reservation.required and may_exceed:
+                granted, may_exceed = self._may_exceed(), False
+            if granted:
+                self._grant(reservation)
+                self._end_wait(reservation, None)
             elif overdue and not reservation.required:
-                del self._waiting[reservation]
-                reservation.then(self._refusal())
-            else:
+                self._end_wait(reservation, self._refusal())
+            elif not reservation.bytes:
                 refused = min(refused, reservation.wanted)
         if self._waiting:
-            self._load.memory.wake_on_release(self._schedule)
+            self.budget.wake_on_release(self._schedule)
+            self._eviction = self._eviction or loop.call_later(EVICT_SECONDS, self._evict)
         if any(self._finished):
+            self._schedule()
+
+    def _end_wait(self, reservation: Reservation, error: Exception | None) -> None:
+        del self._waiting[reservation]
+        if error is None and self._eviction is not None:
+            self._eviction.cancel()
+            self._eviction = None
+        reservation.then(error)
+
+    def _evict(self) -> None:
+        """Make room for the smallest waiting read. The pass that follows also ends the overdue ones."""
+        self._eviction = None
+        if self._waiting:
+            self.budget.evict(min(map(self._needed, self._waiting)))
             self._schedule()

@@ -14,7 +14,7 @@ from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.read_memory import ReadMemory, Reservation
 from raftkv.store.cooperative import LARGE, Job, Task, reserved_bytes
 from raftkv.store.mvcc import StoreReplacedError
-from raftkv.system.resources import UNLIMITED
+from raftkv.system.budget import MemoryBudget
 
 T = TypeVar("T")
 
@@ -60,7 +60,9 @@ class ReadScheduler:
     3. `_queued` is empty unless `_reading` holds `MAX_JOBS` reads.
     """
 
-    def __init__(self, budget: int = READ_BUDGET, run_job: RunJob = _at_once) -> None:
+    def __init__(
+        self, budget: int = READ_BUDGET, run_job: RunJob = _at_once, memory: MemoryBudget | None = None
+    ) -> None:
         """Spend `budget` per event loop iteration. `run_job` runs disk reads; the default blocks the event loop."""
         self._run_job = run_job
         self._reading: dict[_Read, None] = {}
@@ -76,17 +78,8 @@ class ReadScheduler:
         self._waiting: deque[_Read] = deque()
         self._starved: dict[_Read, None] = {}
         """The reads that wait for memory."""
-        self._memory: ReadMemory | None = None
+        self.memory = ReadMemory(memory or MemoryBudget())
         self._scheduled = False
-
-    def limit_memory(self, memory: ReadMemory) -> None:
-        """Make reads reserve their memory. The client port calls this once, because it is created after the replica."""
-        self._memory = memory
-
-    @property
-    def max_response_bytes(self) -> int:
-        """Memory above which a response is refused."""
-        return UNLIMITED if self._memory is None else self._memory.max_response_bytes
 
     @property
     def waiting_for_memory(self) -> int:
@@ -210,11 +203,9 @@ class ReadScheduler:
 
     def _reserve(self, read: _Read, size: int) -> bool:
         """Return whether a read may allocate `size` bytes now. Errors are those of `ReadMemory.reserve`."""
-        if self._memory is None:
-            return True
         if read.reservation is None:
             read.reservation = Reservation(partial(self._wait_ended, read), required=read.required)
-        if self._memory.reserve(read.reservation, size):
+        if self.memory.reserve(read.reservation, size):
             return True
         self._starved[read] = None
         read.future.add_done_callback(partial(self._cancel_wait, read))
@@ -233,8 +224,8 @@ class ReadScheduler:
             self._wait_ended(read, None)
 
     def _release(self, read: _Read) -> None:
-        if self._memory is not None and read.reservation is not None:
-            self._memory.release(read.reservation)
+        if read.reservation is not None:
+            self.memory.release(read.reservation)
             read.reservation = None
 
     def _submit(self, read: _Read, job: Job) -> None:

@@ -16,13 +16,15 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.messages import decode, encode
 from raftkv.store.engine.segment_file import in_chunks
-from raftkv.system.resources import UNLIMITED
+from raftkv.system.budget import Holding
 from raftkv.transport.grpc import Context
 
 logger = logging.getLogger(__name__)
 
 _VERSION = re.compile(r"[0-9]+\.[0-9]+(\.[0-9]+(-[0-9A-Za-z.-]*)?(\+[0-9A-Za-z.-]*)?)?")
 """The versions that etcd accepts: semantic versions, or only major and minor."""
+SNAPSHOT_BYTES = 16 << 20
+"""Memory of one call of Snapshot, which buffers several `READ_BYTES`."""
 READ_BYTES = 4 << 20
 """Bytes of a snapshot that a thread encodes at a time.
 
@@ -40,10 +42,9 @@ def _snapshot_response(remaining_bytes: int, blob: bytes) -> bytes:
 class MaintenanceService:
     """Alarm, Status, Defragment, Hash, HashKV, Snapshot, MoveLeader and Downgrade."""
 
-    def __init__(self, replica: ReplicaApi, max_snapshots: int = UNLIMITED) -> None:
-        """`max_snapshots` limits the concurrent calls of Snapshot, each of which buffers several `READ_BYTES`."""
+    def __init__(self, replica: ReplicaApi) -> None:
         self._replica = replica
-        self._snapshots_left = max_snapshots
+        self._snapshots = 0
 
     async def alarm(self, request: bytes, context: Context) -> list[bytes]:
         """List, raise or disarm alarms. All of these go through the log."""
@@ -135,15 +136,20 @@ class MaintenanceService:
         Raises:
             Overloaded: too many other calls are in progress.
         """
-        if not self._snapshots_left:
+        memory = self._replica.memory
+        # One backup always works.
+        if self._snapshots and not memory.has_room(SNAPSHOT_BYTES):
             raise Overloaded("snapshots are being sent for this member's memory limit")
-        self._snapshots_left -= 1
+        self._snapshots += 1
+        buffers = Holding(memory)
+        buffers.resize(SNAPSHOT_BYTES)
         try:
             async with contextlib.aclosing(self._snapshot_responses()) as responses:
                 async for response in responses:
                     yield response
         finally:
-            self._snapshots_left += 1
+            self._snapshots -= 1
+            buffers.resize(0)
 
     async def _snapshot_responses(self) -> AsyncGenerator[bytes, None]:
         replica = self._replica

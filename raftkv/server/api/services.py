@@ -23,7 +23,6 @@ from raftkv.server.api.members import MembersService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.server.api.watch import WatchService
 from raftkv.server.config import Config
-from raftkv.server.config.memory import memory_budget
 from raftkv.transport.grpc import Method, health, reflection
 from raftkv.transport.grpc.timing import with_timing
 
@@ -54,7 +53,7 @@ def client_methods(
         "v3lockpb.Lock": LockService(replica, limits),
         "v3electionpb.Election": ElectionService(replica, limits),
         "etcdserverpb.Cluster": ClusterService(replica),
-        "etcdserverpb.Maintenance": MaintenanceService(replica, memory_budget(config).snapshot_calls),
+        "etcdserverpb.Maintenance": MaintenanceService(replica),
         "etcdserverpb.Auth": AuthService(replica, limits),
         "raftkvpb.Backup": BackupService(replica),
         "raftkvpb.Members": MembersService(replica),

@@ -5,6 +5,7 @@ responses only delays itself: its queue is bounded, and further requests wait un
 """
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator
 
 from raftkv import errors
@@ -12,6 +13,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import GO_NAMES, Code
 from raftkv.replica.api import ReplicaApi
+from raftkv.replica.runtime.read_memory import WAIT_SECONDS
 from raftkv.server.api.access import authenticate
 from raftkv.server.api.messages import decode
 from raftkv.server.api.watch_progress import ProgressTimers
@@ -20,7 +22,7 @@ from raftkv.store.watch import watched_interval
 from raftkv.transport.grpc import Context, FramedMessages, Incoming
 
 MEMORY_WAIT_SECONDS = 1.0
-"""Time for which a new watcher waits for memory. It also spaces out the attempts of a client that resumes at once."""
+"""Shortest time between two attempts of a new watcher to get memory. Thousands may wait, and releases are frequent."""
 
 
 class WatchService:
@@ -32,33 +34,52 @@ class WatchService:
         self._progress = ProgressTimers(progress_seconds)
         self._sender = WatchSender()
         self._streams: dict[_Stream, None] = {}
-        self._shedding = False
-        replica.hub.memory.subscribe(self._shed_soon)
+        self._evicting = False
 
     async def watch(self, requests: Incoming, context: Context) -> AsyncIterator[FramedMessages]:
         """Create and cancel watchers as requested, and send their events."""
         stream = _Stream(self._replica, requests, context, self._sender, self._progress)
+        if not self._streams:
+            self._replica.memory.evictors.append(self._evict_soon)
         self._streams[stream] = None
         try:
             while (responses := await stream.responses()) is not None:
                 yield responses
         finally:
             del self._streams[stream]
+            if not self._streams:
+                self._replica.memory.evictors.remove(self._evict_soon)
             stream.close()
 
-    def _shed_soon(self) -> None:
-        if not self._shedding:
-            self._shedding = True
-            asyncio.get_running_loop().call_soon(self._shed)
+    def _evict_soon(self, size: int) -> None:
+        if not self._evicting and (self._queues_are_large() or self._watchers_take_the_reserve()):
+            self._evicting = True
+            asyncio.get_running_loop().call_soon(self._evict, self._replica.memory.used_bytes - size)
 
-    def _shed(self) -> None:
-        """End the streams that have read nothing for longest, until the queues fit. Their clients resume them."""
-        self._shedding = False
+    def _queues_are_large(self) -> bool:
+        return self._replica.hub.memory.queued_bytes > self._replica.memory.reserve_bytes // 4
+
+    def _watchers_take_the_reserve(self) -> bool:
+        """Watchers are admitted only into free memory, but the index may have grown since."""
+        memory = self._replica.memory
+        lasting = memory.used_bytes - memory.client_bytes + self._replica.hub.memory.watcher_bytes
+        return lasting > memory.max_bytes + memory.reserve_bytes // 4
+
+    def _evict(self, target_bytes: int) -> None:
+        """End the streams that have read nothing for longest, and then the largest. Their clients resume them."""
+        self._evicting, memory = False, self._replica.memory
         stalled = [stream for stream in self._streams if stream.outlet.stalled]
         for stream in sorted(stalled, key=lambda stream: stream.outlet.last_write):
-            if not self._replica.hub.memory.overdrawn:
-                break
-            stream.end(Overloaded("events wait for clients that do not read them"))
+            if memory.used_bytes > target_bytes and self._queues_are_large():
+                stream.end(Overloaded("events wait for clients that do not read them"))
+        if self._watchers_take_the_reserve():
+            for stream in sorted(self._streams, key=lambda stream: -stream.outlet.watches.watcher_bytes):
+                if memory.used_bytes > target_bytes and self._watchers_take_the_reserve():
+                    stream.end(_too_many_watchers())
+
+
+def _too_many_watchers() -> Overloaded:
+    return Overloaded("watchers exist for this member's memory limit")
 
 
 class _Stream:
@@ -156,7 +177,7 @@ class _Stream:
         self.outlet.half_close()
 
     async def _wait_for_memory(self, request: rpc_pb2.WatchRequest) -> bool:
-        """Wait briefly if the watchers of other streams leave no memory for a new one. Return whether it waited.
+        """Wait if others leave no memory for a new watcher. Return whether it waited.
 
         etcd's clients give up a rejected watcher, but resume a stream that has ended, perhaps on another member. That
         would not help a stream that holds most of the memory itself, so its watcher is left to be rejected.
@@ -164,13 +185,21 @@ class _Stream:
         Raises:
             Overloaded: there is still no memory.
         """
-        hub = self._replica.hub
-        if not hub.memory.watchers_full or 2 * self._watches.watcher_bytes >= hub.memory.watcher_bytes:
+        hub, memory = self._replica.hub, self._replica.memory
+        if not hub.memory.watchers_full or 2 * self._watches.watcher_bytes >= memory.max_bytes - memory.index_bytes > 0:
             return False
-        await asyncio.sleep(MEMORY_WAIT_SECONDS)
+        released = asyncio.Event()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_SECONDS):
+                while hub.memory.watchers_full:
+                    released.clear()
+                    memory.wake_on_release(released.set)
+                    await asyncio.sleep(MEMORY_WAIT_SECONDS)
+                    memory.evict(1)
+                    await released.wait()
         if not hub.admit_watcher():
             self._record(request, Code.UNAVAILABLE)
-            raise Overloaded("watchers exist: they use all the memory that --max-watch-bytes allows")
+            raise _too_many_watchers()
         return True
 
     def _record(self, request: rpc_pb2.WatchRequest, code: Code) -> None:

@@ -5,7 +5,7 @@
 - `flags`: reads the three sources into a `Config`.
 - `etcd_flags`: the flags of etcd that are renamed, ignored or refused.
 - `tls`: checks the TLS settings, and turns them into rules for connections.
-- `memory`: divides the memory limit among everything that can grow.
+- `memory`: turns the memory limit into a budget.
 - `help`: the output of --help and --version.
 """
 

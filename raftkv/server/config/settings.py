@@ -145,26 +145,13 @@ class Config:
     )
     memory_limit_bytes: int = _setting(
         0,
-        "Memory of this member, which lowers the defaults of the next five flags; 0: the limit of its cgroup, "
-        "below 0: no limit.",
+        "Memory of this member, within which it keeps itself; 0: the limit of its cgroup, below 0: no limit.",
         kinds.integer(-(2**63), 2**62 - 1, "BYTES"),
     )
     max_connections: int = _setting(
         0, "Maximum number of client connections; 0: as many as the limit on open files allows.", kinds.COUNT
     )
-    max_inflight_bytes: int = _setting(
-        0, "Maximum bytes of client requests in progress and of responses not yet read.", kinds.BYTES, shown="1 GiB"
-    )
     max_streams: int = _setting(0, "Maximum number of open streaming calls of all clients.", shown="65536")
-    max_watch_bytes: int = _setting(
-        0, "Maximum memory of all watchers, and likewise of the events waiting for them.", kinds.BYTES, shown="1 GiB"
-    )
-    max_index_bytes: int = _setting(
-        0,
-        "Memory of keys, versions and leases at which writes are refused (alarm NOSPACE).",
-        kinds.BYTES,
-        shown="no limit",
-    )
     grpc_keepalive_min_time_seconds: float = _setting(
         5.0, "Disconnect clients that send keepalive pings more often than this; 0s: no limit.", shown="5s"
     )

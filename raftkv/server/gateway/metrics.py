@@ -281,17 +281,17 @@ class Metrics:
 
     def _limits(self) -> Iterator[str]:
         load, hub = self._load, self._components.api.hub
-        refused_calls = load.refused_calls + hub.rejected
+        refused_calls = load.refused_calls + hub.rejected + self._components.api.scheduler.memory.refused
         yield gauge("raftkv_client_connections", "Client connections.", load.connections)
-        yield gauge(
-            "raftkv_inflight_bytes", "Bytes of requests in progress and unread responses.", load.memory.used_bytes
-        )
         yield gauge("raftkv_client_streams", "Open streams of clients.", load.streams)
         watch_bytes = hub.memory.watcher_bytes + hub.memory.queued_bytes
         yield gauge("raftkv_watch_bytes", "Bytes of watchers and their queues.", watch_bytes)
+        inflight_bytes = load.memory.client_bytes - watch_bytes
+        yield gauge("raftkv_inflight_bytes", "Bytes of connections, requests and responses.", inflight_bytes)
         api, limit = self._components.api, max(0, self._config.memory_limit_bytes)
-        yield gauge("raftkv_memory_limit_bytes", "Memory from which the limits are derived; 0: no limit.", limit)
-        yield gauge("raftkv_inflight_limit_bytes", "Limit on the bytes in flight.", load.memory.max_bytes)
+        yield gauge("raftkv_memory_limit_bytes", "Memory from which the budget is derived; 0: no limit.", limit)
+        yield gauge("raftkv_memory_budget_bytes", "Memory for any use, without the reserve.", load.memory.max_bytes)
+        yield gauge("raftkv_memory_used_bytes", "Memory that is counted in the budget.", load.memory.used_bytes)
         yield gauge("raftkv_reads_waiting_for_memory", "Reads that wait for memory.", api.scheduler.waiting_for_memory)
         yield gauge("raftkv_index_bytes", "Estimated memory of keys, versions and leases.", api.quota.index_bytes)
         limit = api.quota.max_index_bytes if api.quota.max_index_bytes < UNLIMITED else 0

@@ -19,7 +19,6 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Until
 from raftkv.server.config import Config, StartError
-from raftkv.server.config.memory import memory_budget
 from raftkv.server.datadir.data_dir import VERIFICATION, member_directory
 from raftkv.server.gateway.backup_metrics import archiver_metrics, stopped_metrics
 from raftkv.server.member.resource_scope import ResourceScope
@@ -40,14 +39,11 @@ class Backup:
         self._config = config
         self._scope = scope
         self._directory = member_directory(os.path.abspath(config.data_dir))
-        options = ArchiveOptions(
+        self._options = ArchiveOptions(
             retention_seconds=config.backup_retention_seconds,
             upload_seconds=config.backup_interval_seconds,
             check_seconds=config.backup_check_interval_seconds,
         ).paced()
-        backlog_bytes = min(options.backlog_bytes, memory_budget(config).backup_bytes)
-        object_bytes = min(options.object_bytes, backlog_bytes // 4)
-        self._options = replace(options, backlog_bytes=backlog_bytes, object_bytes=object_bytes)
         self._metrics: Callable[[], Iterable[str]] = tuple
         flag = "--backup-url"
         try:
@@ -77,11 +73,13 @@ class Backup:
             now_us=lambda: time.time_ns() // 1000,
             monotonic=time.monotonic,
             rng=random.SystemRandom(),
+            memory=replica.api.memory,
             verify=self._verifier(source, self._bucket.url, thread("backup-verify")).verify if verifies else None,
         )
         # Errors are ignored here, because the archiver reports an archive that it cannot reach.
         environment.maintenance_thread(partial(_warn_if_local, self._bucket.url, self._directory), lambda _: None)
-        context = ArchiveContext(source, self._bucket, self._encoder, self._options, environment)
+        options = replace(self._options, object_bytes=min(self._options.object_bytes, replica.api.memory.window_bytes))
+        context = ArchiveContext(source, self._bucket, self._encoder, options, environment)
         archiver = Archiver(context)
         self._metrics = partial(archiver_metrics, archiver, context)
         archiver.start()

@@ -6,14 +6,12 @@ from functools import partial
 
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
-from raftkv.replica.runtime.read_memory import ReadMemory
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE, unavailable
 from raftkv.server.api.drain import served_when_joining, served_without_replica
 from raftkv.server.api.services import client_methods
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
-from raftkv.server.config.memory import memory_budget
 from raftkv.server.gateway import (
     Gateway,
     HealthChecks,
@@ -27,14 +25,12 @@ from raftkv.server.gateway.metrics import Metrics, starting_metrics
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.drain import ClientDrain
 from raftkv.server.member.listeners import Listeners
-from raftkv.server.member.memory_gauge import MemoryGauge
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
-from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import App, ClientVersionCounter, Multiplexer
 from raftkv.transport.grpc.app import is_grpc
 from raftkv.transport.grpc.inflight import CALL_BYTES
@@ -85,8 +81,6 @@ class ClientPort:
             audit: the audit log; None: calls are not recorded.
         """
         self._config = config
-        self._budget = memory_budget(config)
-        self._gauge = MemoryGauge(self._budget.ceiling_bytes)
         self._memory = memory
         self._listeners = listeners
         self._scope = scope
@@ -137,15 +131,13 @@ class ClientPort:
             self._drain.follow(app, replica.api.leadership, replica.components.availability.outage)
 
     def _new_load(self) -> ServerLoad:
-        budget = self._budget
-        limited = budget.limit_bytes < UNLIMITED
+        limited = self._memory.limited
         return ServerLoad(
             self._memory,
-            self._config.max_connections or min(connections_allowed(), budget.connections),
-            budget.streams,
-            max_response_bytes=budget.response_bytes,
+            self._config.max_connections or connections_allowed(),
+            self._config.max_streams or 1 << 16,
             call_bytes=CALL_BYTES if limited else 0,
-            congestion=Congestion((lambda: not self._gauge.fits(0)) if limited else None),
+            congestion=Congestion((lambda: not self._memory.has_room(1 << 20)) if limited else None),
             paced_paths=frozenset({AUTHENTICATE}),
             urgent_paths=frozenset(URGENT),
         )
@@ -183,8 +175,9 @@ class ClientPort:
             flush_seconds: the durations of the store's flushes, for metrics.
         """
         config, current, checks, load = self._config, self._current, self._checks, self._new_load()
-        replica.api.scheduler.limit_memory(ReadMemory(load, self._gauge.fits))
-        methods = client_methods(config, replica.api, absence=lambda: current.absence, audit=self._audit)
+        methods = client_methods(
+            config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
+        )
         versions = ClientVersionCounter(b"client-api-version")
         metrics = Metrics(
             config, replica.components, transport, checks, methods, versions, log_times, flush_seconds, load

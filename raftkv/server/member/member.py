@@ -28,7 +28,6 @@ from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
 from raftkv.server.recovery.repair_status import RepairStatus
-from raftkv.system.budget import MemoryBudget
 
 logger = logging.getLogger(__name__)
 
@@ -58,7 +57,7 @@ class MemberServer:
         repair has ended.
         """
         self.config = config
-        self.memory = MemoryBudget(memory_budget(config).inflight_bytes)
+        self.memory = memory_budget(config.memory_limit_bytes)
         """The budget of all listeners and of the replica."""
         self._collect_garbage = collect_garbage
         self._clock = clock
@@ -177,7 +176,14 @@ class MemberServer:
             self._exit.callback(listeners.unbind)
         await client_port.start(monitors)
         host = SystemHost(
-            config, scope, peers, client_port, backup, clock=self._clock, collect_garbage=self._collect_garbage
+            config,
+            scope,
+            peers,
+            client_port,
+            backup,
+            memory=self.memory,
+            clock=self._clock,
+            collect_garbage=self._collect_garbage,
         )
         return MemberLifecycle(config, host, scope, current, repairs)
 

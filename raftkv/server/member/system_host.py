@@ -33,6 +33,7 @@ from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
 from raftkv.store.wal.log import SEGMENT_BYTES
+from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import usable_cores
@@ -68,6 +69,7 @@ class SystemHost:
         client_port: ClientPort,
         backup: Backup,
         *,
+        memory: MemoryBudget,
         clock: Callable[[], float],
         collect_garbage: Callable[[], None],
     ) -> None:
@@ -79,10 +81,12 @@ class SystemHost:
             peer_port: the bound sockets of --listen-peer-urls.
             client_port: serves or refuses the clients.
             backup: attached to each new replica.
+            memory: the member's budget.
             clock: returns monotonic seconds, for the replica.
             collect_garbage: called when a replica or a repair has ended.
         """
         self._config = config
+        self._memory = memory
         self._scope = scope
         self._client_port = client_port
         self._backup = backup
@@ -184,6 +188,7 @@ class SystemHost:
             auth_thread_count=password_threads,
             rng=self._rng,
             clock=self._clock,
+            memory=self._memory,
             volume=self.volume,
             is_connected=network.transport.is_connected,
             set_addresses=network.transport.update,

@@ -39,7 +39,7 @@ from raftkv.store.watch.history import BATCH_SECONDS, CatchUpShare, HistoryBatch
 from raftkv.store.watch.index import WatcherGroup, WatcherIndex
 from raftkv.store.watch.queue import WatchMemory
 from raftkv.store.watch.stream import StreamHub, Watcher, WatchStream, cancel_reason
-from raftkv.system.resources import UNLIMITED
+from raftkv.system.budget import MemoryBudget
 
 BATCH_WATCHERS = 500
 """Maximum number of watchers per batch of history."""
@@ -82,8 +82,7 @@ class WatchHub(StreamHub):
         *,
         rng: random.Random,
         fragment_bytes: int = 2 << 20,
-        max_bytes: int = UNLIMITED,
-        max_event_bytes: int = UNLIMITED,
+        memory: MemoryBudget | None = None,
         on_unsynced: Callable[[], None] = lambda: None,
         clock: Callable[[], float] = lambda: 0.0,
     ) -> None:
@@ -94,13 +93,12 @@ class WatchHub(StreamHub):
             header: encodes the response header of a revision.
             rng: balances the index of watchers. Clients must not know its seed.
             fragment_bytes: maximum size of a response fragment, for watchers that ask for fragments.
-            max_bytes: memory limit for all watchers, and separately for all queues.
-            max_event_bytes: size of a revision's events above which their watcher is canceled.
+            memory: counts the watchers and their queues.
             on_unsynced: called when `sync` has work.
             clock: returns seconds, to limit the duration of a history batch.
         """
-        super().__init__(WatchMemory(max_bytes, max_event_bytes))
-        self._max_event_bytes = max_event_bytes
+        super().__init__(WatchMemory(memory or MemoryBudget()))
+        self._max_event_bytes = self.memory.max_event_bytes
         self._store = store
         self._header = header
         self._on_unsynced = on_unsynced
@@ -114,7 +112,7 @@ class WatchHub(StreamHub):
         self._closed_events = 0
         """Number of events sent to streams that are closed."""
         self.rejected = 0
-        """Number of watchers rejected because of `max_bytes`."""
+        """Number of watchers rejected for lack of memory."""
         self._index: WatcherIndex[Watcher] = WatcherIndex(rng)
         self._backlogs: dict[tuple[Interval, int], Backlog[Watcher]] = {}
         """Backlogs by interval and options, in the order of their turns."""
@@ -255,7 +253,7 @@ class WatchHub(StreamHub):
         """Add a batch to the backlog of a group if that is worthwhile, and otherwise queue it for each watcher."""
         group = next(iter(watchers)).group
         backlog = self._backlogs.get(group)
-        if len(watchers) > SMALL_GROUP and not self.memory.queues_full:
+        if len(watchers) > SMALL_GROUP:
             size = batch.size + (0 if backlog is None else backlog.size)
             if size <= min(BACKLOG_BYTES, self.fragment_bytes - MAX_HEAD_BYTES):
                 if backlog is None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from raftkv.system.budget import MemoryBudget
 from raftkv.system.resources import UNLIMITED
 
 QUEUE_BYTES = 256 << 10
@@ -15,13 +16,13 @@ SHARED_BYTES = 1 << 10
 
 
 class WatchMemory:
-    """Bytes held by all watchers and by all queues of one member. `max_bytes` limits each of the two."""
+    """Bytes held by all watchers and by all queues of one member, which are counted in its budget."""
 
-    def __init__(self, max_bytes: int, max_event_bytes: int = UNLIMITED) -> None:
-        """`max_event_bytes` is the size of the largest response."""
-        self._max_bytes = max_bytes
-        self._max_event_bytes = max_event_bytes
-        self._on_overdrawn: Callable[[], None] = _ignore
+    def __init__(self, budget: MemoryBudget) -> None:
+        self._budget = budget
+        self.max_event_bytes = max(budget.max_bytes // 4, budget.reserve_bytes) if budget.limited else UNLIMITED
+        """Size of the events of one revision above which their watcher is canceled. They are copied, and cannot wait,
+        because applying would wait with them."""
         self.watcher_bytes = 0
         self.queued_bytes = 0
         self._queues: dict[int, int] = {}
@@ -31,50 +32,49 @@ class WatchMemory:
     @property
     def watchers_full(self) -> bool:
         """Whether no more watchers may be created."""
-        return self.watcher_bytes >= self._max_bytes
+        return not self._budget.has_room()
 
     @property
     def queues_full(self) -> bool:
-        """Whether the queues together have reached the memory limit. Only empty queues then accept responses."""
-        return self.queued_bytes >= self._max_bytes
-
-    @property
-    def overdrawn(self) -> bool:
-        """Whether the queues exceed the limit by more than the largest response. Each stream can add one response."""
-        return self.queued_bytes - self._max_event_bytes > self._max_bytes
-
-    def subscribe(self, on_overdrawn: Callable[[], None]) -> None:
-        """Set the function to call whenever a buffer is added while the queues are `overdrawn`."""
-        self._on_overdrawn = on_overdrawn
+        """Whether only empty queues accept responses. The other events can be read from the history later."""
+        return self.queued_bytes >= self._spare_bytes()
 
     @property
     def plentiful(self) -> bool:
-        """Whether the queues use less than half of the limit. Only then may deep queues exceed `QUEUE_BYTES`."""
-        return self.queued_bytes < self._max_bytes // 2
+        """Whether deep queues may exceed `QUEUE_BYTES`."""
+        return 2 * self.queued_bytes < self._spare_bytes()
+
+    def _spare_bytes(self) -> int:
+        """The queues take as much as they leave free, and a little on a full member."""
+        return max(self._budget.free_bytes, self._budget.reserve_bytes // 8)
 
     def add_watcher(self, size_bytes: int) -> None:
         """Count a new watcher."""
         self.watcher_bytes += size_bytes
+        self._budget.reserve(size_bytes)
 
     def remove_watcher(self, size_bytes: int) -> None:
         """Stop counting a watcher."""
         self.watcher_bytes -= size_bytes
+        self._budget.release(size_bytes)
 
     def add_queued(self, size_bytes: int) -> None:
         """Count small buffers that were added to a queue."""
         self.queued_bytes += size_bytes
+        self._budget.reserve(size_bytes)
 
     def remove_queued(self, size_bytes: int) -> None:
         """Stop counting small buffers that were removed from a queue."""
         self.queued_bytes -= size_bytes
+        self._budget.release(size_bytes)
 
     def hold(self, buffer: bytes) -> None:
         """Count a large buffer that was added to a queue."""
         queues = self._queues.get(id(buffer), 0)
         if not queues:
-            self.queued_bytes += len(buffer)
-            if self.overdrawn:
-                self._on_overdrawn()
+            self.add_queued(len(buffer))
+            # An empty queue accepts any response, so others may have to give way.
+            self._budget.has_room(0, essential=True)
         self._queues[id(buffer)] = queues + 1
 
     def release(self, buffer: bytes) -> None:
@@ -83,7 +83,7 @@ class WatchMemory:
         if queues:
             self._queues[id(buffer)] = queues
         else:
-            self.queued_bytes -= len(buffer)
+            self.remove_queued(len(buffer))
 
 
 def _ignore() -> None:

@@ -29,7 +29,7 @@ def cancel_reason(code: Code, message: str) -> str:
     return f"rpc error: code = {GO_NAMES[code]} desc = {message}"
 
 
-TOO_MANY = cancel_reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory that --max-watch-bytes allows")
+TOO_MANY = cancel_reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory: raise the memory limit")
 
 
 class Watcher:

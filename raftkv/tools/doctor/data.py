@@ -114,7 +114,7 @@ def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> F
     summary = f"{one.name} has reached its quota, so the whole cluster refuses puts."
     index, index_limit = (one.seen.after.total(f"raftkv_index{name}_bytes") for name in ("", "_limit"))
     if not near and index_limit and index >= NEARLY_FULL * index_limit:
-        summary = f"The index of {one.name} fills its share of the memory, so the whole cluster refuses puts."
+        summary = f"The index of {one.name} has reached its memory limit, so the whole cluster refuses puts."
         usage = f"Its keys, versions and leases take {size(int(index))} of {size(int(index_limit))}."
         remedies, near = [Remedy.COMPACT, Remedy.SHRINK_INDEX, Remedy.RAISE_MEMORY], True
     elif not near and one.seen.is_raftkv:

@@ -88,7 +88,7 @@ class Remedy(Enum):
     DELETE_KEYS = "If it is keys, delete some, and then compact up to the revision of the deletion instead."
     SHRINK_INDEX = "If it is keys or leases, remove some, and then compact up to the current revision instead."
     RAISE_QUOTA = "Otherwise raise --quota-backend-bytes."
-    RAISE_MEMORY = "Otherwise raise its memory limit, or --max-index-bytes."
+    RAISE_MEMORY = "Otherwise raise its memory limit."
     FREE_DISK = "Free space on the file system of its data directory."
     WAIT_FOR_DISARM = "The member then clears its alarm."
     DISARM_BY_HAND = "If the alarm was raised by hand, clear it yourself."

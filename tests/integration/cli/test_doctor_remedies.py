@@ -545,7 +545,7 @@ def test_a_store_at_its_quota_shrinks_or_gets_more(tmp_path: Path, code: str, re
 @pytest.mark.soak
 @pytest.mark.parametrize("remedy", [Remedy.COMPACT, Remedy.SHRINK_INDEX])
 def test_a_full_index_shrinks(tmp_path: Path, remedy: Remedy) -> None:
-    with cluster(tmp_path, 1, "--max-index-bytes", "500000") as one, one.client(timeout=60) as client:
+    with cluster(tmp_path, 1, "--memory-limit-bytes", "2000000") as one, one.client(timeout=60) as client:
         write(one)
         # Beside this value, the dead versions are too small to make the member rewrite their segment by itself.
         client.put("large", bytes(1_400_000))
@@ -565,11 +565,11 @@ def test_a_full_index_shrinks(tmp_path: Path, remedy: Remedy) -> None:
 
 
 def test_a_member_with_a_full_index_gets_more_memory(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1, "--max-index-bytes", "5000") as one:
+    with cluster(tmp_path, 1, "--memory-limit-bytes", "20000") as one:
         fill(one, "full", history=False)
         advised(one.endpoints, "full", Remedy.RAISE_MEMORY)
         one.stop()
-        one.members[0].set_flag("--max-index-bytes", "10000000")
+        one.members[0].set_flag("--memory-limit-bytes", "40000000")
         one.start()
         wait_no_problem(one.endpoints)
         check_healthy(one)

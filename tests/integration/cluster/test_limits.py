@@ -39,7 +39,7 @@ def gauge(member: Process, name: str) -> float:
 
 
 def test_flags_limit_open_streams_and_the_memory_of_watchers(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1, "--max-streams", "8", "--max-watch-bytes", "20000") as running:
+    with cluster(tmp_path, 1, "--max-streams", "8", "--memory-limit-bytes", "4000000") as running:
         [member] = running.members
         with contextlib.ExitStack() as opened:
             channel = opened.enter_context(grpc.insecure_channel(member.endpoint))
@@ -48,18 +48,18 @@ def test_flags_limit_open_streams_and_the_memory_of_watchers(tmp_path: Path) -> 
             requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
             watches = [watch(iter(requests.get, None), timeout=120)]
             opened.callback(requests.put, None)
-            create = pb.WatchRequest(create_request={"key": b"k" * 1000}).SerializeToString()
+            create = pb.WatchRequest(create_request={"key": b"k" * 130_000}).SerializeToString()
             reasons = []
             while not reasons or not reasons[-1]:
                 requests.put(create)
                 reasons.append(pb.WatchResponse.FromString(next(watches[0])).cancel_reason)
-            # A key of 1,000 bytes is counted twice, plus 1 KiB for the rest of the watcher.
+            # The budget is half of the limit, and a key is counted twice.
             assert len(reasons) in (7, 8)
             assert "ResourceExhausted" in reasons[-1]
-            assert 20000 <= gauge(member, "raftkv_watch_bytes") < 24000
+            assert 1_800_000 <= gauge(member, "raftkv_watch_bytes") < 2_300_000
             # Another stream is not to blame, so it ends with a code after which clients resume it.
             code, text = call(member.endpoint, "/etcdserverpb.Watch/Watch", "", create)
-            assert (code, "--max-watch-bytes" in text) == (grpc.StatusCode.UNAVAILABLE, True)
+            assert (code, "too many watchers" in text) == (grpc.StatusCode.UNAVAILABLE, True)
             # Streams without requests.
             idle: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
             while gauge(member, "raftkv_client_streams") < 8:
@@ -81,12 +81,12 @@ def test_flags_limit_open_streams_and_the_memory_of_watchers(tmp_path: Path) -> 
 
 def test_a_watcher_is_created_as_soon_as_other_clients_free_memory(tmp_path: Path) -> None:
     with (
-        cluster(tmp_path, 1, "--max-watch-bytes", "1000") as running,
+        cluster(tmp_path, 1, "--memory-limit-bytes", "2000000") as running,
         running.client() as first,
         running.client() as second,
         ThreadPoolExecutor(1) as pool,
     ):
-        with first.watch("k"):
+        with first.watch("k" * 500_000):
             waiting = pool.submit(second.watch, "k", timeout=120)
             until(lambda: gauge(running.members[0], "raftkv_refused_calls_total"), "the stream has been ended")
         with waiting.result() as watch:
@@ -124,12 +124,12 @@ def test_calls_that_cannot_respond_any_more_do_not_count_as_open(tmp_path: Path)
 def test_locks_work_and_clients_get_an_error_while_watchers_use_all_their_memory(tmp_path: Path) -> None:
     audit = tmp_path / "audit.log"
     with (
-        cluster(tmp_path, 1, "--max-watch-bytes", "1000", "--audit-log", str(audit)) as running,
+        cluster(tmp_path, 1, "--memory-limit-bytes", "2000000", "--audit-log", str(audit)) as running,
         running.client() as client,
     ):
         [member] = running.members
-        with client.watch("k") as watch, grpc.insecure_channel(member.endpoint) as channel:
-            with pytest.raises(Refused, match="max-watch-bytes") as caught:
+        with client.watch("k") as watch, client.watch("k" * 500_000), grpc.insecure_channel(member.endpoint) as channel:
+            with pytest.raises(Refused, match="watchers use all the memory") as caught:
                 client.watch("more")
             assert caught.value.code is Code.RESOURCE_EXHAUSTED
             assert gauge(member, "raftkv_refused_calls_total") == 1
@@ -252,7 +252,7 @@ def hold_open(address: str, path: str, fields: dict[str, str], opened: contextli
 
 
 def test_flags_limit_the_streams_of_a_connection_and_large_headers(tmp_path: Path) -> None:
-    flags = ("--max-concurrent-streams", "20", "--max-inflight-bytes", "1000000")
+    flags = ("--max-concurrent-streams", "20", "--memory-limit-bytes", "2000000")
     with cluster(tmp_path, 1, *flags) as running, contextlib.ExitStack() as opened:
         [member] = running.members
         # Headers count twice.

@@ -17,6 +17,7 @@ from raftkv.replica.state.membership import Membership
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
+from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import OsDisk
 from tests.support.replica.environment import make_environment
 
@@ -44,7 +45,7 @@ async def idle_replica(**options: Any) -> Replica:
     )
 
 
-async def leading_replica(directory: Path, store: Store, **options: Any) -> Replica:
+async def leading_replica(directory: Path, store: Store, memory: MemoryBudget | None = None, **options: Any) -> Replica:
     """Return the started replica of a cluster of one. It uses the disk without threads, and never ticks."""
 
     def at_once(work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
@@ -59,7 +60,7 @@ async def leading_replica(directory: Path, store: Store, **options: Any) -> Repl
         store=store,
         membership=membership,
         headers=HeaderEncoder(1, 1),
-        environment=make_environment(rng, wal_thread=at_once, read_threads=at_once),
+        environment=make_environment(rng, wal_thread=at_once, read_threads=at_once, memory=memory or MemoryBudget()),
         options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, **options),
     )
     replica.start()

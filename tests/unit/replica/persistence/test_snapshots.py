@@ -137,7 +137,7 @@ class Log:
     """The parts of a Raft node that `LogRetention` uses."""
 
     def __init__(self, snapshot_index: int) -> None:
-        self.log = SimpleNamespace(snapshot_index=snapshot_index)
+        self.log = SimpleNamespace(snapshot_index=snapshot_index, last_index=0, slice=lambda first, end: [])
         self.conf_state = ConfState(voters=(1, 2))
 
     def snapshot_point(self, index: int, *, max_entries: int, max_bytes: int) -> snapshots.SnapshotMetadata:

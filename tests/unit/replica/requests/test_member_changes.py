@@ -88,11 +88,11 @@ async def test_a_learner_with_a_full_index_is_not_promoted() -> None:
         membership.publish(log_pb2.MemberAttributes(member_id=one, name=f"m{one}"))
     node.step(AppendEntriesResponse(member, 1, node.term, False, node.log.last_index, 0, 0))
     promotion = peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=member))
-    # The leader's index has 1000 bytes. The learner's own may be larger, because it keeps dead versions for longer.
-    for has_capacity, limit in ((True, 1000), (False, 1001)):
+    # The leader's index has 1000 bytes. An equal limit is enough.
+    for has_capacity, limit in ((True, 999), (False, 1001)):
         node.step(HeartbeatResponse(member, 1, node.term, b"", has_capacity=has_capacity, max_index_bytes=limit))
         with pytest.raises(errors.LearnerNotReady):
             await changes.change(promotion)
-    node.step(HeartbeatResponse(member, 1, node.term, b"", has_capacity=True, max_index_bytes=1001))
+    node.step(HeartbeatResponse(member, 1, node.term, b"", has_capacity=True, max_index_bytes=1000))
     await changes.change(promotion)
     assert member in node.conf_state.voters

@@ -30,7 +30,7 @@ HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": Fa
         (DiskStatus(), {"damaged": True}, "b has a damaged store"),
         (DiskStatus(), {"silent_ticks": 10}, "b does not respond to heartbeats"),
         (DiskStatus(), {"learner": True, "lacks_memory": True}, "b has too little memory for the index"),
-        (DiskStatus(), {"learner": True, "has_capacity": False}, "b has a full index, or has only just reconnected"),
+        (DiskStatus(), {"learner": True, "has_capacity": False}, "b has only just reconnected"),
         (DiskStatus(), {"found": DETACHED}, "b cannot read"),
         (DiskStatus(), {"found": DETACHED, "disk_full": True}, "b has a full disk"),
         (DiskStatus(), {"match": 6}, "b has not caught up yet"),

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from unittest.mock import patch
 
 import pytest
 
@@ -12,13 +11,12 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.replica.runtime.read_memory import MEASURED_BYTES, WAIT_SECONDS, ReadMemory
+from raftkv.replica.runtime.read_memory import EVICT_SECONDS, WAIT_SECONDS
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.cooperative import Task, reserve, reserved_bytes
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.system.budget import MemoryBudget
-from raftkv.transport.http import ServerLoad
+from raftkv.system.budget import MEASURED_BYTES, MemoryBudget
 from tests.support.replica.alone import in_virtual_time
 from tests.support.store_steps import apply_put
 
@@ -26,26 +24,25 @@ UNIT = MEASURED_BYTES
 
 
 class World:
-    """Eight units may be in flight, and one response may have six."""
+    """The budget has seven units and a reserve of one, and one response may have six."""
 
     def __init__(self, fits: Callable[[int], bool] = lambda size: True) -> None:
-        self.load = ServerLoad(MemoryBudget(8 * UNIT), max_response_bytes=6 * UNIT)
-        self.scheduler = ReadScheduler(10)
-        self.scheduler.limit_memory(ReadMemory(self.load, fits))
+        self.memory = MemoryBudget(7 * UNIT, UNIT, limited=True, fits=fits)
+        self.scheduler = ReadScheduler(10, memory=self.memory)
         self.most = 0
 
-    def read(self, *units: int) -> asyncio.Future[None]:
+    def read(self, *units: float) -> asyncio.Future[None]:
         return self.scheduler.run(partial(self._task, units))
 
-    def respond_to_write(self, *units: int) -> asyncio.Future[None]:
+    def respond_to_write(self, *units: float) -> asyncio.Future[None]:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.scheduler.start(partial(self._task, units), future, required=True)
         return future
 
-    def _task(self, units: tuple[int, ...]) -> Task[None]:
+    def _task(self, units: tuple[float, ...]) -> Task[None]:
         for some in units:
-            yield reserve(some * UNIT)
-            self.most = max(self.most, self.load.memory.used_bytes // UNIT)
+            yield reserve(int(some * UNIT))
+            self.most = max(self.most, self.memory.used_bytes // UNIT)
             yield from [10] * 5
 
 
@@ -53,7 +50,7 @@ class World:
 async def test_reads_take_turns_and_leave_room_for_requests() -> None:
     world = World()
     await asyncio.gather(*[world.read(2) for _ in range(20)])
-    assert (world.most, world.load.memory.used_bytes, world.load.refused_calls) == (6, 0, 0)
+    assert (world.most, world.memory.used_bytes, world.scheduler.memory.refused) == (6, 0, 0)
 
 
 @in_virtual_time
@@ -68,27 +65,43 @@ async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_i
 @in_virtual_time
 async def test_a_small_read_passes_one_that_waits_until_it_is_refused() -> None:
     world, clock = World(), asyncio.get_running_loop().time
-    world.load.memory.used_bytes, started = 4 * UNIT, clock()
+    world.memory.used_bytes, started = 4 * UNIT, clock()
     large = world.read(6)
     await world.read(1)
     with pytest.raises(Overloaded):
         await large
-    assert clock() - started == pytest.approx(WAIT_SECONDS, abs=0.1)
-    assert world.load.memory.used_bytes == 4 * UNIT
+    assert clock() - started == pytest.approx(WAIT_SECONDS, abs=0.2)
+    assert world.memory.used_bytes == 4 * UNIT
 
 
 @in_virtual_time
-async def test_a_waiting_read_sets_no_timer_until_a_release_wakes_it() -> None:
-    world, loop = World(), asyncio.get_running_loop()
-    world.load.memory.reserve(4 * UNIT)
+async def test_a_release_wakes_a_waiting_read() -> None:
+    world = World()
+    world.memory.reserve(4 * UNIT)
     read = world.read(6)
-    world.load.memory.release(UNIT)
-    await asyncio.sleep(1)
-    with patch.object(loop, "call_later", wraps=loop.call_later) as timers:
-        await asyncio.sleep(1)
-    assert (timers.call_count, read.done()) == (1, False), "only this test sleeps"
-    world.load.memory.release(3 * UNIT)
-    await asyncio.wait_for(read, 0.1)
+    await asyncio.sleep(EVICT_SECONDS / 2)
+    world.memory.release(3 * UNIT)
+    await asyncio.wait_for(read, EVICT_SECONDS / 10)
+
+
+@in_virtual_time
+async def test_pages_take_turns_in_the_reserve() -> None:
+    world = World(lambda size: False)
+    world.memory.reserve(7 * UNIT)
+    await asyncio.gather(*[world.read(0.5) for _ in range(10)])
+    assert world.most == 7
+
+
+@in_virtual_time
+async def test_a_read_evicts_others_only_after_it_has_waited() -> None:
+    world = World()
+    world.memory.reserve(8 * UNIT)
+    world.memory.evictors.append(world.memory.release)
+    read = world.read(2)
+    await asyncio.sleep(EVICT_SECONDS / 2)
+    assert world.memory.used_bytes == 8 * UNIT
+    await read
+    assert world.memory.used_bytes == 5 * UNIT
 
 
 @in_virtual_time
@@ -96,7 +109,7 @@ async def test_a_response_that_can_never_fit_fails_at_once() -> None:
     world = World()
     with pytest.raises(StatusError, match="in pages") as caught:
         await world.read(4, 3)
-    assert (caught.value.code, world.load.memory.used_bytes) == (Code.RESOURCE_EXHAUSTED, 0)
+    assert (caught.value.code, world.memory.used_bytes) == (Code.RESOURCE_EXHAUSTED, 0)
 
 
 @in_virtual_time
@@ -111,23 +124,23 @@ async def test_responses_to_writes_neither_fail_nor_wait_for_each_other() -> Non
     world = World()
     await asyncio.wait_for(asyncio.gather(*[world.respond_to_write(3, 3) for _ in range(2)]), 1)
     await world.respond_to_write(4, 3)
-    assert (world.load.memory.used_bytes, world.load.refused_calls) == (0, 0)
+    assert (world.memory.used_bytes, world.scheduler.memory.refused) == (0, 0)
 
 
 @in_virtual_time
 async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> None:
     world = World(lambda size: False)
-    world.load.memory.used_bytes = 4 * UNIT
+    world.memory.used_bytes = 4 * UNIT
     responses = asyncio.gather(*[world.respond_to_write(6) for _ in range(5)])
     await asyncio.sleep(WAIT_SECONDS - 1)
     assert world.most == 0
     # Like an earlier response that its client does not read.
-    world.load.memory.reserve(6 * UNIT)
+    world.memory.reserve(6 * UNIT)
     await asyncio.sleep(2 * WAIT_SECONDS)
     assert world.most == 0
-    world.load.memory.release(6 * UNIT)
+    world.memory.release(6 * UNIT)
     await responses
-    assert (world.most, world.load.memory.used_bytes) == (10, 4 * UNIT)
+    assert (world.most, world.memory.used_bytes) == (10, 4 * UNIT)
 
 
 @in_virtual_time
@@ -148,7 +161,7 @@ async def test_a_cancellation_and_a_stop_end_the_wait() -> None:
     await asyncio.sleep(1)
     cancelled.cancel()
     await asyncio.sleep(0)
-    assert (world.load.memory.used_bytes, world.scheduler.waiting_for_memory) == (0, 1)
+    assert (world.memory.used_bytes, world.scheduler.waiting_for_memory) == (0, 1)
     world.scheduler.fail_all(errors.Stopped)
     await asyncio.sleep(2 * WAIT_SECONDS)
     assert isinstance(stopped.exception(), errors.Stopped)

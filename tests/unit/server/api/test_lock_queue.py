@@ -31,6 +31,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub, WatchStream
+from raftkv.system.budget import MemoryBudget
 from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Context
 from tests.support.store_steps import apply_put
@@ -53,7 +54,7 @@ class Member:
             self.store,
             lambda revision: self.headers.encode(revision, 1),
             rng=random.Random(7),
-            max_bytes=max_watch_bytes,
+            memory=MemoryBudget(max_watch_bytes),
         )
         self.state = ReplicatedState(self.store, Membership(self.store), Responder(self.proposals, self.headers))
         self.proposed = asyncio.Event()

@@ -11,7 +11,6 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.replica import Replica
-from raftkv.replica.runtime.read_memory import ReadMemory
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.maintenance import MaintenanceService
 from raftkv.server.api.messages import RequestLimits
@@ -20,7 +19,6 @@ from raftkv.store.mvcc import Store
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.responses import close_stream
-from raftkv.transport.http import ServerLoad
 from tests.support import virtual
 from tests.support.replica.idle import idle_replica, leading_replica
 from tests.support.store_steps import apply_put
@@ -42,8 +40,7 @@ class World:
 
     def __init__(self, replica: Replica) -> None:
         self.store = replica.state.store
-        self.load = ServerLoad(MemoryBudget(130_000), max_response_bytes=100_000)
-        replica.api.scheduler.limit_memory(ReadMemory(self.load))
+        self.memory = replica.api.memory
         self._service = KVService(replica.api, RequestLimits())
 
     async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
@@ -58,9 +55,12 @@ def run(directory: Path, scenario: Callable[[World], Awaitable[None]]) -> None:
         store = Store(Backend())
         for number in range(10):
             apply_put(store, pb.PutRequest(key=b"k%d" % number, value=VALUE))
-        world = World(await leading_replica(directory, store))
+        memory = MemoryBudget(130_000, 30_000, limited=True)
+        # This store cannot be flushed.
+        memory.window_bytes = 1 << 30
+        world = World(await leading_replica(directory, store, memory))
         await scenario(world)
-        assert world.load.memory.used_bytes == 0
+        assert world.memory.client_bytes == 0
 
     virtual.run(main())
 
@@ -106,11 +106,11 @@ def test_a_write_that_returns_a_part_of_a_large_range_succeeds(tmp_path: Path, n
 
 def test_a_write_waits_for_memory_before_it_is_proposed(tmp_path: Path) -> None:
     async def scenario(world: World) -> None:
-        world.load.memory.reserve(100_000)
+        world.memory.reserve(100_000)
         with pytest.raises(Overloaded):
             await world.txn(FITTING["a page"])
         assert world.store.revision == 11
-        world.load.memory.release(100_000)
+        world.memory.release(100_000)
 
     run(tmp_path, scenario)
 
@@ -127,7 +127,9 @@ def test_a_response_that_has_grown_since_its_check_is_sent(tmp_path: Path) -> No
 
 def test_a_cancelled_snapshot_makes_room_for_another() -> None:
     async def scenario() -> None:
-        service = MaintenanceService((await idle_replica()).api, 1)
+        api = (await idle_replica()).api
+        api.memory.max_bytes = 1
+        service = MaintenanceService(api)
         for _ in range(2):
             first, second = [service.snapshot(b"", Context([], None, None)) for _ in range(2)]
             waiting = asyncio.ensure_future(anext(first))

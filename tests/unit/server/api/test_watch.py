@@ -23,7 +23,8 @@ async def create_request() -> AsyncIterator[bytes]:
 
 @in_virtual_time
 async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: Path) -> None:
-    async with follower(tmp_path, max_watch_bytes=1) as member:
+    async with follower(tmp_path) as member:
+        member.api.memory.max_bytes = 1
         auth = member.state.auth
         auth.user_add(pb.AuthUserAddRequest(name="root", options=auth_pb2.UserAddOptions(no_password=True)), b"")
         auth.user_grant_role("root", "root")

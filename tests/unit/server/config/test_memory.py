@@ -1,41 +1,20 @@
-"""The division of a memory limit."""
-
-from dataclasses import asdict
+"""The budget that follows from a memory limit."""
 
 import pytest
 
-from raftkv.server.config.flags import parse
-from raftkv.server.config.memory import MemoryBudget, memory_budget
+from raftkv.server.config.memory import MIN_LIMIT_BYTES, memory_budget
 from tests.support.paths import ROOT
 
 MIB = 1 << 20
 
 
-def budget(limit: int, *flags: str) -> MemoryBudget:
-    return memory_budget(parse([f"--memory-limit-bytes={limit}", *flags], {}))
+@pytest.mark.parametrize("limit", [1000, 64 * MIB, MIN_LIMIT_BYTES])
+def test_a_low_limit_shrinks_the_budget_but_not_the_reserve(limit: int) -> None:
+    budget = memory_budget(limit)
+    assert (budget.max_bytes, budget.max_index_bytes, budget.reserve_bytes) == (limit // 2, limit // 4, 16 * MIB)
 
 
-@pytest.mark.parametrize("limit", [1, 256 * MIB, 1 << 40])
-def test_a_limit_only_lowers_the_defaults(limit: int) -> None:
-    defaults = asdict(budget(-1))
-    assert all(0 < value <= defaults[name] for name, value in asdict(budget(limit)).items())
-
-
-@pytest.mark.parametrize("value", [1000, 1 << 33])
-def test_flags_take_precedence(value: int) -> None:
-    flags = [f"--max-{name}={value}" for name in ("inflight-bytes", "watch-bytes", "index-bytes", "streams")]
-    found = budget(256 * MIB, *flags)
-    assert {found.inflight_bytes, found.watch_bytes, found.index_bytes, found.streams} == {value}
-    assert found.response_bytes >= max(budget(256 * MIB).response_bytes, value // 2)
-
-
-def test_the_largest_request_can_be_proposed() -> None:
-    assert budget(256 * MIB, f"--max-request-bytes={10 * MIB}").proposal_bytes > 10 * MIB
-
-
-def test_the_documented_shares_are_the_real_ones() -> None:
-    page = (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")
-    budgets = [asdict(budget(limit * MIB)) for limit in (256, 512, 2048)]
-    for name in budgets[0].keys() - {"limit_bytes"}:
-        cells = [f"{one[name] >> 20:,} MiB" if name.endswith("_bytes") else f"{one[name]:,}" for one in budgets]
-        assert f"| {' | '.join(cells)} |" in page, name
+@pytest.mark.parametrize("name", ["max_bytes", "max_index_bytes", "reserve_bytes"])
+def test_the_documented_sizes_are_the_real_ones(name: str) -> None:
+    cells = [f"{getattr(memory_budget(limit * MIB), name) >> 20:,} MiB" for limit in (256, 512, 2048)]
+    assert f"| {' | '.join(cells)} |" in (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")

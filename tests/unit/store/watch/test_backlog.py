@@ -147,7 +147,7 @@ def test_the_backlog_precedes_an_error(world: World, monkeypatch: pytest.MonkeyP
 
 @pytest.mark.parametrize("from_history", [False, True])
 def test_a_revision_above_the_memory_limit_cancels_only_its_watchers(tmp_path: Path, from_history: bool) -> None:
-    world = World(tmp_path, max_event_bytes=5000)
+    world = World(tmp_path, max_bytes=4 * 5000, limited=True)
     client = Client(world)
     world.clients.append(client)
 

@@ -356,7 +356,7 @@ def test_the_memory_of_all_watchers_is_bounded(tmp_path: Path) -> None:
 def test_the_memory_of_all_queues_is_bounded_without_losing_events(tmp_path: Path) -> None:
     """Each stream still receives all its events once it is read."""
     most = 400_000
-    world = World(tmp_path / "slow", max_bytes=most)
+    world = World(tmp_path / "slow", max_bytes=2 * most + 21 * WATCHER_BYTES)
     clients = [world.client() for _ in range(20)]
     for number, client in enumerate(clients):
         client.create(watching(b"%d" % number))
@@ -375,7 +375,7 @@ def test_the_memory_of_all_queues_is_bounded_without_losing_events(tmp_path: Pat
 
 def test_a_value_in_many_queues_counts_once(tmp_path: Path) -> None:
     """One large value for many watchers neither exhausts the limit nor makes them unsynced."""
-    world = World(tmp_path / "same", max_bytes=200_000)
+    world = World(tmp_path / "same", max_bytes=400_000)
     clients = [world.client() for _ in range(50)]
     for number, client in enumerate(clients):
         client.create(watching(b"k", bytes((ord("l") + number % 5,))))
@@ -391,28 +391,6 @@ def test_a_value_in_many_queues_counts_once(tmp_path: Path) -> None:
     clients[0].stream.close()
     assert world.hub.memory.queued_bytes == 0
     world.clients.pop(0)
-    world.settle()
-    world.close()
-
-
-def test_the_limits_of_queues_and_watchers_are_independent(tmp_path: Path) -> None:
-    world = World(tmp_path / "both", max_bytes=50 * WATCHER_BYTES)
-    slow, other = world.client(), world.client()
-    slow.create(watching(b"k"))
-    slow.read_all()
-    world.put(b"k", bytes(51 * WATCHER_BYTES))
-    late = other.create(watching(b"other"))
-    other.read_all()
-    assert late.created
-    assert not late.canceled
-    slow.read_all()
-    more = [other.create(watching(b"more")) for _ in range(50)]
-    other.read_all()
-    assert more[-1].canceled
-    for _ in range(5):
-        world.put(b"k", bytes(1000))
-    assert world.hub.count().unsynced == 0
-    assert slow.stream.queue.size > 5000
     world.settle()
     world.close()
 
@@ -465,8 +443,8 @@ def test_the_time_of_a_batch_also_limits_its_watchers(world: World) -> None:
     world.settle()
 
 
-def test_deep_queues_leave_half_of_the_memory_to_others(tmp_path: Path) -> None:
-    world = World(tmp_path / "deep", max_bytes=16 << 20)
+def test_deep_queues_leave_most_of_the_memory_to_others(tmp_path: Path) -> None:
+    world = World(tmp_path / "deep", max_bytes=24 << 20)
     streams = [world.hub.open(lambda: None, deep=True) for _ in range(5)]
     for number, stream in enumerate(streams):
         stream.create(watching(b"%d" % number))

@@ -16,6 +16,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import contains, interval
 from raftkv.store.watch import WatchHub
 from raftkv.store.watch.hub import WRITE_COST
+from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import Disk
 from raftkv.system.resources import UNLIMITED
 from tests.support.store_steps import apply_delete, apply_put, open_backend
@@ -196,7 +197,7 @@ class World:
         disk: Disk | None = None,
         fragment_bytes: int = 2 << 20,
         max_bytes: int = UNLIMITED,
-        max_event_bytes: int = UNLIMITED,
+        limited: bool = False,
     ) -> None:
         self.path = str(path)
         self.history = History()
@@ -213,8 +214,7 @@ class World:
             lambda revision: headers.encode(revision, TERM),
             rng=random.Random(7),
             fragment_bytes=fragment_bytes,
-            max_bytes=max_bytes,
-            max_event_bytes=max_event_bytes,
+            memory=MemoryBudget(max_bytes, limited=limited),
             on_unsynced=self._unsynced,
             clock=self._clock,
         )

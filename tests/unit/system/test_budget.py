@@ -1,0 +1,70 @@
+"""The order in which the memory budget meets a shortage."""
+
+from unittest.mock import Mock
+
+from raftkv.system.budget import MEASURED_BYTES, Holding, MemoryBudget
+
+
+def test_only_essential_work_uses_the_reserve() -> None:
+    budget = MemoryBudget(100, 20)
+    assert budget.has_room(100)
+    budget.reserve(100)
+    assert not budget.has_room()
+    assert budget.has_room(20, essential=True)
+    assert not budget.has_room(21, essential=True)
+
+
+def test_caches_are_dropped_before_clients_are_evicted() -> None:
+    budget, evict = MemoryBudget(100, 20), Mock()
+    budget.evictors.append(evict)
+    budget.reclaimers.append(budget.release)
+    budget.reserve(100)
+    assert budget.has_room(30, essential=True)
+    budget.reclaimers.clear()
+    assert not budget.has_room(60)
+    evict.assert_not_called()
+    assert not budget.has_room(60, essential=True)
+    evict.assert_called_once_with(10)
+
+
+def test_a_release_wakes_each_waiter_once() -> None:
+    budget, wake = MemoryBudget(), Mock()
+    budget.reserve(2)
+    for step in (lambda: budget.wake_on_release(wake), lambda: budget.release(1)):
+        step()
+        step()
+    wake.assert_called_once()
+
+
+def test_a_holding_displaces_clients_but_leaves_the_reserve() -> None:
+    budget = MemoryBudget(100, 20, limited=True)
+    budget.evictors.append(budget.release)
+    budget.reserve(100)
+    Holding(budget).resize(1000)
+    assert (budget.used_bytes, budget.client_bytes) == (120, 20)
+
+
+def test_holdings_end_with_their_replica() -> None:
+    budget = MemoryBudget(100, 20, limited=True)
+    old = Holding(budget)
+    old.resize(50)
+    budget.release_holdings()
+    Holding(budget).resize(7)
+    old.resize(0)
+    assert budget.used_bytes == 7
+
+
+def test_the_allowance_of_a_holding_shrinks_after_a_shortage() -> None:
+    budget = MemoryBudget(100, 20, limited=True)
+    log = Holding(budget)
+    log.resize(log.allowance())
+    assert not budget.has_room(51)
+    assert [log.allowance(), log.allowance()] == [20, 50]
+
+
+def test_the_process_is_measured_as_small_reservations_add_up() -> None:
+    budget = MemoryBudget(fits=lambda size: False)
+    assert budget.has_room()
+    budget.reserve(MEASURED_BYTES)
+    assert not budget.has_room()
+    assert budget.has_room(essential=True)
