@@ -454,19 +454,6 @@ def _build_persistence(
         confirm=requests.member_changes.confirm_majority,
         thread=environment.background_thread,
     )
-    quota = Quota(
-        node,
-        state.store,
-        state.alarms,
-        space,
-        runtime.disk,
-        propose=core.consensus.propose,
-        max_bytes=options.quota_bytes,
-        memory=environment.memory,
-        jobs=runtime.jobs,
-        thread=environment.wal_thread,
-        fail_stop=runtime.fail_stop,
-    )
     compaction = CompactionTask(
         state.store, runtime.timings, runtime.conditions.until, clock=environment.clock, fail=runtime.fail_stop.fail
     )
@@ -518,6 +505,20 @@ def _build_persistence(
         flush_thread=environment.flush_thread,
         fail_stop=runtime.fail_stop,
         timings=runtime.timings,
+    )
+    quota = Quota(
+        node,
+        state.store,
+        state.alarms,
+        space,
+        runtime.disk,
+        propose=core.consensus.propose,
+        max_bytes=options.quota_bytes,
+        memory=environment.memory,
+        reclaim=reclaimer.free_memory,
+        jobs=runtime.jobs,
+        thread=environment.wal_thread,
+        fail_stop=runtime.fail_stop,
     )
     maintenance = Maintenance(
         state,

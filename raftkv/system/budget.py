@@ -165,13 +165,17 @@ class Holding:
         if self._generation == self._budget.generation:
             self._budget.add_own(change)
 
+    def was_short(self) -> bool:
+        """Return whether others have lacked memory since the last call, so that shrinking would help them."""
+        before, self._shortages = self._shortages, self._budget.shortages
+        return self._budget.limited and before != self._shortages
+
     def allowance(self) -> int:
         """Return the bytes to which a holding that can shrink should keep: half of what others leave free.
 
-        It is never less than the size of the reserve, and not more if memory has been short since the last call.
+        It is never less than the size of the reserve, and not more if memory `was_short`.
         """
         budget = self._budget
         if not budget.limited:
             return UNLIMITED
-        was_short, self._shortages = budget.shortages != self._shortages, budget.shortages
-        return max(budget.reserve_bytes, 0 if was_short else (budget.free_bytes + self.size_bytes) // 2)
+        return max(budget.reserve_bytes, 0 if self.was_short() else (budget.free_bytes + self.size_bytes) // 2)

@@ -30,6 +30,10 @@ logger = logging.getLogger(__name__)
 DEFAULT_BYTES = 2 << 30
 CLEAR_PERCENT = 90
 """Percentage of the quota below which a member clears its alarm."""
+RECLAIM_PERCENT = 75
+"""Percentage of the index's limit from which compacted versions are reclaimed, even if that copies many values."""
+GRACE_PERCENT = 110
+"""Percentage of its limit at which the index is full although compacted versions are being reclaimed."""
 MEASURE_SECONDS = 0.5
 """Interval at which the free disk space is measured."""
 ABSENT_ELECTIONS = 10
@@ -70,6 +74,7 @@ class Quota:
         thread: Blocking,
         fail_stop: FailStop,
         memory: MemoryBudget | None = None,
+        reclaim: Callable[[], bool] = lambda: False,
     ) -> None:
         """Start by assuming that this member may need a snapshot.
 
@@ -85,6 +90,7 @@ class Quota:
             thread: the log's thread, which measures `space`.
             fail_stop: shows whether the member has stopped.
             memory: counts and limits the keys, versions and leases.
+            reclaim: begins to free the memory of compacted versions, and returns whether there are any.
         """
         self._node = node
         self._store = store
@@ -108,12 +114,17 @@ class Quota:
         """Maximum size of the store; less than 0: no limit."""
         self._memory = memory or MemoryBudget()
         self._index = Holding(self._memory)
-        self.max_index_bytes = self._memory.max_index_bytes
+        self._reclaim = reclaim
         self.index_bytes = 0
         """Estimated memory of the keys, versions and leases at the last tick."""
         self.index_full = False
         """Whether `index_bytes` has reached `max_index_bytes`."""
-        self._measure_index()
+        self._measure_index(reclaiming=False)
+
+    @property
+    def max_index_bytes(self) -> int:
+        """Size at which the index is full."""
+        return self._memory.max_index_bytes
 
     def tick(self) -> None:
         """Measure the free disk space periodically. Raise the alarm if the disk is nearly full, or clear it.
@@ -124,7 +135,8 @@ class Quota:
         now = self._loop.time()
         if not self._node.leader:
             self.doubt()
-        self._measure_index()
+        is_short = self._index.was_short() or self.index_bytes * 100 >= self.max_index_bytes * RECLAIM_PERCENT
+        self._measure_index(reclaiming=is_short and self._reclaim())
         if self._space.is_watched and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
             self._jobs.run(self._wal_thread, self._space.measure, self._measured)
@@ -148,10 +160,11 @@ class Quota:
         shortage = space.problem(SNAPSHOT) or space.problem(ENTRIES)
         self._disk.report(full=full, damaged=damaged, shortage=shortage, has_capacity=not full)
 
-    def _measure_index(self) -> None:
+    def _measure_index(self, *, reclaiming: bool) -> None:
         self.index_bytes = self._memory.index_bytes = index_bytes(self._store)
         self._index.resize(self.index_bytes)
-        was_full, self.index_full = self.index_full, self.index_bytes >= self.max_index_bytes
+        percent = GRACE_PERCENT if reclaiming and not self.index_full else 100
+        was_full, self.index_full = self.index_full, self.index_bytes * 100 >= self.max_index_bytes * percent
         if self.index_full and not was_full:
             is_learner = self._node.id in self._node.conf_state.learners
             logger.warning(

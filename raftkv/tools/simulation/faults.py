@@ -142,6 +142,27 @@ class Nemesis(ArchiveFaults):
         return number
 
     @fault
+    def memory_pressure(self, rng: random.Random, seconds: float) -> int:
+        """Let clients hold all the memory of a member, sometimes with its reserve, or make its index count as full."""
+        number = self._any(rng)
+        process = self._cluster.machines[number].running
+        if process is None:
+            return number
+        memory = process.memory
+        held = max(0, memory.free_bytes) + rng.choice((0, memory.reserve_bytes))
+        if rng.random() < 0.3:
+            held, memory.max_index_bytes = 0, 1
+
+        def end() -> None:
+            memory.max_index_bytes = memory.max_bytes // 2
+            if self._cluster.machines[number].running is process:
+                process.loop.run_in(lambda: memory.release(held))
+
+        memory.reserve(held)
+        self._cluster.scheduler.after(seconds, end)
+        return number
+
+    @fault
     def power_failure(self, rng: random.Random, seconds: float) -> int:
         """Cut the power of a machine, sometimes again while it starts."""
         number = self._any(rng)

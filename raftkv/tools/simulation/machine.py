@@ -45,6 +45,7 @@ from raftkv.server.start.cases import Case
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents, WalError
+from raftkv.system.budget import MemoryBudget
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
@@ -319,6 +320,8 @@ class Process(SimulatedHost):
         self.number = machine.number
         self._owner = owner
         self.rng = random.Random(f"{machine.rng.getrandbits(64)}")
+        reserve = options.memory_reserve_bytes
+        self.memory = MemoryBudget() if reserve is None else MemoryBudget(64 << 20, reserve, limited=True)
         loop = ProcessLoop(
             machine.scheduler,
             self.number,
@@ -520,6 +523,7 @@ class Process(SimulatedHost):
             auth_threads=auth_thread,
             rng=self.rng,
             clock=self.loop.time,
+            memory=self.memory,
             volume=self.volume,
             is_connected=self.transport.is_connected,
             set_addresses=self.transport.set_addresses,

@@ -41,6 +41,8 @@ LEADER_DEATH = "leader-death"
 SMALL_DISK = "small-disk"
 """Fault type: disks have a size, which the members watch. After all other faults and checks, a follower's disk is too
 small, and the cluster must keep accepting puts."""
+MEMORY_PRESSURE = "memory-pressure"
+"""Fault type: the members have a memory limit, with small windows."""
 BACKUP = "backup"
 """Fault type: the members have --backup-url, and the archive is restored at the end."""
 FAILING_ARCHIVE = "failing-archive"
@@ -53,9 +55,9 @@ the unit, Compose or `raftkv.embed`. Its members may crash or lose power wheneve
 SCENARIO_PREFIX = f"{DEPLOYMENT}/"
 """Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
-"""Highest seed that never draws a backup or a watch backlog.
+"""Highest seed that never draws a backup, memory pressure or a watch backlog.
 
-Both add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
+They add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
 """
 SECONDS = 20.0
 """Default duration of the phase with faults."""
@@ -114,6 +116,8 @@ class Options:
     """Maximum size of a member's proposals waiting to be committed."""
     uncommitted_bytes: int = 256 << 20
     """Maximum size of uncommitted entries in a leader's log."""
+    memory_reserve_bytes: int | None = None
+    """Reserve of each member's memory budget; None: it has no limit."""
     inflight_messages: int = 256
     inflight_bytes: int = 64 << 20
     """Maximum number and size of unacknowledged appends to a follower."""
@@ -174,6 +178,7 @@ PROBABILITIES = {
     LONG_STALL: 0.15,
     LEADER_DEATH: 0.15,
     SMALL_DISK: 0.12,
+    MEMORY_PRESSURE: 0.15,
     BACKUP: 0.15,
     DEPLOYMENT: 0.25,
     FAILING_ARCHIVE: 0.1,
@@ -225,7 +230,7 @@ def draw(
     if faults is None:
         faults = frozenset(kind for kind in kinds if generator(seed, f"with/{kind}").random() < probability(kind))
         if seed <= RECORDED_SEEDS:
-            faults -= {BACKUP, FAILING_ARCHIVE}
+            faults -= {BACKUP, FAILING_ARCHIVE, MEMORY_PRESSURE}
         if not faults & {BACKUP, FAILING_ARCHIVE}:
             faults = faults.difference(BACKUP_FAULTS)
         if DEPLOYMENT not in faults:
@@ -272,6 +277,10 @@ def draw(
         # As in a real member, the reserve is a segment of the log.
         options.reserve_bytes = options.segment_bytes
         options.snapshot_count = min(options.snapshot_count, 40)
+    if MEMORY_PRESSURE in faults:
+        # A backlog that shrinks to a small reserve would leave gaps, which the checks of the archive do not expect.
+        sizes = (1 << 20,) if BACKUP in faults else (8 << 10, 128 << 10)
+        options.memory_reserve_bytes = choose("memory_reserve_bytes", sizes)
     if OVERLOAD in faults:
         # Many requests together exceed these limits, but none does alone.
         largest = 6 * (options.value_bytes + 60) + 200
