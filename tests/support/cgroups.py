@@ -4,6 +4,7 @@ import contextlib
 import os
 import uuid
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,9 @@ from raftkv.testing import MemberProcess, until
 
 def confined(program: Program) -> Program:
     """Return a program that enters its control group before it starts."""
-    return Program(["sh", "-c", 'echo $$ >"$TEST_CGROUP/cgroup.procs" && exec "$@"', "sh", *program.command])
+    return replace(
+        program, command=["sh", "-c", 'echo $$ >"$TEST_CGROUP/cgroup.procs" && exec "$@"', "sh", *program.command]
+    )
 
 
 CONFINED = confined(RAFTKV)

@@ -175,9 +175,7 @@ class ClientPort:
             flush_seconds: the durations of the store's flushes, for metrics.
         """
         config, current, checks, load = self._config, self._current, self._checks, self._new_load()
-        methods = client_methods(
-            config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
-        )
+        methods = client_methods(config, replica.api, absence=lambda: current.absence, audit=self._audit)
         versions = ClientVersionCounter(b"client-api-version")
         metrics = Metrics(
             config, replica.components, transport, checks, methods, versions, log_times, flush_seconds, load

@@ -96,6 +96,7 @@ class Nemesis(ArchiveFaults):
         super().__init__(cluster, clients)
         self._faults = faults
         self._trace = trace
+        self._held_bytes: dict[Process, int] = {}
         self.happened = 0
 
     def start(self) -> None:
@@ -113,6 +114,8 @@ class Nemesis(ArchiveFaults):
         cluster.network.cuts.clear()
         cluster.network.held.clear()
         cluster.network.calm()
+        for process in list(self._held_bytes):
+            self._end_pressure(process)
         for machine in cluster.machines:
             machine.calm()
             if machine.flipped is not None:
@@ -146,21 +149,22 @@ class Nemesis(ArchiveFaults):
         """Let clients hold all the memory of a member, sometimes with its reserve, or make its index count as full."""
         number = self._any(rng)
         process = self._cluster.machines[number].running
-        if process is None:
+        if process is None or process in self._held_bytes:
             return number
         memory = process.memory
         held = max(0, memory.free_bytes) + rng.choice((0, memory.reserve_bytes))
         if rng.random() < 0.3:
             held, memory.max_index_bytes = 0, 1
-
-        def end() -> None:
-            memory.max_index_bytes = memory.max_bytes // 2
-            if self._cluster.machines[number].running is process:
-                process.loop.run_in(lambda: memory.release(held))
-
         memory.reserve(held)
-        self._cluster.scheduler.after(seconds, end)
+        self._held_bytes[process] = held
+        self._later(seconds, self._end_pressure, process)
         return number
+
+    def _end_pressure(self, process: Process) -> None:
+        memory, held = process.memory, self._held_bytes.pop(process)
+        memory.max_index_bytes = memory.max_bytes // 2
+        if process.machine.running is process:
+            process.loop.run_in(lambda: memory.release(held))
 
     @fault
     def power_failure(self, rng: random.Random, seconds: float) -> int:

@@ -278,9 +278,7 @@ def draw(
         options.reserve_bytes = options.segment_bytes
         options.snapshot_count = min(options.snapshot_count, 40)
     if MEMORY_PRESSURE in faults:
-        # A backlog that shrinks to a small reserve would leave gaps, which the checks of the archive do not expect.
-        sizes = (1 << 20,) if BACKUP in faults else (8 << 10, 128 << 10)
-        options.memory_reserve_bytes = choose("memory_reserve_bytes", sizes)
+        options.memory_reserve_bytes = choose("memory_reserve_bytes", (8 << 10, 128 << 10))
     if OVERLOAD in faults:
         # Many requests together exceed these limits, but none does alone.
         largest = 6 * (options.value_bytes + 60) + 200

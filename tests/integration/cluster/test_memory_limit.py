@@ -2,7 +2,6 @@
 
 import base64
 import contextlib
-import itertools
 import json
 import re
 import socket
@@ -12,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 import hpack
@@ -22,79 +21,31 @@ from raftkv import errors
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
-from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.transport.grpc.framing import frame
 from raftkv.transport.http import frames
-from tests.integration.cluster.http_pages import get, post
-from tests.integration.cluster.large_txns import nested
-from tests.support.cgroups import CONFINED, MemoryGroup, memory_group
+from tests.integration.cluster.http_pages import post
+from tests.integration.cluster.limited_members import (
+    ALL,
+    MIB,
+    SECONDS,
+    UNAVAILABLE,
+    at_once,
+    call,
+    connect,
+    fill,
+    fill_with_long_keys,
+    limited,
+    listed,
+    metric,
+)
+from tests.support.cgroups import CONFINED, memory_group
 from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, wait_log
 from tests.support.remedies import quoted, run
 from tests.support.watching import PATH as WATCH
 from tests.support.watching import Stream
 
-T = TypeVar("T")
-
-MIB = 1 << 20
-SECONDS = 600.0
-ALL: dict[str, Any] = {"key": b"k/", "range_end": b"k0"}
-UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 soak = pytest.mark.soak
 pytestmark = pytest.mark.timeout(1800)
-
-
-@contextlib.contextmanager
-def limited(directory: Path, size: int, limit: int, *flags: str, killed: bool = False) -> Iterator[Cluster]:
-    """Run members in a control group each. At the end, check whether the kernel has `killed` one."""
-    with contextlib.ExitStack() as stack:
-        groups: list[MemoryGroup] = [stack.enter_context(memory_group(limit)) for _ in range(size)]
-        running = stack.enter_context(Cluster(directory, size, *STABLE_LEADER, *flags, program=CONFINED))
-        for member, group in zip(running.members, groups, strict=True):
-            group.confine(member)
-        running.start()
-        try:
-            yield running
-            print("peak resident MiB:", [one.peak_resident_bytes() // MIB for one in running.serving_members()])
-        finally:
-            assert any(group.kills() for group in groups) == killed
-
-
-def connect(member: Process, *, reads: bool = True) -> grpc.Channel:
-    """Return a connection of its own. Unless it `reads`, its flow-control windows stay small."""
-    options = {"max_receive_message_length": -1, "use_local_subchannel_pool": 1, "http2.bdp_probe": int(reads)}
-    return grpc.insecure_channel(member.endpoint, [(f"grpc.{name}", value) for name, value in options.items()])
-
-
-def call(member: Process, method: str, request: Any) -> bytes:
-    """Call a method of KV on a new connection. Repeat it after UNAVAILABLE, as etcd's client does with reads."""
-    deadline = time.monotonic() + SECONDS
-    with connect(member) as channel:
-        while True:
-            try:
-                return bytes(channel.unary_unary(f"/etcdserverpb.KV/{method}")(request.SerializeToString(), SECONDS))
-            except grpc.RpcError as error:
-                if error.code() is not UNAVAILABLE or not member.running() or time.monotonic() > deadline:
-                    raise
-                time.sleep(0.05)
-
-
-def at_once(calls: list[Callable[[], T]]) -> list[T]:
-    with ThreadPoolExecutor(len(calls)) as pool:
-        return [future.result() for future in [pool.submit(one) for one in calls]]
-
-
-def fill(member: Process, keys: int, value_bytes: int, prefix: bytes = b"k/") -> None:
-    step = max(1, min(1000, MIB // value_bytes))
-    for first in range(0, keys, step):
-        names = [b"%b%029d" % (prefix, number) for number in range(first, min(keys, first + step))]
-        puts = [pb.RequestOp(request_put=pb.PutRequest(key=name, value=bytes(value_bytes))) for name in names]
-        call(member, "Txn", pb.TxnRequest(success=[nested(puts)]))
-
-
-def fill_with_long_keys(member: Process) -> None:
-    """Put keys of 100 kB until one is refused."""
-    for number in itertools.count():
-        call(member, "Put", pb.PutRequest(key=b"k/%d" % number + bytes(100_000), value=b"v"))
 
 
 def shrink_index(one: Cluster, leases: Iterable[int] = ()) -> None:
@@ -106,11 +57,6 @@ def shrink_index(one: Cluster, leases: Iterable[int] = ()) -> None:
         for lease in leases:
             client.call(rpcs.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease))
     run(one, quoted(member.log(), "raftctl compaction").replace("REVISION", str(member.status().revision)))
-
-
-def listed(member: Process, **fields: Any) -> int:
-    """Return the number of keys in the response to a list."""
-    return len(pb.RangeResponse.FromString(call(member, "Range", pb.RangeRequest(**ALL, **fields))).kvs)
 
 
 def listed_in_txn(member: Process, limit: int) -> int:
@@ -126,10 +72,6 @@ def listed_as_json(member: Process) -> int:
         time.sleep(0.05)
     assert answer[0] == 200, answer
     return len(json.loads(answer[1])["kvs"])
-
-
-def metric(member: Process, name: str) -> float:
-    return MetricsPage(get(member, "/metrics")[1]).total(name)
 
 
 @contextlib.contextmanager

@@ -1,0 +1,8 @@
+"""Members whose memory is used up keep every invariant."""
+
+from tests.simulation.searching import sim
+
+
+def test_runs_with_memory_pressure_pass_all_checks() -> None:
+    done = sim("--seeds", "5", "--seconds", "6", "--jobs", "1", "--faults", "memory-pressure,overload,crash")
+    assert done.returncode == 0, done.stdout + done.stderr
