@@ -261,10 +261,12 @@ class ProbeResponse(_message.Message):
     def __init__(self, connected: bool = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
 
 class LeaseRenewRequest(_message.Message):
-    __slots__ = ("ids",)
+    __slots__ = ("ids", "wait_for_log")
     IDS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_FOR_LOG_FIELD_NUMBER: _ClassVar[int]
     ids: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, ids: _Optional[_Iterable[int]] = ...) -> None: ...
+    wait_for_log: bool
+    def __init__(self, ids: _Optional[_Iterable[int]] = ..., wait_for_log: bool = ...) -> None: ...
 
 class LeaseRenewResponse(_message.Message):
     __slots__ = ("ttls",)

@@ -31,7 +31,8 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
         return replica.api
 
     async def lease_renew(request: bytes, context: Context) -> bytes:
-        ttls = await as_leader(context).leases.renew_here(decode(peer_pb2.LeaseRenewRequest, request).ids)
+        leases, wanted = as_leader(context).leases, decode(peer_pb2.LeaseRenewRequest, request)
+        ttls = await leases.renew_here(wanted.ids, wait_for_log=wanted.wait_for_log)
         return peer_pb2.LeaseRenewResponse(ttls=ttls).SerializeToString()
 
     async def lease_time_to_live(request: bytes, context: Context) -> bytes:

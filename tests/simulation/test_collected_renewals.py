@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.replica.requests.leases import LeaseManager
+from raftkv.replica.requests.renewals import RenewalBatcher
 from raftkv.tools.simulation.faults import KINDS
 from raftkv.tools.simulation.options import draw
 from raftkv.tools.simulation.run import run
@@ -16,23 +16,23 @@ def violation(seed: int) -> str:
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_no_lease_expires_early(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    end_collecting, collected = LeaseManager._end_collecting, []
+    end_collecting, collected = RenewalBatcher._end_collecting, []
 
-    def counted(self: LeaseManager) -> None:
+    def counted(self: RenewalBatcher) -> None:
         collected.extend(self._collected)
         end_collecting(self)
 
-    monkeypatch.setattr(LeaseManager, "_end_collecting", counted)
+    monkeypatch.setattr(RenewalBatcher, "_end_collecting", counted)
     assert violation(seed) == ""
     assert len(collected) >= 5
 
 
 def test_collected_renewals_that_skip_the_leader_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    def answer(self: LeaseManager) -> None:
-        collected, self._collected = self._collected, []
-        for _, future in collected:
+    def answer(self: RenewalBatcher) -> None:
+        collected, self._collected = self._collected, {}
+        for future in collected:
             if not future.done():
                 future.set_result(3)
 
-    monkeypatch.setattr(LeaseManager, "_end_collecting", answer)
+    monkeypatch.setattr(RenewalBatcher, "_end_collecting", answer)
     assert any(violation(seed).startswith("I16") for seed in range(1, 6))

@@ -143,6 +143,11 @@ def test_a_leader_whose_store_alone_is_stalled_transfers_leadership_later(start:
     assert max(probe.stop() for probe in renewers) < 0.8
 
 
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_renewals_continue_while_others_wait_for_the_log(start: Start, nodes: int) -> None:
+    start(nodes).stall_all()
+
+
 def test_a_large_flush_is_not_a_stall(start: Start) -> None:
     stage = start()
     leader = stage.replica(stage.first)

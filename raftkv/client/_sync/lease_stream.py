@@ -24,6 +24,8 @@ from raftkv.protocol.status import Code
 MIN_RENEWAL_TIMEOUT_SECONDS = 1.0
 MAX_RENEWAL_TIMEOUT_SECONDS = 3.0
 """Bounds of the renewal timeout, which is a third of the TTL. After it, unanswered renewals go to another endpoint."""
+FIRST_RESPONSE_SECONDS = 0.25
+"""Maximum time for which the first renewal on a stream holds back the others."""
 MAX_ROUNDS = 3
 """Maximum number of extensions of the renewal timeout. It grows whenever all endpoints in turn have timed out."""
 EXPIRED = "it was not renewed in time"
@@ -121,12 +123,17 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
     def _in_use(self) -> bool:
         return bool(self._leases)
 
-    def _may_send(self) -> bool:
-        # Send one renewal until the stream works: grpcio loses the server's error if it arrives during a write.
-        return bool(self._schedule) and (self._works or not self._unanswered)
+    def _send_at(self) -> float:
+        """Return the time at which the next renewal is sent."""
+        due = self._schedule[0][0] if self._schedule else math.inf
+        if self._works or not self._unanswered:
+            return due
+        # Send one renewal until the stream works: grpcio loses the server's error if it arrives during a write. But
+        # that renewal may be waiting for a stalled disk, which the others do not need.
+        return max(due, self._unanswered[0][1] + FIRST_RESPONSE_SECONDS)
 
     def _due(self) -> float:
-        return min(self._schedule[0][0] if self._may_send() else math.inf, self._give_up_at())
+        return min(self._send_at(), self._give_up_at())
 
     def _give_up_at(self) -> float:
         """Return the time at which the member counts as frozen, unless it answers before."""
@@ -142,7 +149,7 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
             self._timeouts += 1
             self._failed(Unavailable(Code.DEADLINE_EXCEEDED, f"no response from {self._target} in time"))
             return
-        while self._may_send() and self._schedule[0][0] <= now:
+        while self._send_at() <= now:
             _, _, lease = heapq.heappop(self._schedule)
             if lease.loss():
                 self._remove(lease)
@@ -155,7 +162,7 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
     def _received(self, response: LeaseKeepAliveResponse) -> None:
         self._succeeded()
         self._answered_at, self._works, self._timeouts = time.monotonic(), True, 0
-        # Members answer in order, but a proxy need not.
+        # A renewal that waits for the log may be overtaken, and a proxy may reorder any.
         for index, (lease, sent) in enumerate(self._unanswered):
             if lease.id == response.ID:
                 del self._unanswered[index]

@@ -7,6 +7,7 @@ Requests:
     password_checker    runs bcrypt for clients in turn, and remembers successes
     forwarding          runs a request at the leader
     leases              routes renewals to the leader, and expires leases there
+    renewals            batches renewals, and separates those that need the log
     member_changes      checks and proposes membership changes
     replacement         the leader's rules for replacing a member that has lost its data
     reconciler          takes the members one step towards a list

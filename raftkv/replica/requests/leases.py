@@ -23,6 +23,7 @@ from raftkv.protocol.status import StatusError
 from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.raft import NodeId, Role
 from raftkv.replica.requests.forwarding import Forwarder
+from raftkv.replica.requests.renewals import COLLECT_SECONDS, NEEDS_LOG, RenewalBatcher
 from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store import cooperative
@@ -44,11 +45,6 @@ that leases expire faster than clients create them."""
 BATCH_PAUSE_SECONDS = 0.005
 LEASES_TAKEN_UP = 500
 """Number of lease timers that a new leader starts at a time: a few milliseconds of work."""
-RENEWALS_PER_BATCH = 1000
-MAX_BATCHES = 8
-"""Maximum number of batches of renewals in flight."""
-COLLECT_SECONDS = 0.1
-"""Maximum time for which a periodic renewal waits for others."""
 MIN_PERIOD_SECONDS = 1.0
 """Minimum time between two renewals of a lease for the second to count as periodic. A client that renews more often may
 be waiting for each response."""
@@ -112,15 +108,11 @@ class LeaseManager:
         self._loop = asyncio.get_running_loop()
         # etcd's minimum: one and a half election timeouts, rounded up to whole seconds.
         self.min_ttl_seconds = -int(-1.5 * self._election_seconds // 1)
-        self._waiting: list[tuple[int, asyncio.Future[int]]] = []
-        self._collected: list[tuple[int, asyncio.Future[int]]] = []
-        """Periodic renewals, which join `_waiting` after `COLLECT_SECONDS`."""
+        self._renewals = RenewalBatcher(self._ask_leader, lambda: len(store))
         self._collect_until = -math.inf
         """Loop time (seconds) until which a periodic renewal can expect others to follow."""
         self.renewed = 0
         """Number of renewals granted as the leader."""
-        self._batches: set[asyncio.Task[None]] = set()
-        self._batch_due = False
         self._settled: asyncio.Future[None] = self._loop.create_future()
         """Completes when the outcome of the current expiry is known."""
         self._expiry: asyncio.Task[None] | None = None
@@ -156,12 +148,7 @@ class LeaseManager:
     def close(self) -> None:
         """End every waiting renewal with `Stopped`."""
         self._lessor.demote()
-        for task in self._batches:
-            task.cancel()
-        waiting, self._waiting, self._collected = self._waiting + self._collected, [], []
-        for _, future in waiting:
-            if not future.done():
-                future.set_exception(errors.Stopped())
+        self._renewals.close()
 
     # Requests of clients
 
@@ -176,25 +163,18 @@ class LeaseManager:
         """Sort all leases, as `Lessor.soonest_first` does."""
         return self._lessor.soonest_first(self._store.leases)
 
-    def renew(self, lease_id: int, period_seconds: float = 0.0) -> "asyncio.Future[int]":
+    def renew(
+        self, lease_id: int, period_seconds: float = 0.0, on_deferred: Callable[[], None] | None = None
+    ) -> "asyncio.Future[int]":
         """Renew a lease at the leader. The future returns its TTL (seconds), or 0 if it does not exist.
 
         `period_seconds` is the time since the same client last renewed this lease; 0: unknown. The future raises
-        `NoLeader`, `Timeout` or `Stopped` if the renewal cannot be confirmed.
+        `NoLeader`, `Timeout` or `Stopped` if the renewal cannot be confirmed. If the renewal needs the log,
+        `on_deferred` is called, and the future waits for as long as the leader confirms other renewals.
         """
-        future: asyncio.Future[int] = self._loop.create_future()
         # Record the renewal before it waits for a batch, so that the lease cannot expire meanwhile.
         self._lessor.renew(lease_id)
-        if self._may_wait(lease_id, period_seconds):
-            if not self._collected:
-                self._loop.call_later(COLLECT_SECONDS, self._end_collecting)
-            self._collected.append((lease_id, future))
-            return future
-        self._waiting.append((lease_id, future))
-        if not self._batch_due:
-            self._batch_due = True
-            self._loop.call_soon(self._start_batches)
-        return future
+        return self._renewals.add(lease_id, on_deferred, collect=self._may_wait(lease_id, period_seconds))
 
     async def time_to_live(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> bytes:
         """Ask the leader for the remaining time of a lease. Return a LeaseTimeToLiveResponse without its header.
@@ -210,23 +190,36 @@ class LeaseManager:
 
     # Requests of other members
 
-    async def renew_here(self, lease_ids: Sequence[int]) -> list[int]:
+    async def renew_here(self, lease_ids: Sequence[int], *, wait_for_log: bool) -> list[int]:
         """Renew leases as the leader. Return the TTL of each (seconds), 0 if it does not exist.
+
+        Without `wait_for_log`, return `NEEDS_LOG` for a lease that has a checkpoint or is expiring.
 
         Raises:
             NotLeader: this member does not lead, or lost leadership before the renewal was confirmed.
         """
         term = await self._primary_term()
-        # Reset the checkpoints of renewed leases, or the next leader would use the shorter time in the log.
-        checkpointed = [(lease_id, 0) for lease_id in lease_ids if self._lessor.renew(lease_id)]
-        resets = [self._propose_checkpoints(checkpointed)] if checkpointed else []
-        await asyncio.gather(self._linearizable(), *resets)
-        while self._lessor.term == term and any(map(self._lessor.is_expiring, lease_ids)):
+        checkpointed = {lease_id for lease_id in lease_ids if self._lessor.renew(lease_id)}
+        if wait_for_log and checkpointed:
+            # Reset the checkpoints, or the next leader would use the shorter time in the log.
+            reset = self._propose_checkpoints([(lease_id, 0) for lease_id in checkpointed])
+            await asyncio.gather(self._linearizable(), reset)
+            checkpointed.clear()
+        else:
+            await self._linearizable()
+        while wait_for_log and self._lessor.term == term and any(map(self._lessor.is_expiring, lease_ids)):
             await asyncio.shield(self._settled)
         self._check_still_primary(term)
-        leases = [self._store.get(lease_id) for lease_id in lease_ids]
-        self.renewed += sum(lease is not None for lease in leases)
-        return [0 if lease is None else lease.ttl for lease in leases]
+        return [NEEDS_LOG if lease_id in checkpointed else self._confirm(lease_id) for lease_id in lease_ids]
+
+    def _confirm(self, lease_id: int) -> int:
+        lease = self._store.get(lease_id)
+        if lease is None:
+            return 0
+        if self._lessor.is_expiring(lease_id):
+            return NEEDS_LOG
+        self.renewed += 1
+        return lease.ttl
 
     async def time_to_live_here(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> bytes:
         """Return the remaining time of a lease as the leader, -1 if it does not exist; encoded, without header.
@@ -283,44 +276,13 @@ class LeaseManager:
         busy, self._collect_until = now < self._collect_until, now + COLLECT_SECONDS
         return busy
 
-    def _end_collecting(self) -> None:
-        self._waiting += self._collected
-        self._collected = []
-        self._start_batches()
+    async def _ask_leader(self, lease_ids: Sequence[int], *, wait_for_log: bool) -> list[int]:
+        async def there(leader: NodeId, _: float) -> list[int]:
+            request = peer_pb2.LeaseRenewRequest(ids=lease_ids, wait_for_log=wait_for_log)
+            return list((await self._peers.lease_renew(leader, request, timeout=self._call_seconds)).ttls)
 
-    def _start_batches(self) -> None:
-        self._batch_due = False
-        while self._waiting and len(self._batches) < MAX_BATCHES:
-            batch, self._waiting = self._waiting[:RENEWALS_PER_BATCH], self._waiting[RENEWALS_PER_BATCH:]
-            task = self._loop.create_task(self._renew_batch(batch))
-            self._batches.add(task)
-            task.add_done_callback(self._batch_done)
-
-    def _batch_done(self, task: asyncio.Task[None]) -> None:
-        self._batches.discard(task)
-        self._start_batches()
-
-    async def _renew_batch(self, batch: list[tuple[int, asyncio.Future[int]]]) -> None:
-        lease_ids = [lease_id for lease_id, _ in batch]
-        try:
-            ttls = await self._forwarder.at_leader(
-                lambda: self.renew_here(lease_ids), lambda leader, _: self._renew_at(leader, lease_ids), repeatable=True
-            )
-            if len(ttls) != len(batch):
-                raise ValueError(f"{len(ttls)} answers to {len(batch)} renewals")
-        except (Exception, asyncio.CancelledError) as error:
-            # Any error must reach the waiting calls.
-            for _, future in batch:
-                if not future.done():
-                    future.set_exception(errors.Stopped() if isinstance(error, asyncio.CancelledError) else error)
-        else:
-            for (_, future), ttl in zip(batch, ttls, strict=True):
-                if not future.done():
-                    future.set_result(ttl)
-
-    async def _renew_at(self, leader: NodeId, lease_ids: Sequence[int]) -> list[int]:
-        request = peer_pb2.LeaseRenewRequest(ids=lease_ids)
-        return list((await self._peers.lease_renew(leader, request, timeout=self._call_seconds)).ttls)
+        here = partial(self.renew_here, lease_ids, wait_for_log=wait_for_log)
+        return await self._forwarder.at_leader(here, there, repeatable=True)
 
     # Expiry and checkpoints
 

@@ -12,7 +12,7 @@ from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.store.auth.permissions import Caller, Permissions
 from raftkv.store.auth.store import AuthStore
-from raftkv.store.cooperative import BATCH_ITEMS, OPERATION_COST, Task, finish
+from raftkv.store.cooperative import BATCH_ITEMS, OPERATION_COST, Task
 from raftkv.store.mvcc.interval import Interval, interval
 
 LeaseKeys = Callable[[int], Iterable[bytes]]
@@ -72,9 +72,12 @@ class Authorizer:
         """Check a transaction against the permissions that the caller has now."""
         return self._txn(self._auth.permissions(caller), request, set())
 
-    def check_renewal(self, caller: Caller, lease_id: int) -> None:
-        """Check that the caller may renew a lease, which keeps the attached keys alive."""
-        finish(self._lease(self._auth.permissions(caller), lease_id))
+    def check_renewal(self, caller: Caller, lease_id: int) -> Task[None]:
+        """Check that the caller may renew a lease, which keeps the attached keys alive. The keys may change meanwhile."""
+        permissions = self._auth.permissions(caller)
+        if not permissions.may_write(self._lease_span(lease_id)):
+            yield OPERATION_COST
+            yield from _write_in_steps(permissions, list(self._lease_keys(lease_id)))
 
     def check_keys_read(self, caller: Caller, keys: Iterable[bytes]) -> None:
         """Check that the caller may read each of these keys."""
@@ -109,10 +112,14 @@ class Authorizer:
     def _lease(self, permissions: Permissions, lease_id: int) -> Task[None]:
         """Check the keys of a lease: one by one, unless a single permitted range contains them all."""
         if not permissions.may_write(self._lease_span(lease_id)):
-            keys = iter(self._lease_keys(lease_id))
-            while some := list(islice(keys, _KEYS_PER_UNIT * BATCH_ITEMS)):
-                _write_all(permissions, some)
-                yield len(some) // _KEYS_PER_UNIT
+            yield from _write_in_steps(permissions, self._lease_keys(lease_id))
+
+
+def _write_in_steps(permissions: Permissions, keys: Iterable[bytes]) -> Task[None]:
+    unchecked = iter(keys)
+    while some := list(islice(unchecked, _KEYS_PER_UNIT * BATCH_ITEMS)):
+        _write_all(permissions, some)
+        yield len(some) // _KEYS_PER_UNIT
 
 
 def _put(permissions: Permissions, request: rpc_pb2.PutRequest) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 
 from raftkv.pb import rpc_pb2
 from raftkv.replica.persistence.flush import FLUSH_SECONDS
+from raftkv.replica.requests.renewals import MAX_BATCHES
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Process
@@ -22,6 +23,8 @@ KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 
 LEASE_ID = 1
 LEASE_SECONDS = 3600
+CHECKPOINTED_ID, CHECKPOINTED_SECONDS = 2, 15
+"""ID and TTL of a lease that is left alone until it has a checkpoint."""
 QUIET_SECONDS = 5.0
 """Time for messages that earlier faults have delayed."""
 TRIAL_TIMEOUT_SECONDS = 60.0
@@ -90,13 +93,16 @@ class StallTrial:
         self._election = options.election_ticks * self._tick
 
     def run(self, rng: random.Random) -> None:
-        """Stall the leader's disk, or make all disks slow.
+        """Stall the leader's disk or all disks, or make all disks slow.
 
         Raises:
             Violation: the cluster breaks an invariant, or does not handle the slow disks as it must.
         """
         self.prepare()
-        if rng.random() < 0.7:
+        choice = rng.random()
+        if choice < 0.15:
+            self.stall_all()
+        elif choice < 0.7:
             self._stall_leader(rng)
         else:
             self._slow_down_all()
@@ -110,15 +116,19 @@ class StallTrial:
         cluster = self._cluster
         cluster.run_for(QUIET_SECONDS)
         self._await(lambda: cluster.leader() is not None and all(one.idle for one in cluster.serving()), "become idle")
-        grant = rpc_pb2.LeaseGrantRequest(ID=LEASE_ID, TTL=lease_seconds).SerializeToString()
-        granting = Probe(cluster, self.leader().number, GRANT, grant, self._election)
-        self._await(
-            lambda: all(one.replica.state.leases.exists(LEASE_ID) for one in cluster.serving()), "grant a lease"
-        )
-        granting.stop()
+        self._grant(LEASE_ID, lease_seconds)
         # Wait until every member has flushed. Members report their last flush to the leader, and an earlier fault may
         # have slowed that one.
         cluster.run_for(FLUSH_SECONDS / min(cluster.options.rates) + 2 * self._tick)
+
+    def _grant(self, lease_id: int, ttl: int) -> None:
+        cluster = self._cluster
+        grant = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl).SerializeToString()
+        granting = Probe(cluster, self.leader().number, GRANT, grant, self._election)
+        self._await(
+            lambda: all(one.replica.state.leases.exists(lease_id) for one in cluster.serving()), "grant a lease"
+        )
+        granting.stop()
 
     def _await(self, done: Callable[[], bool], what: str) -> None:
         if not self._cluster.run_until(done, TRIAL_TIMEOUT_SECONDS):
@@ -148,9 +158,9 @@ class StallTrial:
         request = rpc_pb2.PutRequest(key=b"probe").SerializeToString()
         return [Probe(self._cluster, number, PUT, request, self._election / 2) for number in numbers]
 
-    def renewers(self, numbers: Sequence[int]) -> list[Probe]:
-        """Start to renew the lease through each of these members."""
-        request = rpc_pb2.LeaseKeepAliveRequest(ID=LEASE_ID).SerializeToString()
+    def renewers(self, numbers: Sequence[int], lease_id: int = LEASE_ID) -> list[Probe]:
+        """Start to renew a lease through each of these members."""
+        request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
         return [Probe(self._cluster, number, KEEP_ALIVE, request, self._election / 2) for number in numbers]
 
     def _stall_leader(self, rng: random.Random) -> None:
@@ -179,6 +189,33 @@ class StallTrial:
                 raise Violation(
                     f"I27 stalled disks: {probe.path} at member {probe.number} did not succeed for {outage:.1f} s "
                     f"while the disks of members {stalled} were stalled"
+                )
+
+    def stall_all(self) -> None:
+        """Stall all disks, while more and more clients renew a lease that has a checkpoint.
+
+        Raises:
+            Violation: the renewals of another lease do not continue.
+        """
+        cluster, voters = self._cluster, self.voters()
+        probes = self.renewers(voters)
+        self._grant(CHECKPOINTED_ID, CHECKPOINTED_SECONDS)
+        lease = self.leader().replica.state.leases.leases[CHECKPOINTED_ID]
+        self._await(lambda: lease.remaining_ttl > 0, "checkpoint a lease")
+        self._await(lambda: all(one.idle for one in cluster.serving()), "become idle")
+        # Nothing is elected here, so a renewal takes no longer than usual.
+        limit = 2 * self._election + OUTAGE_TICKS * self._tick
+        for number in voters:
+            self.stall(number, 3 * limit)
+        for _ in range(2 * MAX_BATCHES):
+            self.renewers(voters, CHECKPOINTED_ID)
+            cluster.run_for(limit / MAX_BATCHES / 4)
+        cluster.run_for(1.5 * limit)
+        for probe in probes:
+            if (outage := probe.stop()) > limit:
+                raise Violation(
+                    f"I27 stalled disks: no renewal at member {probe.number} succeeded for {outage:.1f} s "
+                    "while those of another lease waited for the log"
                 )
 
     def _slow_down_all(self) -> None:

@@ -72,7 +72,7 @@ def compaction_drops_deletions(original: Any) -> Any:
 def renews_without_quorum(original: Any) -> Any:
     """A leader renews leases without confirming that it still leads."""
 
-    async def renew_here(self: LeaseManager, lease_ids: Sequence[int]) -> list[int]:
+    async def renew_here(self: LeaseManager, lease_ids: Sequence[int], *, wait_for_log: bool) -> list[int]:
         await self._primary_term()
         for lease_id in lease_ids:
             self._lessor.renew(lease_id)
@@ -87,8 +87,8 @@ def renews_without_quorum(original: Any) -> Any:
 def renews_expired_leases(original: Any) -> Any:
     """The renewal of an expired lease succeeds (etcd PR 20615)."""
 
-    async def renew_here(self: LeaseManager, lease_ids: Sequence[int]) -> list[int]:
-        return [ttl or 2 for ttl in await original(self, lease_ids)]
+    async def renew_here(self: LeaseManager, lease_ids: Sequence[int], *, wait_for_log: bool) -> list[int]:
+        return [ttl or 2 for ttl in await original(self, lease_ids, wait_for_log=wait_for_log)]
 
     return renew_here
 
@@ -103,6 +103,13 @@ def new_leaders_do_not_extend_leases(original: Any) -> Any:
             self._set_expiry(lease.id, self.now() + lease.last_known_ttl / 3)
 
     return take_up
+
+
+@searched("I27", seeds=40, faults="long-stall")
+@replaces(LeaseManager, "renew_here")
+def renewals_wait_for_each_other(original: Any) -> Any:
+    """A batch of renewals waits for the log if one of its leases has a checkpoint."""
+    return lambda self, lease_ids, wait_for_log: original(self, lease_ids, wait_for_log=True)
 
 
 @searched("I16", seeds=40)

@@ -32,6 +32,8 @@ class Leases(FakeTransport):
         self.renewals: list[float] = []
         """Time of each renewal on a stream."""
         self.denied: set[int] = set()
+        self.stalled: set[int] = set()
+        """Leases whose renewals get no response."""
         self.oldest_token = ""
         self.lost_grants = 0
         """Number of further grants whose response is lost."""
@@ -57,6 +59,8 @@ class Leases(FakeTransport):
 
     def serve(self, stream: FakeStream, request: Any) -> None:
         self.renewals.append(now())
+        if request.ID in self.stalled:
+            return
         self._queues[stream].append(request.ID)
         if stream.target not in self.frozen:
             asyncio.get_running_loop().call_later(self.delay, self._renew, stream)
@@ -295,3 +299,14 @@ async def test_leases_that_have_ended_take_no_memory(client: AsyncClient, server
             assert await churn(enter=True) - before < 40_000
     finally:
         tracemalloc.stop()
+
+
+@scenario(Leases)
+async def test_renewals_that_wait_for_the_log_do_not_starve_the_others(client: AsyncClient, server: Leases) -> None:
+    server.delay = 0.01
+    stalled = [await (await client.lease(300)).__aenter__() for _ in range(20)]
+    server.stalled = {lease.id for lease in stalled}
+    await asyncio.sleep(100)
+    for ttl in (2, 5, 15):
+        async with client.lease(ttl) as lease:
+            assert not await lease.wait_lost(50)

@@ -17,7 +17,8 @@ from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.responder import Responder
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.requests.forwarding import Forwarder
-from raftkv.replica.requests.leases import COLLECT_SECONDS, EXPIRY_BATCH_KEYS, MAX_BATCHES, LeaseManager
+from raftkv.replica.requests.leases import EXPIRY_BATCH_KEYS, LeaseManager
+from raftkv.replica.requests.renewals import COLLECT_SECONDS, MAX_BATCHES
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -169,8 +170,9 @@ class Group:
             return self.garbled
         leases = self.members[peer].leases
         if path == LEASE_RENEW:
-            ids = peer_pb2.LeaseRenewRequest.FromString(request).ids
-            return peer_pb2.LeaseRenewResponse(ttls=await leases.renew_here(ids)).SerializeToString()
+            wanted = peer_pb2.LeaseRenewRequest.FromString(request)
+            ttls = await leases.renew_here(wanted.ids, wait_for_log=wanted.wait_for_log)
+            return peer_pb2.LeaseRenewResponse(ttls=ttls).SerializeToString()
         return await leases.time_to_live_here(rpc_pb2.LeaseTimeToLiveRequest.FromString(request))
 
     # Operations
@@ -505,6 +507,26 @@ async def test_a_renewal_of_an_expiring_lease_waits_for_the_expiry_to_be_applied
     assert not renewal.done()
     group.commit()
     assert await renewal == 0
+
+
+@scenario
+async def test_renewals_that_need_the_log_delay_no_others_and_outlast_a_stall(group: Group) -> None:
+    checkpointed, expiring, fresh = 7, 8, 9
+    for lease_id, ttl in ((checkpointed, 300), (expiring, 71)):
+        await group.grant(lease_id, ttl)
+    await group.run(70)
+    await group.grant(fresh, 10)
+    group.commits, slow = False, []
+    await group.run(2)
+    for number in range(6 * MAX_BATCHES):
+        leases = group.members[1 + number % 2].leases
+        slow += [leases.renew(checkpointed), leases.renew(expiring)]
+        assert await asyncio.wait_for(leases.renew(fresh), 0.01) == 10
+        await group.run(0.5)
+    assert not any(renewal.done() for renewal in slow)
+    group.commits = True
+    group.commit()
+    assert await asyncio.gather(*slow) == [300, 0] * 6 * MAX_BATCHES
 
 
 @scenario

@@ -1,7 +1,7 @@
-"""Renewals that are answered without a task keep their order and their errors."""
+"""The order of the responses of a keep-alive stream, and its errors."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
@@ -9,6 +9,7 @@ import pytest
 from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
+from raftkv.server.api.keep_alive import MAX_RENEWALS_IN_ORDER, ORDER_SECONDS
 from raftkv.server.api.lease import LeaseService
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
@@ -29,7 +30,7 @@ def test_responses_keep_their_order(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     async def main() -> None:
         replica, renewals = await leading_replica(tmp_path, Store(Backend())), list[asyncio.Future[int]]()
 
-        def renew(lease_id: int, period_seconds: float) -> asyncio.Future[int]:
+        def renew(lease_id: int, period_seconds: float, on_deferred: object) -> asyncio.Future[int]:
             renewals.append(asyncio.get_running_loop().create_future())
             return renewals[-1]
 
@@ -65,7 +66,7 @@ def test_interceptors_see_the_error_and_nothing_is_renewed_after_it(
     async def main() -> None:
         replica, renewed, seen = await leading_replica(tmp_path, Store(Backend())), [], []
 
-        def renew(lease_id: int, period_seconds: float) -> asyncio.Future[int]:
+        def renew(lease_id: int, period_seconds: float, on_deferred: object) -> asyncio.Future[int]:
             renewed.append(lease_id)
             future = asyncio.get_running_loop().create_future()
             future.set_exception(errors.NoLeader())
@@ -87,5 +88,45 @@ def test_interceptors_see_the_error_and_nothing_is_renewed_after_it(
         client.send(frames.frame(frames.DATA, 0, 1, frame(b"\xff", 100) + request if malformed else request))
         await settle()
         assert (seen, renewed) == (([Code.INTERNAL], []) if malformed else ([Code.UNAVAILABLE], [7]))
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize("stalled", [False, True])
+def test_only_a_stalled_log_changes_the_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stalled: bool) -> None:
+    slow, fast, count = 1, 2, MAX_RENEWALS_IN_ORDER + 10 if stalled else 1
+
+    async def main() -> None:
+        replica, deferred = await leading_replica(tmp_path, Store(Backend())), list[asyncio.Future[int]]()
+
+        def renew(lease_id: int, period_seconds: float, on_deferred: Callable[[], None]) -> asyncio.Future[int]:
+            future = asyncio.get_running_loop().create_future()
+            if lease_id == fast:
+                future.set_result(10)
+            else:
+                deferred.append(future)
+                on_deferred()
+            return future
+
+        async def exchange(lease_ids: list[int], seconds: float = 0.01) -> list[int]:
+            requests = [frame(pb.LeaseKeepAliveRequest(ID=one).SerializeToString(), 100) for one in lease_ids]
+            client.send(frames.frame(frames.DATA, 0, 1, b"".join(requests)))
+            await asyncio.sleep(seconds)
+            body = b"".join(one.payload for one in client.received() if one.kind == frames.DATA)
+            return [pb.LeaseKeepAliveResponse.FromString(message).ID for message in Deframer(b"", 100).feed(body)]
+
+        monkeypatch.setattr(replica.api.leases, "renew", renew)
+        client = Client(App({"/s/M": Method.bidi(LeaseService(replica.api).lease_keep_alive)}))
+        client.send(client.headers(1, CALL, end=False))
+        await settle()
+        assert await exchange([slow] * count + [fast], ORDER_SECONDS / 2) == []
+        if stalled:
+            assert await exchange([], ORDER_SECONDS) == [fast]
+            assert await exchange([fast]) == [fast]
+        assert all(future.cancelled() for future in deferred[:-1])
+        deferred[-1].set_result(10)
+        assert await exchange([]) == ([slow] * count if stalled else [slow, fast])
+        for _ in range(2):
+            assert await exchange([fast]) == [fast]
 
     virtual.run(main())

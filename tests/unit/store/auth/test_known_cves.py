@@ -149,8 +149,8 @@ def test_pr_15815_the_keys_of_a_lease_require_read_permission() -> None:
 def test_renewing_a_lease_requires_the_same_permissions_as_revoking_it() -> None:
     world = World()
     with pytest.raises(errors.PermissionDenied):
-        world.authorizer.check_renewal(world.caller(), 1)
-    world.authorizer.check_renewal(world.caller(), 2)
+        finish(world.authorizer.check_renewal(world.caller(), 1))
+    finish(world.authorizer.check_renewal(world.caller(), 2))
 
 
 def no_caller(proposal: log_pb2.Proposal) -> None:

@@ -10,6 +10,7 @@ from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.authorizer import Authorizer
+from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
@@ -310,11 +311,11 @@ def test_the_keys_of_a_lease_are_read_only_if_no_permitted_range_contains_them_a
     for key in (b"k5", b"k", b"k9"):
         apply_put(store, pb.PutRequest(key=key, lease=1))
     caller = Caller("writer", auth.revision)
-    Authorizer(auth, lambda lease: pytest.fail("the keys are read"), leases.span_of).check_renewal(caller, 1)
+    finish(Authorizer(auth, lambda lease: pytest.fail("the keys are read"), leases.span_of).check_renewal(caller, 1))
 
     authorizer = Authorizer(auth, leases.keys_of, leases.span_of)
     apply_put(store, pb.PutRequest(key=outside, lease=1))
     with pytest.raises(errors.PermissionDenied):
-        authorizer.check_renewal(caller, 1)
+        finish(authorizer.check_renewal(caller, 1))
     apply_put(store, pb.PutRequest(key=outside))
-    authorizer.check_renewal(caller, 1)
+    finish(authorizer.check_renewal(caller, 1))
