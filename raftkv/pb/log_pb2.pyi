@@ -133,14 +133,18 @@ class LeaseExpiry(_message.Message):
     def __init__(self, term: _Optional[int] = ..., grants: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class LeaseCheckpoints(_message.Message):
-    __slots__ = ("term", "grants", "checkpoints")
+    __slots__ = ("term", "grants", "clock", "ids", "deadlines")
     TERM_FIELD_NUMBER: _ClassVar[int]
     GRANTS_FIELD_NUMBER: _ClassVar[int]
-    CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
+    IDS_FIELD_NUMBER: _ClassVar[int]
+    DEADLINES_FIELD_NUMBER: _ClassVar[int]
     term: int
     grants: int
-    checkpoints: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.LeaseCheckpoint]
-    def __init__(self, term: _Optional[int] = ..., grants: _Optional[int] = ..., checkpoints: _Optional[_Iterable[_Union[_rpc_pb2.LeaseCheckpoint, _Mapping]]] = ...) -> None: ...
+    clock: int
+    ids: _containers.RepeatedScalarFieldContainer[int]
+    deadlines: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, term: _Optional[int] = ..., grants: _Optional[int] = ..., clock: _Optional[int] = ..., ids: _Optional[_Iterable[int]] = ..., deadlines: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Batch(_message.Message):
     __slots__ = ("proposals",)

@@ -26,7 +26,7 @@ from raftkv.replica.state.membership import stored_conf_state, stored_members
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.store.auth import stored_auth
 from raftkv.store.engine import Tables, View
-from raftkv.store.lease import stored_leases
+from raftkv.store.lease import stored_clock, stored_leases
 from raftkv.store.mvcc import etcd_history, etcd_history_sizes, stored_compaction
 from raftkv.system import files
 
@@ -84,8 +84,9 @@ def _buckets(tables: Tables, history: Iterable[tuple[bytes, Sized]]) -> bbolt.Bu
 
 
 def _leases(tables: Tables) -> Items:
+    clock = stored_clock(tables)
     for lease in stored_leases(tables):
-        fields = {LEASE_ID: lease.id, LEASE_TTL: lease.ttl, LEASE_REMAINING_TTL: lease.remaining_ttl}
+        fields = {LEASE_ID: lease.id, LEASE_TTL: lease.ttl, LEASE_REMAINING_TTL: lease.remaining_ttl(clock)}
         encoded = b"".join(int_field(tag(number, VARINT), value) for number, value in fields.items())
         yield lease.id.to_bytes(8, "big", signed=True), encoded
 

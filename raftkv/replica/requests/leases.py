@@ -13,7 +13,7 @@ import asyncio
 import logging
 import math
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -115,7 +115,7 @@ class LeaseManager:
         """Number of renewals granted as the leader."""
         self._settled: asyncio.Future[None] = self._loop.create_future()
         """Completes when the outcome of the current expiry is known."""
-        self._expiry: asyncio.Task[None] | None = None
+        self._expiry: asyncio.Task[object] | None = None
 
     # Called by the applier, the ticker and the replica
 
@@ -128,7 +128,7 @@ class LeaseManager:
         self._forwarder.redirect()
         leading = node.role is Role.LEADER and applied_term == node.term
         if leading and self._lessor.term != node.term:
-            self._lessor.promote(node.term, self._store.leases)
+            self._lessor.promote(node.term, self._store)
             self._take_up()
         elif not leading and self._lessor.term:
             self._lessor.demote()
@@ -144,6 +144,8 @@ class LeaseManager:
             self._lessor.postpone_renewed()
             if self._lessor.has_due():
                 self._expiry = self._loop.create_task(self._process_due())
+            elif self._lessor.clock_is_due(self._store):
+                self._expiry = self._loop.create_task(self._checkpoint([]))
 
     def close(self) -> None:
         """End every waiting renewal with `Stopped`."""
@@ -302,7 +304,7 @@ class LeaseManager:
             if lease_ids and not await self._expire(lease_ids):
                 return
             marks = self._lessor.take_checkpoints(size, looks=size)
-            if marks and not await self._checkpoint(marks):
+            if (marks or self._lessor.clock_is_due(self._store)) and not await self._checkpoint(marks):
                 return
             await asyncio.sleep(BATCH_PAUSE_SECONDS)
 
@@ -329,7 +331,7 @@ class LeaseManager:
         settled.set_result(None)
 
     async def _checkpoint(self, marks: list[tuple[int, int]]) -> bool:
-        """Replicate the remaining time of leases (seconds), and return whether that succeeded."""
+        """Replicate the lease clock and these deadlines, and return whether that succeeded."""
         lease_ids = [lease_id for lease_id, _ in marks]
         try:
             proposed = self._propose_checkpoints(marks)
@@ -344,10 +346,15 @@ class LeaseManager:
             return False
         return True
 
-    def _propose_checkpoints(self, marks: Iterable[tuple[int, int]]) -> "asyncio.Future[list[bytes]]":
-        """Propose checkpoints, given as pairs of lease ID and remaining seconds; 0: the full TTL."""
-        checkpoints = [rpc_pb2.LeaseCheckpoint(ID=lease_id, remaining_TTL=left) for lease_id, left in marks]
-        message = log_pb2.LeaseCheckpoints(term=self._lessor.term, grants=self._store.grants, checkpoints=checkpoints)
+    def _propose_checkpoints(self, marks: Sequence[tuple[int, int]]) -> "asyncio.Future[list[bytes]]":
+        """Propose the lease clock with checkpoints, given as pairs of lease ID and deadline; 0: none."""
+        message = log_pb2.LeaseCheckpoints(
+            term=self._lessor.term,
+            grants=self._store.grants,
+            clock=int(self._lessor.now()),
+            ids=[lease_id for lease_id, _ in marks],
+            deadlines=[deadline for _, deadline in marks],
+        )
         return self._propose("lease_checkpoints", message.SerializeToString())
 
 

@@ -360,7 +360,7 @@ class ReplicatedState:
 
     def _checkpoint_leases(self, request: log_pb2.LeaseCheckpoints) -> None:
         if self._is_current(request.term):
-            self.leases.checkpoint(request.checkpoints, request.grants)
+            self.leases.checkpoint(zip(request.ids, request.deadlines, strict=False), request.clock, request.grants)
 
     def _is_current(self, term: int) -> bool:
         """Return whether the leader of a term has appended the entry in progress."""

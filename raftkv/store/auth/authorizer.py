@@ -73,7 +73,7 @@ class Authorizer:
         return self._txn(self._auth.permissions(caller), request, set())
 
     def check_renewal(self, caller: Caller, lease_id: int) -> Task[None]:
-        """Check that the caller may renew a lease, which keeps the attached keys alive. The keys may change meanwhile."""
+        """Check that the caller may renew a lease, which keeps its keys alive. They may change between the steps."""
         permissions = self._auth.permissions(caller)
         if not permissions.may_write(self._lease_span(lease_id)):
             yield OPERATION_COST

@@ -6,7 +6,7 @@ Modules, in reading order:
 """
 
 from raftkv.store.lease.lessor import Lessor, checkpoint_interval
-from raftkv.store.lease.store import MAX_TTL_SECONDS, Lease, LeaseStore, stored_leases, write_leases
+from raftkv.store.lease.store import MAX_TTL_SECONDS, Lease, LeaseStore, stored_clock, stored_leases, write_leases
 
 __all__ = [
     "MAX_TTL_SECONDS",
@@ -14,6 +14,7 @@ __all__ = [
     "LeaseStore",
     "Lessor",
     "checkpoint_interval",
+    "stored_clock",
     "stored_leases",
     "write_leases",
 ]

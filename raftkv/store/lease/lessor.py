@@ -1,8 +1,8 @@
 """The leader's clock for leases.
 
 Only the primary keeps time: the leader, once it has applied an entry of its own term. By then it knows every renewal
-that earlier leaders confirmed to a client. Times are seconds of the given clock and are not replicated, except through
-checkpoints.
+that earlier leaders confirmed to a client. Times are seconds of the lease clock. A new primary continues it from the
+last reading in the log, so it never runs ahead of real time.
 
 A lease never expires early. A new primary gives every lease the time that is left according to the log, counted from
 now, plus an election timeout. A renewal counts from the moment it was requested, and is confirmed to the client only
@@ -10,8 +10,8 @@ after leadership was confirmed later than that, so every later primary is electe
 that a primary proposes are void in any other term.
 
 A lease does not live forever either. In etcd, without checkpoints, each election restores the full time of every lease.
-Here the primary logs the remaining time of leases that have not been renewed for a while. The first renewal after that
-resets it before it is confirmed.
+Here the primary logs the deadline of a lease that has not been renewed for a while, and from then on only the clock.
+The first renewal after that resets the deadline before it is confirmed.
 
 Expiries and checkpoints are scheduled in two lazy heaps: a renewal does not change them, and an entry that comes due
 too early is put back. Each call handles a limited number of entries, because a hundred thousand renewed leases may
@@ -24,10 +24,14 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from raftkv.store.cooperative import SORT_COST, Ranking, Task, batches
-from raftkv.store.lease.store import Lease
+from raftkv.store.lease.store import Lease, LeaseStore
 
 LONGEST_CHECKPOINT_SECONDS = 60.0
-SHORTEST_CHECKPOINT_SECONDS = 5.0
+"""Maximum time without a renewal before a checkpoint, and the interval at which the clock is logged afterwards."""
+LATENESS_SECONDS = 3.0
+"""Minimum time by which a renewal after half of the TTL may be late without causing a checkpoint."""
+SHORTEST_CHECKPOINTED_TTL = 12
+"""TTL (seconds) below which a checkpoint would come too shortly before the expiry to be worth an entry."""
 ALIGNED_CHECKPOINT_SECONDS = 20.0
 """Interval at which the checkpoints of long leases are taken together. Spread over time, they would cost an entry in
 each tick, and each flush would write all leases."""
@@ -40,14 +44,14 @@ Due = tuple[float, int]
 """A time, and the lease to look at then."""
 
 
-def checkpoint_interval(remaining_seconds: int) -> float:
-    """Return the seconds after which the remaining time of a lease is logged; 0: never.
+def checkpoint_interval(ttl: int) -> float:
+    """Return the seconds without a renewal after which a lease gets a checkpoint; 0: never.
 
-    The interval is half of the remaining time, up to `LONGEST_CHECKPOINT_SECONDS`. Clients renew after a third of the
-    TTL, so an active lease needs no checkpoints unless its TTL is long.
+    Clients renew after a third or half of the TTL, so an active lease needs no checkpoints unless its TTL is long.
     """
-    seconds = min(remaining_seconds / 2, LONGEST_CHECKPOINT_SECONDS)
-    return seconds if seconds >= SHORTEST_CHECKPOINT_SECONDS else 0.0
+    if ttl < SHORTEST_CHECKPOINTED_TTL:
+        return 0.0
+    return min(max(ttl * 2 / 3, ttl / 2 + LATENESS_SECONDS), LONGEST_CHECKPOINT_SECONDS)
 
 
 class Lessor:
@@ -75,28 +79,28 @@ class Lessor:
         self._checkpoints: list[Due] = []
         self._pending_checkpoints: dict[int, int] = {}
 
-    def promote(self, term: int, leases: Mapping[int, Lease]) -> None:
+    def promote(self, term: int, store: LeaseStore) -> None:
         """Become primary, as the leader of a term that has applied all earlier entries. `start_timers` must follow.
 
-        `leases` is the `LeaseStore.leases` of the store that this lessor observes.
+        `store` is the one that this lessor observes.
         """
         self.demote()
-        self.term, self._leases = term, leases
-        self._last_reading, self._time = self._clock(), 0.0
-        self._not_started = list(leases)
+        self.term, self._leases = term, store.leases
+        self._last_reading, self._time = self._clock(), float(store.clock)
+        self._not_started = list(store.leases)
 
     def start_timers(self, limit: int) -> bool:
         """Start the timers of up to `limit` leases, and return whether others are left."""
-        started, self._not_started = self._not_started[-limit:], self._not_started[:-limit]
-        for lease_id in started:
-            lease = self._leases.get(lease_id)
+        for _ in range(min(limit, len(self._not_started))):
+            lease = self._leases.get(self._not_started.pop())
             if lease is not None:
                 self._start_timer(lease)
         return bool(self._not_started)
 
     def _start_timer(self, lease: Lease) -> None:
         if lease.id not in self._expiry:
-            self._set_expiry(lease.id, self.now() + lease.last_known_ttl + self._slack)
+            now = self.now()
+            self._set_expiry(lease.id, now + (lease.remaining_ttl(int(now)) or lease.ttl) + self._slack)
             self._schedule_checkpoint(lease)
 
     def demote(self) -> None:
@@ -138,15 +142,16 @@ class Lessor:
             self.checkpoints_failed(self._expiry)
 
     def checkpointed(self, lease: Lease) -> None:
-        """Record an applied checkpoint other than 0, and schedule the next one once none is pending."""
-        if not self.term or not lease.remaining_ttl:
-            return
-        pending = self._pending_checkpoints.get(lease.id, 0) - 1
-        if pending > 0:
-            self._pending_checkpoints[lease.id] = pending
+        """Record an applied checkpoint, or schedule the next one after a reset."""
+        if lease.deadline:
+            self._end_pending(lease.id)
         else:
-            self._pending_checkpoints.pop(lease.id, None)
             self._schedule_checkpoint(lease)
+
+    def _end_pending(self, lease_id: int) -> None:
+        pending = self._pending_checkpoints.pop(lease_id, 0) - 1
+        if pending > 0:
+            self._pending_checkpoints[lease_id] = pending
 
     # Renewals
 
@@ -161,7 +166,7 @@ class Lessor:
             return False
         self._start_timer(lease)
         self._expiry[lease_id] = max(self._expiry[lease_id], self.now() + lease.ttl)
-        return bool(lease.remaining_ttl or lease_id in self._pending_checkpoints)
+        return bool(lease.deadline or lease_id in self._pending_checkpoints)
 
     def is_expiring(self, lease_id: int) -> bool:
         """Return whether `take_expired` has selected the lease for revocation. It can then no longer be renewed."""
@@ -245,8 +250,12 @@ class Lessor:
 
     # Checkpoints
 
+    def clock_is_due(self, store: LeaseStore) -> bool:
+        """Return whether the clock must be logged, even if no lease needs a new checkpoint."""
+        return bool(self.term and store.checkpointed) and self.now() >= store.clock + LONGEST_CHECKPOINT_SECONDS
+
     def take_checkpoints(self, limit: int, looks: int = LOOK_LEASES) -> list[tuple[int, int]]:
-        """Return leases that have not been renewed for a while, with their remaining seconds, rounded up.
+        """Return leases that have not been renewed for a while, with their deadlines, rounded up.
 
         Examine at most `looks` heap entries.
         """
@@ -258,24 +267,19 @@ class Lessor:
                 break
             lease_id = heapq.heappop(self._checkpoints)[1]
             lease = self._leases.get(lease_id)
-            if lease is None:
-                continue
-            remaining = math.ceil(self._expiry[lease_id] - now)
-            if remaining <= 0:
+            if lease is None or lease.deadline or self._expiry[lease_id] <= now:
                 continue
             if self._checkpoint_due(lease) > now:
                 self._schedule_checkpoint(lease)
                 continue
             self._pending_checkpoints[lease_id] = self._pending_checkpoints.get(lease_id, 0) + 1
-            taken.append((lease_id, remaining))
+            taken.append((lease_id, math.ceil(self._expiry[lease_id])))
         return taken
 
     def checkpoints_refused(self, lease_ids: Sequence[int]) -> None:
         """Schedule new checkpoints for these leases. Their pending checkpoints will never be applied."""
         for lease_id in lease_ids:
-            pending = self._pending_checkpoints.pop(lease_id, 0) - 1
-            if pending > 0:
-                self._pending_checkpoints[lease_id] = pending
+            self._end_pending(lease_id)
         self.checkpoints_failed(lease_ids)
 
     def checkpoints_failed(self, lease_ids: Iterable[int]) -> None:
@@ -286,16 +290,15 @@ class Lessor:
                 self._schedule_checkpoint(lease)
 
     def _checkpoint_due(self, lease: Lease) -> float:
-        due = self._expiry[lease.id] - lease.last_known_ttl + checkpoint_interval(lease.last_known_ttl)
-        if lease.last_known_ttl <= 3 * LONGEST_CHECKPOINT_SECONDS:
+        due = self._expiry[lease.id] - lease.ttl + checkpoint_interval(lease.ttl)
+        if lease.ttl <= 3 * LONGEST_CHECKPOINT_SECONDS:
             # An earlier checkpoint could precede the client's next renewal.
             return due
-        # The extra second makes up for the rounding of the remaining time, which would shorten every interval.
-        return (due + 1) // ALIGNED_CHECKPOINT_SECONDS * ALIGNED_CHECKPOINT_SECONDS
+        return due // ALIGNED_CHECKPOINT_SECONDS * ALIGNED_CHECKPOINT_SECONDS
 
     def _schedule_checkpoint(self, lease: Lease) -> None:
         # A lease without a timer is scheduled when its timer starts.
-        if lease.id in self._expiry and checkpoint_interval(lease.last_known_ttl):
+        if lease.id in self._expiry and not lease.deadline and checkpoint_interval(lease.ttl):
             heapq.heappush(self._checkpoints, (self._checkpoint_due(lease), lease.id))
 
     def _set_expiry(self, lease_id: int, expiry: float) -> None:

@@ -3,6 +3,9 @@
 It depends on the log alone, so all members have the same leases with the same keys. Time ends a lease only through an
 entry that the leader proposes, and the remaining time is known only as of the leader's last checkpoint.
 
+A checkpoint is a deadline by the lease clock, which counts the seconds for which leaders have kept time. Logging that
+clock therefore updates the remaining time of all idle leases at once.
+
 Each lease has a record in the backend, in the same flush as the keys. The attached keys are not recorded, because the
 newest version of every key names its lease.
 """
@@ -13,7 +16,6 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from raftkv import errors
-from raftkv.pb import rpc_pb2
 from raftkv.store.cooperative import OPERATION_COST, Task
 from raftkv.store.engine import LEASES, META, Backend, Tables
 from raftkv.store.mvcc import Store
@@ -27,6 +29,7 @@ MAX_TTL_SECONDS = 9_000_000_000
 _ID = struct.Struct(">q")
 _RECORD = struct.Struct(">qqQ")
 _GRANTS = b"lease_grants"
+_CLOCK = b"lease_clock"
 _NUMBER = struct.Struct(">Q")
 
 
@@ -38,18 +41,18 @@ class Lease(AttachedKeys):
     ttl: int
     serial: int
     """Number of the grant in this cluster. A lease id can be reused, a serial cannot."""
-    remaining_ttl: int = 0
-    """Time that was left at the last checkpoint; 0: not checkpointed since the last renewal."""
+    deadline: int = 0
+    """The checkpoint: when the lease expires by the lease clock; 0: none since the last renewal."""
 
-    @property
-    def last_known_ttl(self) -> int:
-        """Time that is left as far as the log says, which is what a new leader must assume."""
-        return self.remaining_ttl or self.ttl
+    def remaining_ttl(self, clock: int) -> int:
+        """Return the time that the checkpoint leaves at this reading of the lease clock; 0: there is no checkpoint."""
+        return max(self.deadline - clock, 1) if self.deadline else 0
 
 
 def write_leases(backend: Backend, leases: Iterable[tuple[int, int, int]]) -> None:
     """Store leases (id, TTL, remaining TTL) in an empty backend, before a `LeaseStore` is opened on it."""
     grants = 0
+    # The lease clock starts at 0, so a remaining TTL is also a deadline.
     for grants, (lease_id, ttl, remaining_ttl) in enumerate(leases, 1):
         backend.put(LEASES, _ID.pack(lease_id), _RECORD.pack(ttl, remaining_ttl, grants))
     backend.put(META, _GRANTS, _NUMBER.pack(grants))
@@ -58,8 +61,13 @@ def write_leases(backend: Backend, leases: Iterable[tuple[int, int, int]]) -> No
 def stored_leases(tables: Tables) -> Iterator[Lease]:
     """Iterate over the leases in these tables, without their keys."""
     for packed, record in tables.scan(LEASES):
-        ttl, remaining_ttl, serial = _RECORD.unpack(record)
-        yield Lease(_ID.unpack(packed)[0], ttl, serial, remaining_ttl)
+        ttl, deadline, serial = _RECORD.unpack(record)
+        yield Lease(_ID.unpack(packed)[0], ttl, serial, deadline)
+
+
+def stored_clock(tables: Tables) -> int:
+    """Return the last logged reading of the lease clock in these tables (seconds)."""
+    return int.from_bytes(tables.get(META, _CLOCK) or b"", "big")
 
 
 class LeaseObserver(Protocol):
@@ -72,7 +80,7 @@ class LeaseObserver(Protocol):
         """Record that a lease was revoked or has expired."""
 
     def checkpointed(self, lease: Lease) -> None:
-        """Record that the `remaining_ttl` of a lease was set."""
+        """Record that the `deadline` of a lease was set or reset."""
 
 
 class LeaseStore:
@@ -92,6 +100,10 @@ class LeaseStore:
         """All leases by id."""
         grants = store.get_meta(_GRANTS)
         self.grants = 0 if grants is None else _NUMBER.unpack(grants)[0]
+        self.clock = stored_clock(store.backend)
+        """The last logged reading of the lease clock (seconds)."""
+        self.checkpointed = sum(lease.deadline != 0 for lease in self.leases.values())
+        """Number of leases that have a checkpoint."""
         self.granted_here = self.revoked_here = self.expired_here = 0
         """Operations that this member applied since it started."""
         for lease in self.leases.values():
@@ -111,9 +123,10 @@ class LeaseStore:
         The observer is not notified: only the leader has timers, and a leader never installs a snapshot.
         """
         self.leases, self.grants, self.orphans = other.leases, other.grants, other.orphans
+        self.clock, self.checkpointed = other.clock, other.checkpointed
 
     def _save(self, lease: Lease) -> None:
-        record = _RECORD.pack(lease.ttl, lease.remaining_ttl, lease.serial)
+        record = _RECORD.pack(lease.ttl, lease.deadline, lease.serial)
         self._store.backend.put(LEASES, _ID.pack(lease.id), record)
 
     # Reads
@@ -186,6 +199,7 @@ class LeaseStore:
             yield from self._store.delete_attached(lease.keys)
         del self.leases[lease_id]
         self.revoked_here += 1
+        self.checkpointed -= int(lease.deadline != 0)
         self._store.leases.remove(lease_id)
         self._store.backend.delete(LEASES, _ID.pack(lease_id))
         if self._observer is not None:
@@ -204,12 +218,15 @@ class LeaseStore:
                 yield from self.revoke(lease_id)
                 yield OPERATION_COST
 
-    def checkpoint(self, checkpoints: Iterable[rpc_pb2.LeaseCheckpoint], grants: int) -> None:
-        """Store the remaining time of leases (0: their full TTL). `grants` is as for `expire`."""
-        for checkpoint in checkpoints:
-            lease = self.leases.get(checkpoint.ID)
-            if lease is not None and lease.serial <= grants:
-                lease.remaining_ttl = checkpoint.remaining_TTL
+    def checkpoint(self, deadlines: Iterable[tuple[int, int]], clock: int, grants: int) -> None:
+        """Advance the lease clock, and store pairs of lease ID and deadline (0: none). `grants` is as for `expire`."""
+        self.clock = max(self.clock, clock)
+        self._store.set_meta(_CLOCK, _NUMBER.pack(self.clock))
+        for lease_id, deadline in deadlines:
+            lease = self.leases.get(lease_id)
+            if lease is not None and lease.serial <= grants and (deadline or lease.deadline):
+                self.checkpointed += int(deadline != 0) - int(lease.deadline != 0)
+                lease.deadline = deadline
                 self._save(lease)
                 if self._observer is not None:
                     self._observer.checkpointed(lease)

@@ -201,7 +201,7 @@ class StallTrial:
         probes = self.renewers(voters)
         self._grant(CHECKPOINTED_ID, CHECKPOINTED_SECONDS)
         lease = self.leader().replica.state.leases.leases[CHECKPOINTED_ID]
-        self._await(lambda: lease.remaining_ttl > 0, "checkpoint a lease")
+        self._await(lambda: lease.deadline > 0, "checkpoint a lease")
         self._await(lambda: all(one.idle for one in cluster.serving()), "become idle")
         # Nothing is elected here, so a renewal takes no longer than usual.
         limit = 2 * self._election + OUTAGE_TICKS * self._tick

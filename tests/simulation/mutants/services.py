@@ -100,7 +100,7 @@ def new_leaders_do_not_extend_leases(original: Any) -> Any:
 
     def take_up(self: Lessor, lease: Any) -> None:
         if lease.id not in self._expiry:
-            self._set_expiry(lease.id, self.now() + lease.last_known_ttl / 3)
+            self._set_expiry(lease.id, self.now() + lease.ttl / 3)
 
     return take_up
 

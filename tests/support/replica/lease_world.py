@@ -63,7 +63,7 @@ class World:
         self.term += 1
         self.leader = self.members[position]
         self.commit(None)
-        self.leader.lessor.promote(self.term, self.leader.leases.leases)
+        self.leader.lessor.promote(self.term, self.leader.leases)
         while start_timers and self.leader.lessor.start_timers(2):
             pass
 
@@ -107,9 +107,12 @@ class World:
         if marks is None:
             marks = member.lessor.take_checkpoints(100)
         message = log_pb2.LeaseCheckpoints(term=member.lessor.term, grants=member.leases.grants)
-        for lease_id, left in marks:
-            message.checkpoints.add(ID=lease_id, remaining_TTL=left)
-        return log_pb2.Proposal(id=1, lease_checkpoints=message) if marks else None
+        message.clock = int(member.lessor.now())
+        for lease_id, deadline in marks:
+            message.ids.append(lease_id)
+            message.deadlines.append(deadline)
+        due = marks or member.lessor.clock_is_due(member.leases)
+        return log_pb2.Proposal(id=1, lease_checkpoints=message) if due else None
 
     def tick(self) -> None:
         """Commit the leader's due expiries and checkpoints."""

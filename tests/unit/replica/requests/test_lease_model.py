@@ -58,7 +58,7 @@ class Run:
             if self.rng.random() < 0.3:
                 self.late.append(proposal)
                 world.leader.lessor.revocations_failed(proposal.lease_expiry.ids)
-                world.leader.lessor.checkpoints_failed(told.ID for told in proposal.lease_checkpoints.checkpoints)
+                world.leader.lessor.checkpoints_failed(proposal.lease_checkpoints.ids)
             else:
                 # The log keeps the order of a leader's proposals.
                 self.late_entries()

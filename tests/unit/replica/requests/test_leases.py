@@ -279,14 +279,14 @@ async def test_many_renewed_leases_are_checked_in_batches(group: Group) -> None:
 async def test_refused_checkpoints_are_proposed_again(group: Group) -> None:
     await group.grant(7, 100)
     group.refuses = True
-    await group.run(51)
+    await group.run(61)
     group.refuses = False
     # The log contains no checkpoint that a renewal would have to reset.
     assert group.members[1].lessor.renew(7) is False
     length = len(group.log)
     await group.run(90)
     marks = [log_pb2.Batch.FromString(entry.data).proposals[0] for entry in group.log[length:]]
-    assert [mark.remaining_TTL for one in marks for mark in one.lease_checkpoints.checkpoints] == [50, 25, 13]
+    assert [one.lease_checkpoints.ids for one in marks] == [[7]]
 
 
 @scenario
@@ -413,9 +413,9 @@ async def test_idle_leases_are_checkpointed_together(group: Group) -> None:
     await group.run(60)
     entries = len(group.log)
     await group.run(120)
-    assert len(group.log) - entries <= 6
+    assert len(group.log) - entries == 2
     for lease in group.members[1].state.leases.leases.values():
-        assert lease.remaining_ttl - group.remaining(lease.id) <= 62
+        assert lease.remaining_ttl(group.members[1].state.leases.clock) - group.remaining(lease.id) <= 62
 
 
 @scenario
@@ -457,13 +457,13 @@ async def test_a_new_leader_renews_leases_only_after_its_first_entry(group: Grou
 async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals(group: Group) -> None:
     """The entry that resets a checkpoint is committed, but the next leader applies it only after its election."""
     await group.grant(7, 40)
-    await group.run(25)
+    await group.run(28)
     group.lagging.add(2)
     assert await group.members[1].leases.renew(7) == 40
     follower = group.members[2]
     lease = follower.state.leases.get(7)
     assert lease is not None
-    assert lease.remaining_ttl
+    assert lease.deadline
     group.term += 1
     group.leader = 2
     follower.node.term, follower.node.role, follower.node.leader = group.term, Role.LEADER, 2
@@ -478,21 +478,21 @@ async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals(g
 @scenario
 async def test_a_renewal_after_a_checkpoint_waits_for_the_log(group: Group) -> None:
     await group.grant(7, 40)
-    await group.run(25)
+    await group.run(28)
     lease = group.members[1].state.leases.get(7)
     assert lease is not None
-    assert lease.remaining_ttl
+    assert lease.deadline
     group.commits = False
     renewal = group.members[1].leases.renew(7)
     await group.run(1)
     assert not renewal.done()
     group.commit()
     assert await renewal == 40
-    assert not lease.remaining_ttl
+    assert not lease.deadline
     for member in group.members.values():
         copy = member.state.leases.get(7)
         assert copy is not None
-        assert copy.last_known_ttl == 40
+        assert not copy.deadline
 
 
 @scenario

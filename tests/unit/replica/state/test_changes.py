@@ -150,7 +150,7 @@ def test_any_difference_changes_the_digest() -> None:
         [one(compaction={"revision": 2})],
         [one(lease_grant={"ID": 8, "TTL": 60})],
         [one(lease_grant={"ID": 8, "TTL": 61})],
-        [one(lease_checkpoints={"term": 1, "grants": 1, "checkpoints": [{"ID": 7, "remaining_TTL": 5}]})],
+        [one(lease_checkpoints={"term": 1, "grants": 1, "clock": 1, "ids": [7], "deadlines": [5]})],
         [one(user_add={"name": "ann", "hashedPassword": "AAAA"})],
         [one(user_add={"name": "ann", "hashedPassword": "BBBB"})],
         [one(role_add={"name": "ann"})],

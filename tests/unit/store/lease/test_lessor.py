@@ -8,6 +8,7 @@ from raftkv.store.cooperative import Ranking, Task, finish
 from raftkv.store.lease import checkpoint_interval
 from raftkv.store.lease.lessor import LOOK_LEASES
 from tests.support.replica.lease_world import SLACK, World
+from tests.support.steps import assert_grows_with_sum, count_steps
 
 
 @pytest.fixture
@@ -122,7 +123,7 @@ def test_an_expiry_is_void_in_later_terms(world: World) -> None:
 
 def test_a_checkpoint_is_void_in_later_terms(world: World) -> None:
     world.grant(7, 100)
-    world.run(49, step=0.9)
+    world.run(59, step=0.9)
     world.sleep(0.9)
     late = world.checkpoints(world.leader)
     if late is None:
@@ -134,7 +135,7 @@ def test_a_checkpoint_is_void_in_later_terms(world: World) -> None:
     world.commit(late)
     lease = world.leader.leases.get(7)
     assert lease is not None
-    assert lease.last_known_ttl == 100
+    assert not lease.deadline
 
 
 def test_an_expiry_does_not_affect_a_later_lease_with_the_same_id(world: World) -> None:
@@ -157,7 +158,7 @@ def test_a_checkpoint_does_not_affect_a_later_lease_with_the_same_id(world: Worl
     world.commit(mark)
     lease = world.leader.leases.get(7)
     assert lease is not None
-    assert lease.last_known_ttl == 1000
+    assert not lease.deadline
 
 
 def test_elections_do_not_keep_a_lease_alive_forever(world: World) -> None:
@@ -180,7 +181,7 @@ def test_a_renewal_resets_an_applied_checkpoint(world: World) -> None:
     world.run(95, step=0.9)
     lease = world.leader.leases.get(7)
     assert lease is not None
-    assert lease.remaining_ttl
+    assert lease.deadline
     world.renew(7)
     renewed = world.now
     world.elect(1)
@@ -202,13 +203,40 @@ def test_a_renewal_resets_a_proposed_checkpoint(world: World) -> None:
     assert expired_at(world, 7, 200, step=0.9) >= renewed + 100
 
 
-def test_an_active_lease_needs_no_log_entries(world: World) -> None:
-    world.grant(7, 30)
+@pytest.mark.parametrize("ttl", [2, 5, 10, 11, 12, 15, 30, 60, 90])
+def test_late_renewals_after_half_of_the_ttl_need_no_log_entries(world: World, ttl: int) -> None:
+    world.grant(7, ttl)
+    for leader in (1, 2, 0):
+        length = len(world.log)
+        for _ in range(3):
+            world.run(ttl / 2 + min(ttl / 4, 2.5), step=0.25)
+            world.renew(7)
+        assert len(world.log) == length
+        world.elect(leader)
+
+
+def test_the_clock_is_logged_only_while_a_lease_has_a_checkpoint(world: World) -> None:
+    world.grant(7, 90)
+    world.grant(8, 90)
+    world.run(70, step=0.5)
+    world.renew(7)
+    world.revoke(8)
     length = len(world.log)
-    for _ in range(30):
-        world.run(10, step=0.5)
+    for _ in range(3):
+        world.run(45, step=0.5)
         world.renew(7)
     assert len(world.log) == length
+
+
+@pytest.mark.plain_python
+def test_idle_leases_cost_nothing_per_minute() -> None:
+    def cost(leases: int, minutes: int) -> int:
+        world = World(1)
+        for lease_id in range(1, leases + 1):
+            world.grant(lease_id, 86_400)
+        return count_steps(lambda: world.run(60 * minutes + 30, step=1.0))
+
+    assert_grows_with_sum(cost, 200, 2)
 
 
 def test_an_expiring_lease_is_not_renewed(world: World) -> None:
@@ -277,8 +305,8 @@ def test_a_lease_larger_than_a_batch_expires_alone(world: World) -> None:
 @pytest.mark.parametrize("kind", ["expiries", "checkpoints"])
 def test_each_call_handles_a_limited_number_of_renewed_leases(world: World, kind: str) -> None:
     lessor = world.leader.lessor
-    # A short lease has no checkpoints. The first checkpoint of a long one is due after half of its time.
-    ttl, due_seconds = (8, 8.0) if kind == "expiries" else (100, 50.0)
+    # A short lease has no checkpoints. The first checkpoint of a long one is due after a minute.
+    ttl, due_seconds = (8, 8.0) if kind == "expiries" else (100, 60.0)
     for lease_id in range(1, 2 * LOOK_LEASES + 1):
         world.grant(lease_id, ttl)
     world.run(due_seconds - 3, step=0.5)
@@ -343,6 +371,6 @@ def test_leases_are_listed_soonest_first_at_the_leader(world: World) -> None:
     assert listed(follower.lessor.soonest_first(follower.leases.leases)) == [1, 2, 4]
 
 
-@pytest.mark.parametrize(("known", "seconds"), [(2, 0), (9, 0), (10, 5), (60, 30), (120, 60), (9_000_000_000, 60)])
-def test_the_checkpoint_interval_is_half_of_the_remaining_time(known: int, seconds: float) -> None:
-    assert checkpoint_interval(known) == seconds
+@pytest.mark.parametrize(("ttl", "seconds"), [(2, 0), (11, 0), (12, 9), (60, 40), (90, 60), (9_000_000_000, 60)])
+def test_a_checkpoint_is_due_after_about_two_thirds_of_the_ttl(ttl: int, seconds: float) -> None:
+    assert checkpoint_interval(ttl) == seconds

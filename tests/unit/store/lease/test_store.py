@@ -147,7 +147,7 @@ def test_leases_and_their_keys_survive_a_restart(tmp_path: Path) -> None:
         put(store, b"k%d" % lease_id, lease_id)
     put(store, b"k1", 2)
     finish(leases.revoke(-3))
-    leases.checkpoint([pb.LeaseCheckpoint(ID=2, remaining_TTL=40)], leases.grants)
+    leases.checkpoint([(2, 110)], 70, leases.grants)
     store.flush()
     leases.grant(4, 5)
     backend.close()
@@ -155,11 +155,13 @@ def test_leases_and_their_keys_survive_a_restart(tmp_path: Path) -> None:
     backend = open_backend(path)
     store = Store(backend)
     reopened = LeaseStore(store)
-    assert {lease.id: (lease.ttl, lease.remaining_ttl, lease.serial) for lease in reopened.leases.values()} == {
+    assert {
+        lease.id: (lease.ttl, lease.remaining_ttl(reopened.clock), lease.serial) for lease in reopened.leases.values()
+    } == {
         1: (100, 0, 1),
         2: (100, 40, 2),
     }
-    assert reopened.grants == 3
+    assert (reopened.grants, reopened.checkpointed) == (3, 1)
     assert (keys(reopened, 1), keys(reopened, 2)) == (set(), {b"k1", b"k2"})
     backend.close()
 
@@ -175,7 +177,7 @@ def test_followers_have_the_same_leases() -> None:
         world.catch_up(member)
     first = world.members[0]
     assert set(first.leases.leases) == {3, 4, 5}
-    assert any(lease.remaining_ttl for lease in first.leases.leases.values())
+    assert any(lease.deadline for lease in first.leases.leases.values())
     for member in world.members[1:]:
         assert dict(member.leases.leases) == dict(first.leases.leases)
         assert contents(member.store) == contents(first.store)
