@@ -48,7 +48,7 @@ MODULES = (
     "transport/grpc/method transport/grpc/multiplexer transport/grpc/requests transport/grpc/stream_responses",
     "transport/grpc/unary_call transport/grpc/waiter",
     "transport/http/connection transport/http/frames transport/http/hpack transport/http/http2 transport/http/limits",
-    "transport/http/connection_drain transport/http/requests transport/http/stream transport/http/unread_responses",
+    "transport/http/requests transport/http/stream transport/http/unread_responses",
     "transport/http/pacer transport/http/tls_transport",
     "transport/peer/codec transport/peer/connection transport/peer/transport",
 )

@@ -1,15 +1,12 @@
-"""Unmodified clients with three endpoints lose no put while one member drains its clients."""
+"""etcd's Go client loses no put because a member drains its clients."""
 
 import contextlib
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
-import grpc
 import pytest
 
 from raftkv.client._core.tls import ClientTls
-from raftkv.pb import rpc_pb2
 from raftkv.testing import Cluster
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 from tests.integration.cluster.store_files import flip_bit
@@ -18,22 +15,10 @@ from tests.support.load.steady_puts import STEADY, steady_puts
 from tests.support.load.tls import certificates, member_flags
 
 DRAIN_SECONDS = 4.0
-"""Time for which the clients write afterwards. They return to the member about once a second."""
+"""Time for which the client writes afterwards. It is longer than 100 attempts without delays would take."""
 
 
-@contextlib.contextmanager
-def round_robin(cluster: Cluster, ca: Path | None) -> Iterator[grpc.Channel]:
-    target = "ipv4:" + ",".join(member.direct_endpoint for member in cluster.members)
-    options = [("grpc.lb_policy_name", "round_robin"), ("grpc.ssl_target_name_override", "localhost")]
-    if ca is None:
-        channel = grpc.insecure_channel(target, options)
-    else:
-        channel = grpc.secure_channel(target, grpc.ssl_channel_credentials(ca.read_bytes()), options)
-    with channel:
-        yield channel
-
-
-@pytest.mark.parametrize(("stalled", "tls"), [(False, False), (False, True), (True, True)])
+@pytest.mark.parametrize(("stalled", "tls"), [(False, False), (True, True)])
 def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: bool) -> None:
     """The Go client also keeps its watches and leases, one of each on that member."""
     if reason := go_client.missing(STEADY):
@@ -41,12 +26,9 @@ def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: boo
     ca = certificates() / "ca.pem" if tls else None
     flags = member_flags() if tls else []
     trust = ClientTls(ca=ca) if tls else None
-    with Cluster(3, flags=flags, tls=trust, peer_tls=tls) as cluster, round_robin(cluster, ca) as channel:
+    with Cluster(3, flags=flags, tls=trust, peer_tls=tls) as cluster:
         victim = cluster.followers()[0]
         urls = [f"{'https' if tls else 'http'}://{member.direct_endpoint}" for member in cluster.members]
-        put = channel.unary_unary("/etcdserverpb.KV/Put", response_deserializer=rpc_pb2.PutResponse.FromString)
-        request = rpc_pb2.PutRequest(key=b"steady/grpcio").SerializeToString()
-        until(lambda: put(request, WAIT_TIMEOUT_SECONDS).header.member_id == victim.id, "grpcio uses the member")
         with steady_puts(urls, 50, ca=ca, streams=True) as puts:
             if stalled:
                 cluster.slow_disk(victim, 600.0)
@@ -54,11 +36,23 @@ def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: boo
                 cluster.isolate(victim)
             until(lambda: "draining clients to the other members" in victim.log(), "the member drains its clients")
             since = time.time()
-            while time.time() < since + DRAIN_SECONDS:
-                for call in [put.future(request, WAIT_TIMEOUT_SECONDS) for _ in range(4)]:
-                    assert call.result().header.member_id != victim.id
+            time.sleep(DRAIN_SECONDS)
         assert puts.failures, "the fault did not affect the Go client"
         assert [error for began, error in puts.failures if began > since] == []
+
+
+@pytest.mark.parametrize("endpoints", [1, 3])
+def test_puts_wait_for_a_quorum_if_all_members_drain(endpoints: int) -> None:
+    if reason := go_client.missing(STEADY):
+        pytest.skip(reason)
+    with Cluster(3) as cluster:
+        urls = [f"http://{member.direct_endpoint}" for member in cluster.members[:endpoints]]
+        with steady_puts(urls, 5, timeout=WAIT_TIMEOUT_SECONDS) as puts, cluster.partition(*cluster.members):
+            until(lambda: all("draining clients" in member.log() for member in cluster.members), "all members drain")
+            since = time.time()
+            time.sleep(DRAIN_SECONDS)
+        # A busy machine may cause another election, in which puts time out.
+        assert [error for began, error in puts.failures if began > since and "timed out" not in error] == []
 
 
 def test_no_put_fails_because_a_member_is_repaired() -> None:

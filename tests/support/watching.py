@@ -18,9 +18,11 @@ Answer = pb.WatchResponse | grpc.RpcError
 class Stream:
     """A bidirectional call with a channel of its own. A thread reads the responses, immediately or after `read`."""
 
-    def __init__(self, endpoint: str, *, metadata: tuple[tuple[str, str], ...] = (), read: bool = True) -> None:
+    def __init__(
+        self, endpoint: str, *, metadata: tuple[tuple[str, str], ...] = (), read: bool = True, agent: str = "test"
+    ) -> None:
         options = [("grpc.max_receive_message_length", -1), ("grpc.use_local_subchannel_pool", 1)]
-        self._channel = grpc.insecure_channel(endpoint, options=options)
+        self._channel = grpc.insecure_channel(endpoint, options=[*options, ("grpc.primary_user_agent", agent)])
         self._requests: queue.SimpleQueue[pb.WatchRequest | None] = queue.SimpleQueue()
         method = self._channel.stream_stream(
             PATH,

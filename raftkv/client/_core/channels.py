@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 from raftkv.client._core import causes
 from raftkv.client._core.tls import Credentials
 from raftkv.client.rpcs import A, Q, Rpc
-from raftkv.protocol.drain import FAILOVER_HEADER_BYTES
+from raftkv.protocol.drain import USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 
 MAX_TIMEOUT_SECONDS = 1e7
@@ -21,7 +21,7 @@ _OPTIONS = (
     # Without a service config, grpcio retries only calls that no server has started, for example after a GOAWAY.
     # `failover` decides about all others.
     ("grpc.enable_retries", 1),
-    ("grpc.absolute_max_metadata_size", FAILOVER_HEADER_BYTES),
+    ("grpc.primary_user_agent", USER_AGENT),
     ("grpc.service_config_disable_resolution", 1),
     ("grpc.enable_http_proxy", 0),
     # Otherwise channels to the same address would share connections and back-off, even across a fork.

@@ -111,10 +111,6 @@ class Leadership:
             if not indefinitely and not future.done():
                 future.set_exception(self._leaderless_error())
 
-    def stream_error(self) -> errors.EtcdError | None:
-        """Return the error for a new stream that requires a leader; None if it may still wait for one."""
-        return self._leaderless_error() if self._leaderless_ticks >= self._max_leaderless_ticks else None
-
     def _leaderless_error(self) -> errors.EtcdError:
         # Return Timeout until the first leader is seen: etcd's client resumes a watch after Timeout, but gives it up
         # after NoLeader. It also resumes with etcd, whose members accept no connections before their first leader.

@@ -13,7 +13,9 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv import errors
+from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.protocol.overload import Overloaded
+from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId, RaftNode
 from raftkv.raft.progress import Progress
 from raftkv.replica.persistence.disk_space import ENTRIES, REPAIR, SNAPSHOT, DiskSpace
@@ -199,10 +201,14 @@ class Quota:
 
         Raises:
             NoSpace: the store, its index or the disk is full.
+            StatusError: UNAVAILABLE if only this member has no room to catch up.
         """
         if not self.admits(cost_bytes):
             if not self._alarms.is_on(NOSPACE, self._node.id) and not self._has_room() and self._may_raise():
                 await raise_alarm(self._propose, NOSPACE, self._node.id)
+            if self._disk.shortage and not self._alarms.is_on(NOSPACE, self._node.id):
+                # Clients take NoSpace as final, but the other members still accept writes.
+                raise StatusError(Code.UNAVAILABLE, f"{DRAIN_MESSAGE}, because {self._disk.shortage}")
             raise errors.NoSpace
 
     def _has_room(self) -> bool:

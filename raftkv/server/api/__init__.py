@@ -10,5 +10,5 @@
 - `audit`, `call_checks`: the interceptors, in the order in which a call passes them.
 - `access`: what each RPC requires of its caller.
 - `audit_fields`, `audit_log`: what the audit log records, and its file.
-- `drain`: the calls that a member still serves while it drains its clients.
+- `drain`, `local_calls`: move clients to other members, except for the calls that need no quorum.
 """

@@ -9,7 +9,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.requests.password_checker import Origin
 from raftkv.server.api.access import authenticate, caller
-from raftkv.server.api.call_checks import requires_leader
+from raftkv.server.api.drain import requires_leader
 from raftkv.server.api.messages import RequestLimits, decode, encode
 from raftkv.transport.grpc import Context
 

@@ -1,7 +1,7 @@
 """The interceptor that checks every call before its handler runs.
 
-It refuses a call if the member serves no data, if the member is a learner and learners do not support the call, if the
-caller requires a leader and there is none, or if the access rule forbids the call.
+It refuses a call if it is drained, if the member serves no data, if the member is a learner and learners do not support
+the call, if the caller requires a leader and there is none, or if the access rule forbids the call.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -15,7 +15,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
-from raftkv.server.api.drain import STATUS
+from raftkv.server.api.drain import KEEP_ALIVE, WATCH, ClientDrain, requires_leader
+from raftkv.server.api.local_calls import STATUS
 from raftkv.transport.grpc import Context, FramedMessages, Kind, Method, Response, respond_after
 
 
@@ -24,9 +25,20 @@ def unavailable(absence: str) -> StatusError:
     return StatusError(Code.UNAVAILABLE, f"raftkv: {absence}")
 
 
-def requires_leader(context: Context) -> bool:
-    """Return whether the call asks to fail if this member has no leader (`hasleader: true`)."""
-    return context.metadata.get("hasleader") == "true"
+def refusing_methods(absence: Callable[[], str], drain: ClientDrain) -> dict[str, Method]:
+    """Return the methods of a member without a replica, by path. All end with UNAVAILABLE."""
+
+    async def refuse(path: str, request: Any, context: Context) -> bytes:
+        if refusal := drain.refusal(path, request, context):
+            await refusal()
+        raise unavailable(absence())
+
+    def method(path: str) -> Method:
+        # The drain tells calls apart by their messages, but a stream of requests may never end.
+        streams = path in (WATCH, KEEP_ALIVE) or path.startswith("/grpc.reflection.")
+        return Method.client_stream(partial(refuse, path)) if streams else Method.unary(partial(refuse, path))
+
+    return {path: method(path) for path in RULES}
 
 
 def end_without_leader(replica: ReplicaApi, context: Context) -> None:
@@ -52,7 +64,9 @@ def check_learner_support(path: str, request: bytes = b"") -> None:
         raise errors.NotSupportedForLearner
 
 
-def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Callable[[], str] = str) -> Method:
+def with_call_checks(
+    replica: ReplicaApi, path: str, method: Method, absence: Callable[[], str] = str, drain: ClientDrain | None = None
+) -> Method:
     """Return the method with an interceptor that runs the checks common to all calls.
 
     Args:
@@ -60,6 +74,7 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Ca
         path: the gRPC path, which selects the access rule.
         method: the method to wrap.
         absence: returns why the member serves no data, or an empty string. Without data, only Status is answered.
+        drain: selects the calls that are sent to other members; None: no call is.
 
     Raises:
         RuntimeError: the access rule cannot be enforced for this kind of method.
@@ -72,6 +87,8 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Ca
 
     def unary(request: bytes, context: Context) -> Awaitable[Response]:
         # This is a plain function, because a coroutine would add a frame to every call.
+        if drain is not None and drain.reason and (refusal := drain.refusal(path, request, context)):
+            return refusal()
         if needs_data and (reason := absence()):
             raise unavailable(reason)
         if status.learner:
@@ -84,6 +101,8 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Ca
         return response
 
     def stream(request: Any, context: Context) -> AsyncIterator[bytes | FramedMessages]:
+        if drain is not None and (refusal := drain.refusal(path, request, context)):
+            return respond_after(refusal, partial(stream, request, context))
         if reason := absence():
             raise unavailable(reason)
         if status.learner:

@@ -1,98 +1,144 @@
-"""Which calls a member still serves while it drains its clients, and which streams it ends."""
+"""Drains the clients of a member that cannot serve: refuses their calls, so that they repeat them on other members.
 
-from collections.abc import Callable
+Only etcd's Go client and raftkv's client are known to do that. All others are left alone. See docs/decisions/0030.
+"""
 
-from google.protobuf.message import DecodeError
+import asyncio
+import itertools
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from functools import lru_cache, partial
+from typing import NoReturn
 
-from raftkv.pb import rpc_pb2
-from raftkv.transport.grpc.drain import Headers, Rule
+from raftkv import errors
+from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.requests.availability import Outage
+from raftkv.server.api.local_calls import RANGE, RANGE_STREAM, STATUS, is_local
+from raftkv.transport.grpc import Context
+
+logger = logging.getLogger(__name__)
 
 WATCH = "/etcdserverpb.Watch/Watch"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
-STATUS = "/etcdserverpb.Maintenance/Status"
-_NEED_QUORUM = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.")
-"""Prefixes of the API's methods. The others are those of health checks and reflection."""
-_LOCAL = frozenset(
-    f"/etcdserverpb.{method}"
-    for method in (
-        *(f"Maintenance/{name}" for name in ("Status", "Snapshot", "Hash", "HashKV", "Defragment", "MoveLeader")),
-        "Lease/LeaseLeases",
-    )
-)
-_STREAMS = frozenset((WATCH, KEEP_ALIVE, "/v3electionpb.Election/Observe"))
+_RESUMED = (WATCH, KEEP_ALIVE)
+_NOT_REPEATED_BY_GO = (RANGE_STREAM, "/etcdserverpb.Maintenance/Snapshot", "/v3electionpb.Election/Observe")
+
+MAX_RETURNS = 8
+"""Refusals of one call after which its Go client evidently has no better member."""
+PAUSE_SECONDS = 0.025
+"""Delay of a refusal for each earlier refusal of the same call, up to `MAX_RETURNS`.
+
+The Go client makes 100 attempts. With these delays they last about 20 s, and etcd lets a call wait for 7 s.
+"""
+CROWD_SECONDS = 0.001
+"""Further delay for each refusal that is being delayed. It limits the repeated calls to about 1,000 a second."""
+MAX_PAUSE_SECONDS = 1.0
+"""Longest delay of a refusal."""
+REMEMBERED_CALLS = 1 << 14
+"""Number of calls whose refusals are counted."""
+
+Refusal = Callable[[], Awaitable[NoReturn]]
+"""A function that ends a drained call with its status, possibly after a delay."""
 
 
-def _range_is_local(message: bytes) -> bool:
-    return rpc_pb2.RangeRequest.FromString(message).serializable
+class ClientDrain:
+    """Decides which calls a member drains. It outlives a replica."""
 
+    def __init__(self) -> None:
+        self.reason = ""
+        """Why the member drains its clients; empty if it does not."""
+        self.calls = 0
+        """Number of refusals, for metrics."""
+        self._outage: Outage | None = None
+        self._logged = False
+        self._delayed = 0
+        self._returns = lru_cache(REMEMBERED_CALLS)(_new_counter)
 
-def _txn_is_local(message: bytes) -> bool:
-    txn = rpc_pb2.TxnRequest.FromString(message)
-    return all(op.request_range.serializable for op in (*txn.success, *txn.failure))
+    def begin(self, cause: Outage | str, *, quietly: bool = False) -> None:
+        """Begin to drain clients, or change the cause: an outage, or the reason why the member serves no data.
 
+        With `quietly`, neither the beginning nor the end is logged.
+        """
+        self._outage, self.reason = (cause, cause.value) if isinstance(cause, Outage) else (None, cause)
+        if not quietly and not self._logged:
+            logger.warning("draining clients to the other members, because %s", self.reason)
+            self._logged = True
 
-def _member_list_is_local(message: bytes) -> bool:
-    return not rpc_pb2.MemberListRequest.FromString(message).linearizable
+    def end(self) -> None:
+        """Serve all clients again. Safe to call twice."""
+        if self._logged:
+            logger.info("serving all clients again")
+        self.reason, self._logged = "", False
+        self._returns.cache_clear()
 
+    def ends_stream(self, path: str, context: Context) -> bool:
+        """Return whether an open stream should end, because its client will resume it on another member."""
+        return path in _RESUMED and not self._serves(path, b"") and (_is_own_client(context) or _is_go_client(context))
 
-def _or_malformed(is_local: Callable[[bytes], bool]) -> Callable[[bytes], bool]:
-    """Wrap a predicate so that a malformed request counts as local: any other member would refuse it too."""
+    def refusal(self, path: str, request: bytes | AsyncIterator[bytes], context: Context) -> Refusal | None:
+        """Return the refusal of a call whose handler has not started; None if the call is not drained."""
+        message = request if isinstance(request, bytes) else b""
+        if self._serves(path, message):
+            return None
+        if _is_own_client(context):
+            return partial(self._refuse, errors.NoLeader.TEXT if self._outage is Outage.CUT_OFF else self._advice, 0)
+        if _is_go_client(context) and path not in _NOT_REPEATED_BY_GO:
+            return self._go_refusal(path, message, context)
+        return None
 
-    def check(message: bytes) -> bool:
-        try:
-            return is_local(message)
-        except DecodeError:
+    @property
+    def _advice(self) -> str:
+        return f"{DRAIN_MESSAGE}, because {self.reason}"
+
+    def _serves(self, path: str, message: bytes) -> bool:
+        if not self.reason:
             return True
+        if self._outage is None:
+            # Status asks about this particular member, so its caller should get this member's answer.
+            return path == STATUS
+        if path == KEEP_ALIVE:
+            # Renewals need the leader, but not this member's disk.
+            return self._outage in (Outage.STALLED, Outage.NO_ROOM)
+        return is_local(path, message)
 
-    return check
+    def _go_refusal(self, path: str, message: bytes, context: Context) -> Refusal | None:
+        returns = next(self._returns(hash((context.peer, path, message))))
+        if path in _RESUMED:
+            # Serve a stream that keeps returning, as etcd would. The next stream of its connection is counted anew.
+            returns %= MAX_RETURNS + 1
+            return None if returns == MAX_RETURNS else partial(self._refuse, self._advice, returns)
+        if returns >= MAX_RETURNS and self._outage is Outage.CUT_OFF and requires_leader(context):
+            return partial(self._refuse, errors.NoLeader.TEXT, 0)
+        # A unary call never stays, because it may be a new one that only equals the earlier ones. The client repeats a
+        # Range after any UNAVAILABLE, so that error can give the reason.
+        return partial(self._refuse, self._advice if path == RANGE else GO_RETRY_MESSAGE, returns)
 
-
-_BY_MESSAGE = {
-    "/etcdserverpb.KV/Range": _or_malformed(_range_is_local),
-    "/etcdserverpb.KV/RangeStream": _or_malformed(_range_is_local),
-    "/etcdserverpb.KV/Txn": _or_malformed(_txn_is_local),
-    "/etcdserverpb.Cluster/MemberList": _or_malformed(_member_list_is_local),
-}
-
-
-def is_local(path: str) -> Rule:
-    """Return whether a call needs no quorum, or a function that tells from its request message."""
-    return _BY_MESSAGE.get(path) or path in _LOCAL or not path.startswith(_NEED_QUORUM)
-
-
-def is_leader_stream(path: str, headers: Headers) -> bool:
-    """Return whether a call is a long-lived stream that requires a leader."""
-    return path in _STREAMS and headers.get(b"hasleader") == b"true"
-
-
-def served_when_cut_off(path: str, headers: Headers) -> Rule:
-    """Select the calls served by a member without a leader.
-
-    A stream that requires a leader is served, so that it ends with `no leader`. The drain has already ended the
-    client's earlier streams. If the client comes back here, it has found no better member, and needs that error.
-    """
-    return is_leader_stream(path, headers) or is_local(path)
-
-
-def served_without_replica(path: str, headers: Headers) -> bool:
-    """Select the calls that a member without a replica does not drain: only Status.
-
-    Status asks about this particular member, so its caller should get this member's error.
-    """
-    return path == STATUS
+    async def _refuse(self, text: str, returns: int) -> NoReturn:
+        self.calls += 1
+        if returns:
+            seconds = min(returns, MAX_RETURNS) * PAUSE_SECONDS + self._delayed * CROWD_SECONDS
+            self._delayed += 1
+            try:
+                await asyncio.sleep(min(seconds, MAX_PAUSE_SECONDS))
+            finally:
+                self._delayed -= 1
+        raise StatusError(Code.UNAVAILABLE, text)
 
 
-def served_when_joining(path: str, headers: Headers) -> bool:
-    """Select the calls served by a joining member: Status, health checks and reflection.
-
-    Health checks are included because raftkv's client makes one before it calls Status.
-    """
-    return path == STATUS or not path.startswith(_NEED_QUORUM)
+def requires_leader(context: Context) -> bool:
+    """Return whether the call asks to fail if this member has no leader (`hasleader: true`)."""
+    return context.metadata.get("hasleader") == "true"
 
 
-def served_when_stalled(path: str, headers: Headers) -> Rule:
-    """Select the calls served by a member that has a leader, but a stalled or full disk.
+def _is_own_client(context: Context) -> bool:
+    return str(context.metadata.get("user-agent")).startswith(USER_AGENT)
 
-    These are the calls that need no quorum, and lease renewals, which need no disk.
-    """
-    return path == KEEP_ALIVE or is_local(path)
+
+def _is_go_client(context: Context) -> bool:
+    # The interceptor that repeats calls also adds the version, so a program with plain grpc-go does not match.
+    return "client-api-version" in context.metadata and "grpc-go/" in str(context.metadata.get("user-agent"))
+
+
+def _new_counter(call: int) -> Iterator[int]:
+    return itertools.count()

@@ -14,6 +14,7 @@ from raftkv.server.api.auth import AuthService
 from raftkv.server.api.backup import BackupService
 from raftkv.server.api.call_checks import with_call_checks
 from raftkv.server.api.cluster import ClusterService
+from raftkv.server.api.drain import ClientDrain
 from raftkv.server.api.election import ElectionService
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.lease import LeaseService
@@ -32,6 +33,7 @@ def client_methods(
     replica: ReplicaApi,
     *,
     absence: Callable[[], str] = str,
+    drain: ClientDrain | None = None,
     audit: AuditLog | None = None,
 ) -> dict[str, Method]:
     """Return the methods by path, with all interceptors that the settings ask for.
@@ -40,6 +42,7 @@ def client_methods(
         config: the member's settings.
         replica: the replica that the handlers call.
         absence: returns why the member serves no data, or an empty string. By default, it always serves its data.
+        drain: selects the calls that are sent to other members; None: no call is.
         audit: the audit log; None: calls are not recorded.
 
     Raises:
@@ -62,7 +65,8 @@ def client_methods(
     public = health.methods(lambda: not replica.status.failed and not absence(), partial(replica.until, lazy=True))
     public |= reflection.methods({path.split("/")[1] for path in (*methods, *public)})
     check_access_rules((*methods, *public))
-    methods = {path: with_call_checks(replica, path, method, absence) for path, method in methods.items()} | public
+    methods = {path: with_call_checks(replica, path, method, absence, drain) for path, method in methods.items()}
+    methods |= public
     if audit is not None:
         methods = {
             path: with_audit(path, method, audit, lambda: replica.state.store.revision)

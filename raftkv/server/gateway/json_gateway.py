@@ -73,8 +73,6 @@ _COUNTED_LINE_BYTES = 64 << 10
 """Size of a streamed message above which it counts as in flight until its line is sent."""
 
 T = TypeVar("T")
-DrainCheck = Callable[[str, Iterable[tuple[bytes, bytes]], Message], StatusError | None]
-"""Called with the gRPC path, the metadata and the first request of a call. It returns an error to refuse the call."""
 
 
 class Gateway:
@@ -89,7 +87,6 @@ class Gateway:
         *,
         max_receive_bytes: int,
         load: ServerLoad | None = None,
-        drain_error: DrainCheck = lambda *_: None,
     ) -> None:
         """Create a gateway in front of a gRPC application.
 
@@ -97,11 +94,9 @@ class Gateway:
             grpc: the application that serves the translated calls.
             max_receive_bytes: the maximum size of a message in `grpc`. Its JSON may be four times as large.
             load: the port's in-flight limits, towards which request bodies count.
-            drain_error: returns the error for a call that the member drains, or None to serve it.
         """
         self._load = load or ServerLoad()
         self._grpc = grpc
-        self._drain_error = drain_error
         self._routes = json_routes()
         self._watch_lines = WatchLines()
         self._shared_json = SharedJson()
@@ -130,7 +125,7 @@ class Gateway:
     async def _call(self, route: Route, requests: "_Requests", scope: Scope, send: Send) -> None:
         try:
             headers = [*_GRPC_REQUEST, *_metadata(scope["headers"]), (b"grpcgateway-accept", b"*/*")]
-            first = await requests.begin()
+            await requests.begin()
         except _Disconnected:
             return
         except InvalidJson as error:
@@ -140,9 +135,6 @@ class Gateway:
             await _send_error(send, error.code, error.message)
             return
         responses = _Responses(route, send, self._watch_lines, self._shared_json, self._load)
-        if refusal := self._drain_error(route.call, headers, first):
-            await responses.end(refusal.code, refusal.message)
-            return
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}
         call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
         if route.response is rpc_pb2.WatchResponse and (try_send := _try_send_of(scope)) is not None:
@@ -169,8 +161,8 @@ class _Requests:
         self._body_ended = False
         self._finished = False
 
-    async def begin(self) -> Message:
-        """Return the only request, or the first one of a stream, which may be empty. Then the call begins.
+    async def begin(self) -> None:
+        """Read the only request, or the first one of a stream, which may be empty. Then the call begins.
 
         Raises:
             InvalidJson: the body does not begin with a request.
@@ -190,7 +182,6 @@ class _Requests:
                 self.reserved.resize(len(body))
             self._ready.append(await _convert(len(body), lambda: decode(self._kind, bytes(body))))
         self._begun = True
-        return self._ready[0] if self._ready else self._kind()
 
     async def receive(self) -> dict[str, Any]:
         """Return the next requests as one ASGI event; after the last one, wait until the client disconnects."""

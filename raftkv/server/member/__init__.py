@@ -8,7 +8,6 @@
 - `launcher`: starts a replica with it. `first_election` speeds up the start of a new cluster.
 - `peer_port`, `client_port`: what the ports serve. `listeners` binds them.
 - `memory_gauge`: compares the memory of the process with its limit.
-- `drain`: moves clients to other members while this one cannot serve them.
 - `backup`: runs the continuous backup beside each replica.
 """
 

@@ -4,11 +4,12 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from raftkv import errors
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
 from raftkv.server.api.audit_log import AuditLog
-from raftkv.server.api.call_checks import AUTHENTICATE, unavailable
-from raftkv.server.api.drain import served_when_joining, served_without_replica
+from raftkv.server.api.call_checks import AUTHENTICATE, refusing_methods
+from raftkv.server.api.drain import ClientDrain
 from raftkv.server.api.services import client_methods
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
@@ -21,9 +22,8 @@ from raftkv.server.gateway import (
     metrics_pages,
     variables_page,
 )
-from raftkv.server.gateway.metrics import Metrics, starting_metrics
+from raftkv.server.gateway.metrics import Metrics, counter, gauge, starting_metrics
 from raftkv.server.member.backup import Backup
-from raftkv.server.member.drain import ClientDrain
 from raftkv.server.member.listeners import Listeners
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
@@ -32,11 +32,9 @@ from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
 from raftkv.transport.grpc import App, ClientVersionCounter, Multiplexer
-from raftkv.transport.grpc.app import is_grpc
 from raftkv.transport.grpc.inflight import CALL_BYTES
-from raftkv.transport.grpc.responses import send_status
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
+from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.http.congestion import Congestion
 from raftkv.transport.http.limits import connections_allowed
 from raftkv.transport.peer import PeerTransport
@@ -88,7 +86,7 @@ class ClientPort:
         self._repairs = repairs
         self._backup = backup
         self._audit = audit
-        self._drain = ClientDrain(listeners.set_drain_policy)
+        self._drain = ClientDrain()
         self._serving: tuple[Replica, App] | None = None
         self._refusing: asyncio.Task[None] | None = None
         """The task that starts the server that answers without a replica."""
@@ -121,14 +119,15 @@ class ClientPort:
         if self._current.absence:
             # Do not log the drain in the states that every new member passes through.
             quietly = state in (State.STARTING, State.RESTORING, State.JOINING)
-            has_replica = state in (State.JOINING, State.SERVING, State.DRAINING)
-            serves = served_when_joining if has_replica else served_without_replica
-            self._drain.begin(self._current.absence, serves, quietly=quietly)
+            self._drain.begin(self._current.absence, quietly=quietly)
         elif state is State.SERVING:
             self._drain.end()
         elif self._serving is not None:
             replica, app = self._serving
-            self._drain.follow(app, replica.api.leadership, replica.components.availability.outage)
+            if outage := replica.components.availability.outage:
+                self._drain.begin(outage)
+                # etcd's client resumes a watch elsewhere after this error, but gives it up after `no leader`.
+                app.end_streams(self._drain.ends_stream, errors.LeaderChanged)
 
     def _new_load(self) -> ServerLoad:
         limited = self._memory.limited
@@ -143,8 +142,14 @@ class ClientPort:
         )
 
     def _render_metrics(self) -> bytes:
-        parts = (self._current, self._repairs, self._drain, self._backup)
-        return self._replica_metrics() + b"".join(part.render() for part in parts)
+        parts = (self._current, self._repairs, self._backup)
+        drain = gauge(
+            "raftkv_draining_clients", "1 while clients are drained to the other members.", bool(self._drain.reason)
+        )
+        drain += counter(
+            "raftkv_drained_calls_total", "Calls that were drained to the other members.", self._drain.calls
+        )
+        return self._replica_metrics() + b"".join(part.render() for part in parts) + drain.encode()
 
     def _router(self, grpc: ASGIApp, load: ServerLoad, replica: Replica | None) -> Router:
         """Return the pages, and the JSON gateway to a gRPC application."""
@@ -153,7 +158,7 @@ class ClientPort:
         pages = client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
         if replica is not None:
             pages["/debug/vars"] = partial(variables_page, replica.api)
-        gateway = Gateway(grpc, max_receive_bytes=max_bytes, load=load, drain_error=self._drain.json_error)
+        gateway = Gateway(grpc, max_receive_bytes=max_bytes, load=load)
         return Router(
             pages,
             gateway=gateway if config.enable_grpc_gateway else None,
@@ -175,7 +180,9 @@ class ClientPort:
             flush_seconds: the durations of the store's flushes, for metrics.
         """
         config, current, checks, load = self._config, self._current, self._checks, self._new_load()
-        methods = client_methods(config, replica.api, absence=lambda: current.absence, audit=self._audit)
+        methods = client_methods(
+            config, replica.api, absence=lambda: current.absence, drain=self._drain, audit=self._audit
+        )
         versions = ClientVersionCounter(b"client-api-version")
         metrics = Metrics(
             config, replica.components, transport, checks, methods, versions, log_times, flush_seconds, load
@@ -203,18 +210,12 @@ class ClientPort:
     def _begin_refusing(self) -> "asyncio.Task[None]":
         if self._refusing is None:
             load = self._new_load()
-            pages = partial(App({}, load=load).pass_on, self._router(self._refuse_call, load, None))
-
-            async def app(scope: Scope, receive: Receive, send: Send) -> None:
-                grpc = is_grpc(dict(scope["headers"]).get(b"content-type", b""))
-                await (self._refuse_call if grpc else pages)(scope, receive, send)
-
+            methods = refusing_methods(lambda: self._current.absence, self._drain)
+            grpc = App(methods, max_receive_bytes=self._config.max_request_bytes + REQUEST_OVERHEAD_BYTES, load=load)
+            app = Multiplexer(grpc, self._router(grpc, load, None))
             self._follow_state()
             self._refusing = asyncio.ensure_future(self._listeners.serve(app, load))
         return self._refusing
-
-    async def _refuse_call(self, scope: Scope, receive: Receive, send: Send) -> None:
-        await send_status(send, unavailable(self._current.absence), started=False)
 
     async def stop_refusing(self) -> None:
         """End `refuse`, and cancel the timer that would begin it. New connections then wait for `serve`."""

@@ -14,7 +14,6 @@ from raftkv.server.config.tls import Port, listener_tls
 from raftkv.server.member.resource_scope import completed
 from raftkv.transport.http import HttpServer, ServerLoad, listen, listen_unix
 from raftkv.transport.http.asgi import ASGIApp
-from raftkv.transport.http.drain import DrainPolicy
 from raftkv.transport.http.tls import ListenerTls
 
 _REMEDIES = {
@@ -58,7 +57,6 @@ class Listeners:
         self._servers: list[HttpServer] = []
         self._tls: ListenerTls | None = None
         """The loaded certificates, kept between servers so that a repair cannot fail on half-rotated files."""
-        self._drain_policy: DrainPolicy | None = None
         closing.callback(self.unbind)
         for url in self._urls:
             self._sockets.append(self._bind(flag, url))
@@ -90,7 +88,6 @@ class Listeners:
                 ping_seconds=ping_seconds,
             )
             self._servers.append(server)
-            server.set_drain_policy(self._drain_policy)
             await server.start()
         # A Unix socket with a long path was bound under another name.
         self.addresses = tuple(
@@ -104,12 +101,6 @@ class Listeners:
         # All https URLs of a port have the same rules.
         self._tls = self._tls or ListenerTls(rules)
         return self._tls
-
-    def set_drain_policy(self, policy: DrainPolicy | None) -> None:
-        """Drain the clients of every socket with this policy, also after the next `serve`; None: serve them again."""
-        self._drain_policy = policy
-        for server in self._servers:
-            server.set_drain_policy(policy)
 
     async def hand_over(self) -> None:
         """Give up the addresses, and move the clients to other members gradually. Call `stop` afterwards."""

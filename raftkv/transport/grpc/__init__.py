@@ -12,7 +12,6 @@ In reading order:
     waiter                      wakes the task of a stream
     cancellation                deadlines and disconnected clients
     inflight                    limits on memory
-    drain                       which calls are served while clients are drained
     counters, timing            metrics
     health, reflection          gRPC's standard services
 """

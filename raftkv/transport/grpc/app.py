@@ -8,7 +8,6 @@ A unary handler is only cancelled after the client disconnects if the server can
 does. Most handlers finish before that, and a proposal cannot be withdrawn.
 """
 
-import asyncio
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
@@ -90,8 +89,8 @@ class App:
         self._load = load or ServerLoad()
         self._urgent = frozenset(urgent)
         self._deadlines = Deadlines()
-        self._streams: dict[TaskCancelScope, str] = {}
-        """The streaming calls, each with its path if it came directly from an HTTP/2 connection."""
+        self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
+        """The streaming calls, each with its path if it came directly from an HTTP/2 connection, and its context."""
         self._stopping = False
 
     def stop_streams(self) -> None:
@@ -101,19 +100,18 @@ class App:
         UNAVAILABLE, clients resume them on another member.
         """
         self._stopping = True
-        for cancel, path in tuple(self._streams.items()):
-            self._load.pacer_for(path).run(partial(_end_stream, cancel, _stopping))
+        self.end_streams(lambda *_: True, _stopping)
 
-    def end_streams(self, paths: Collection[str], error: Callable[[], StatusError]) -> None:
-        """End the current calls of these streaming methods, except for those that came through the JSON gateway."""
-        self._end_streams(paths, error)
-        # Repeat in the next event-loop iteration, for calls that have arrived but whose tasks have not started.
-        asyncio.get_running_loop().call_soon(self._end_streams, paths, error)
+    def end_streams(self, selects: Callable[[str, Context], bool], error: Callable[[], StatusError]) -> None:
+        """End the streaming calls for whose path and context `selects` is true. A gateway's calls have no path."""
 
-    def _end_streams(self, paths: Collection[str], error: Callable[[], StatusError]) -> None:
-        for cancel, path in tuple(self._streams.items()):
-            if path in paths:
-                self._load.pacer_for(path).run(partial(_end_stream, cancel, error))
+        def end(cancel: TaskCancelScope) -> float:
+            if cancel in self._streams and selects(*self._streams[cancel]):
+                cancel(error())
+            return STREAM_SECONDS
+
+        for cancel, (path, _) in tuple(self._streams.items()):
+            self._load.pacer_for(path).run(partial(end, cancel))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":
@@ -319,7 +317,7 @@ class App:
         reservation = ByteReservation(self._load if method.limited else ServerLoad())
         requests = Requests(receive, deframer, cancel_scope, method.calls, direct, reservation)
         requests.start()
-        self._streams[cancel_scope] = "" if direct is None else direct.scope["path"]
+        self._streams[cancel_scope] = ("" if direct is None else direct.scope["path"], context)
         try:
             if method.kind is Kind.CLIENT_STREAM:
                 await responses.send(await method.handler(requests, context))
@@ -362,12 +360,6 @@ def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:
         if messages:
             raise StatusError(Code.INTERNAL, "grpc: a unary call has one request message, but this one has several")
         messages.append(message)
-
-
-def _end_stream(cancel: TaskCancelScope, error: Callable[[], StatusError]) -> float:
-    """End a streaming call, as a job of a pacer."""
-    cancel(error())
-    return STREAM_SECONDS
 
 
 def _stopping() -> StatusError:

@@ -12,7 +12,6 @@ In reading order:
     limits, unread_responses  protection from clients that send too much or read too little
     congestion                closes connections that read nothing, when memory is short
     pacer                     protection from thousands of clients that act at once
-    drain, connection_drain   moving clients to other servers
     http1, websocket          the other two protocols
     tls, self_signed          TLS contexts and certificates
     handshakes, tls_transport the TLS layer of an accepted connection

@@ -3,7 +3,7 @@
 Frames are parsed, and requests started, in the event-loop iteration that receives them: there is no thread or queue
 between the socket and the application.
 
-This module handles frames, flow control and the life of streams. `connection_drain` moves a client to other servers.
+This module handles frames, flow control and the life of streams.
 `unread_responses` and `limits` protect the server from clients that read too little or send too much.
 """
 
@@ -12,17 +12,14 @@ import logging
 from collections.abc import Callable
 from functools import partial
 
-from raftkv.protocol.drain import FAILOVER_HEADER_BYTES
 from raftkv.transport.http import frames, limits
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
-from raftkv.transport.http.connection_drain import ConnectionDrain, Drainable
-from raftkv.transport.http.drain import DrainPolicy
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.transport.http.limits import BATCH_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
 from raftkv.transport.http.pacer import STREAM_SECONDS, Pacer
 from raftkv.transport.http.requests import SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
-from raftkv.transport.http.stream import Stream
+from raftkv.transport.http.stream import Stream, StreamOwner
 from raftkv.transport.http.unread_responses import UnreadResponses
 
 logger = logging.getLogger(__name__)
@@ -61,7 +58,7 @@ IDLE_BDP_PING_SECONDS = 60.0
 """Delay of the response to a BDP ping if less data is sent."""
 
 
-class Connection(Drainable):
+class Connection(StreamOwner):
     """The server side of a connection.
 
     Invariants:
@@ -69,7 +66,7 @@ class Connection(Drainable):
     2. `_running` holds exactly the streams whose application has not finished.
     3. The application never sees a stream above `_last_started`, so a client may repeat what a GOAWAY excludes.
     4. No stream is opened once `shutting_down` is set.
-    5. `_drain` and `_unread` exist from their first use until the connection is lost. They refer to the connection, and
+    5. `_unread` exists from its first use until the connection is lost. It refers to the connection, and
        would otherwise keep it in memory until the next garbage collection.
     """
 
@@ -82,7 +79,6 @@ class Connection(Drainable):
         user: str = "",
         load: ServerLoad | None = None,
         ping_seconds: float = 0.0,
-        drain_policy: DrainPolicy | None = None,
     ) -> None:
         """Take over an accepted connection, and send the server's SETTINGS.
 
@@ -94,7 +90,6 @@ class Connection(Drainable):
             user: the name in the client's certificate.
             load: the limits and counters that all connections of the server share.
             ping_seconds: the minimum time between the client's pings; 0: no limit.
-            drain_policy: the policy, if the server is draining its clients.
         """
         super().__init__(load or ServerLoad())
         self._transport = transport
@@ -130,11 +125,10 @@ class Connection(Drainable):
         self._receive_window = CONNECTION_WINDOW_BYTES
         self._unacknowledged = 0
         self._unread: UnreadResponses | None = None
-        self._drain: ConnectionDrain | None = None
-        if drain_policy is not None:
-            self._corked = True
-            self._drain = ConnectionDrain(self, self._loop)
-            self._drain.begin_with_delay(drain_policy)
+        self.new_requests: list[Stream] = []
+        """Requests that the application has not seen yet, in the order of their stream IDs."""
+        self.shutting_down = False
+        """Whether a graceful GOAWAY was sent. The connection then closes after its last response."""
         self.write_frames(
             frames.settings(
                 [
@@ -175,9 +169,6 @@ class Connection(Drainable):
         for timer in (self._frame_timer, self._bdp_timer):
             if timer is not None:
                 timer.cancel()
-        if self._drain is not None:
-            self._drain.close()
-            self._drain = None
         if self._unread is not None:
             self._unread.close()
             self._unread = None
@@ -205,14 +196,10 @@ class Connection(Drainable):
             self._apply_initial_window()
         except ProtocolError as error:
             self._fail(error)
-        drain = self._drain
-        if drain is not None and drain.has_policy():
-            drain.after_read(self._last_stream > 0, self._output_bytes)
-        elif self.new_requests:
+        if self.new_requests:
             self._start_or_pace()
-        if drain is None or not drain.delays_output():
-            self._corked = False
-            self._write_output()
+        self._corked = False
+        self._write_output()
         used = budget - self._budget
         if self._deferred or self._budget <= 0:
             self._update_deferred()
@@ -388,8 +375,6 @@ class Connection(Drainable):
     def _receive_goaway(self, last_stream: int) -> None:
         """Close the connection after the last response, because the client sends no more requests."""
         self.shutdown()
-        if self._drain is not None:
-            self._drain.end_grace_period()
 
     # Requests
 
@@ -421,8 +406,6 @@ class Connection(Drainable):
         cost = STREAM_SECONDS * sum(not stream.closed for stream in self.new_requests)
         if self.closed:
             self.new_requests = []
-        elif self._drain is not None and self._drain.has_policy():
-            self._drain.after_read(True, self._output_bytes)
         else:
             self.start_requests()
         return cost
@@ -516,51 +499,18 @@ class Connection(Drainable):
         if self.shutting_down:
             self._loop.call_soon(self.close_if_finished)
 
-    # Drain
-
-    def set_drain_policy(self, policy: DrainPolicy | None) -> None:
-        """Drain the client with this policy; None: serve all requests again. Requests that have started continue."""
-        if self._drain is None:
-            if policy is None or self._lost:
-                return
-            self._drain = ConnectionDrain(self, self._loop)
-        self._drain.set_policy(policy)
-
-    def fails_over(self) -> bool:
-        return self._peer_header_bytes == FAILOVER_HEADER_BYTES
-
-    def add_running(self, stream: Stream) -> None:
-        self._running.add(stream)
-
-    def uncork(self) -> None:
-        self._corked = False
-        self._write_output()
-
     # Shutdown
 
     def shutdown(self) -> None:
         """Accept no more requests (GOAWAY), and close the connection after the last response."""
-        if self._drain is not None:
-            self._drain.before_shutdown()
-        self.go_away([], "")
+        if not (self.closed or self.shutting_down):
+            self.shutting_down = True
+            self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR))
         self.close_if_finished()
 
-    def go_away(self, excluded: list[Stream], reason: str) -> None:
-        """Send a graceful GOAWAY. A second one is sent only if it excludes more requests."""
-        if self.closed or (self.shutting_down and not excluded):
-            return
-        if excluded:
-            self._last_started = max(0, excluded[0].id - 2)
-            self.new_requests = []
-        self.shutting_down = True
-        self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR, reason))
-        for stream in excluded:
-            self._close_stream(stream)
-
     def close_if_finished(self) -> None:
-        if self.closed or not self.shutting_down or self._streams or self._running:
-            return
-        if self._drain is None or not self._drain.in_grace_period():
+        """Close a connection that is shutting down, unless it has requests."""
+        if self.shutting_down and not (self.closed or self._streams or self._running):
             self._close()
 
     def abort(self) -> None:

@@ -79,8 +79,6 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         # Sent data
         self._window = self._initial_window = self._total_window = frames.DEFAULT_WINDOW
         self._initial_window_grew = False
-        self._peer_header_bytes = 0
-        """The peer's SETTINGS_MAX_HEADER_LIST_SIZE; 0 if it has sent none."""
         self._table_size_update = b""
         self._writing_paused = False
         self._output_full = False
@@ -220,8 +218,6 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
                 name == frames.MAX_FRAME_SIZE and not frames.FRAME_BYTES <= value <= frames.MAX_FRAME_BYTES
             ):
                 raise ProtocolError(ErrorCode.PROTOCOL_ERROR, f"invalid value {value} of setting {name}")
-            elif name == frames.MAX_HEADER_LIST_SIZE:
-                self._peer_header_bytes = value
         self.write_frames(frames.frame(frames.SETTINGS, frames.ACK, 0))
 
     def _apply_initial_window(self) -> None:

@@ -14,7 +14,6 @@ from raftkv.system import files, sockets
 from raftkv.system.timeouts import MAX_HAND_OVER_SECONDS
 from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.http.connection import MAX_STREAMS, Connection
-from raftkv.transport.http.drain import DrainPolicy
 from raftkv.transport.http.frames import PREFACE
 from raftkv.transport.http.handshakes import Handshake, Handshakes
 from raftkv.transport.http.http1 import Http1
@@ -92,7 +91,6 @@ class HttpServer:
         self._ping_seconds = ping_seconds
         self._tls = ListenerTls(tls) if isinstance(tls, Tls) else tls
         self._started = self._stopping = False
-        self._drain_policy: DrainPolicy | None = None
         self._retry: asyncio.TimerHandle | None = None
         self._handshakes: Handshakes | None = None
         if self._tls is not None:
@@ -150,13 +148,6 @@ class HttpServer:
             connection.abort()
         if not await self._all_closed(self._grace_seconds):
             logger.error("requests on %s did not end after they were cancelled", self.address)
-
-    def set_drain_policy(self, policy: DrainPolicy | None) -> None:
-        """Drain the HTTP/2 clients to other servers; None: serve them again. HTTP/1.1 has no means for this."""
-        self._drain_policy = policy
-        for connection in tuple(self._connections):
-            if isinstance(connection, Connection):
-                connection.set_drain_policy(policy)
 
     async def _all_closed(self, seconds: float) -> bool:
         """Wait until all connections are closed. Return False if that takes longer than `seconds`."""
@@ -260,7 +251,6 @@ class HttpServer:
                 user,
                 self.load,
                 self._ping_seconds,
-                self._drain_policy,
             )
         if PREFACE.startswith(data):
             return None

@@ -1,15 +1,12 @@
-"""A member that is cut off or has a stalled disk sends its clients draining: what clients of that one member see."""
+"""A member that is cut off or has a stalled disk drains its clients: what clients of that one member see."""
 
 import contextlib
 import http.client
 import json
-import socket
 from collections.abc import Iterator
 
 import grpc
 import pytest
-from h2.connection import H2Connection
-from h2.events import ConnectionTerminated, TrailersReceived
 
 from raftkv import errors
 from raftkv.client import Client, Refused, rpcs
@@ -22,6 +19,8 @@ from tests.support.watching import SECONDS, Stream
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 REFUSED = pb.PutRequest(key=b"refused")
 WITH_LEADER = (("hasleader", "true"),)
+LIKE_GO = (("client-api-version", "3.7"),)
+GO_AGENT = "grpc-go/1.83.2"
 DRAIN_LOG_LINE = "draining clients to the other members, because this member"
 USE_ANOTHER = "raftkv: use another member, because this member"
 
@@ -59,25 +58,6 @@ def end_of(stream: Stream) -> tuple[grpc.StatusCode, str]:
     return caught.value.code(), caught.value.details()
 
 
-def watch_after_put(member: MemberProcess) -> dict[int, bytes]:
-    """Send a put and a watch that requires a leader together. Return the statuses that precede the GOAWAY."""
-    client, statuses = H2Connection(), {}
-    client.initiate_connection()
-    for stream, path in ((1, PUT), (3, "/etcdserverpb.Watch/Watch")):
-        start = [(":method", "POST"), (":scheme", "http"), (":authority", "member"), (":path", path)]
-        client.send_headers(stream, [*start, ("content-type", "application/grpc"), *WITH_LEADER])
-    host, _, port = member.direct_endpoint.rpartition(":")
-    with socket.create_connection((host, int(port)), SECONDS) as connection:
-        connection.sendall(client.data_to_send())
-        while data := connection.recv(65536):
-            for event in client.receive_data(data):
-                if isinstance(event, TrailersReceived):
-                    statuses[event.stream_id] = dict(event.headers)[b"grpc-message"]
-                elif isinstance(event, ConnectionTerminated):
-                    return statuses
-    raise AssertionError("the member sent no GOAWAY")
-
-
 def check_local_calls(member: MemberProcess, channel: grpc.Channel) -> None:
     """Check that status, serializable reads and backups work for a plain gRPC client, and for raftctl."""
     status = channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=SECONDS)
@@ -95,26 +75,23 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
     member = cluster.followers()[0]
     with contextlib.ExitStack() as stack:
         channel = stack.enter_context(grpc.insecure_channel(member.endpoint))
-        watches = [stack.enter_context(Stream(member.endpoint, metadata=one)) for one in ((), WITH_LEADER)]
+        patient = stack.enter_context(Stream(member.endpoint, agent=GO_AGENT))
+        strict = stack.enter_context(Stream(member.endpoint, metadata=WITH_LEADER))
+        resuming = stack.enter_context(Stream(member.endpoint, metadata=LIKE_GO, agent=GO_AGENT))
+        watches = (patient, strict, resuming)
         for watch in watches:
             watch.create(key=b"key")
             assert watch.next().created
         with cluster.isolate(member):
             wait_until_draining(member)
             assert f"{DRAIN_LOG_LINE} is cut off" in member.log()
-            assert {end_of(watch) for watch in watches} == {(grpc.StatusCode.UNAVAILABLE, errors.LeaderChanged.TEXT)}
+            assert end_of(resuming) == (grpc.StatusCode.UNAVAILABLE, errors.LeaderChanged.TEXT)
+            assert end_of(strict) == (grpc.StatusCode.UNAVAILABLE, errors.NoLeader.TEXT)
             with Stream(member.endpoint, metadata=WITH_LEADER) as late:
                 late.create(key=b"key")
                 assert end_of(late) == (grpc.StatusCode.UNAVAILABLE, errors.NoLeader.TEXT)
             check_local_calls(member, channel)
 
-            # A client with one endpoint gets an error after its one transparent retry.
-            with pytest.raises(grpc.RpcError) as caught:
-                channel.unary_unary(PUT)(put(b"refused"), timeout=SECONDS)
-            assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
-            assert f"{USE_ANOTHER} is cut off" in caught.value.details()
-            assert "\nraftkv_drained_calls_total 2" in page(member, "/metrics")[1]
-            assert watch_after_put(member) == {3: errors.NoLeader.TEXT.encode()}
             with member.client() as client, pytest.raises(errors.NoLeader):
                 client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
             with Client(
@@ -124,15 +101,21 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
 
             assert page(member, "/health")[0] == 503
             assert page(member, "/v3/kv/range", {"key": "a2V5"})[0] == 503
+            waiting = channel.unary_unary(PUT).future(put(b"waiting"), timeout=SECONDS)
+        assert waiting.exception() is None or waiting.details().startswith(errors.Timeout.TEXT)
         wait_until_draining(member, False)
         assert "serving all clients again" in member.log()
-        channel.unary_unary(PUT)(put(b"back"), timeout=SECONDS, wait_for_ready=True)
+        channel.unary_unary(PUT)(put(b"key"), timeout=SECONDS)
+        assert patient.next().events[0].kv.value == b"v"
     assert cluster.client().get("refused") is None
 
 
 def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
     member = cluster.followers()[0]
-    with grpc.insecure_channel(member.endpoint) as channel, Stream(member.endpoint, metadata=WITH_LEADER) as watch:
+    with (
+        grpc.insecure_channel(member.endpoint) as channel,
+        Stream(member.endpoint, metadata=LIKE_GO, agent=GO_AGENT) as watch,
+    ):
         watch.create(key=b"key")
         assert watch.next().created
         cluster.slow_disk(member, 600.0)
@@ -143,10 +126,6 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
             client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
         endpoints = ",".join(one.endpoint for one in (member, *cluster.others(member)))
         assert raftctl(f"--endpoints={endpoints}", "put", "elsewhere", "v", "--command-timeout=60s").stdout == b"OK\n"
-        status, text = page(member, "/v3/kv/put", {"key": "cmVmdXNlZA=="})
-        assert (status, "disk is stalled" in text) == (503, True)
-        status, text = page(member, "/v3/watch", {"create_request": {"key": "a2V5"}})
-        assert (status, json.loads(text)["error"]["code"]) == (503, 14)
         check_local_calls(member, channel)
         # The write has taken effect, so the error must not invite a retry.
         assert forwarded.details() == errors.Timeout.TEXT
@@ -157,10 +136,10 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
 def test_a_write_that_was_accepted_before_is_not_drained(cluster: Cluster) -> None:
     """It succeeds when the member returns, or ends with the member's timeout if it was lost on its way."""
     member = cluster.followers()[0]
-    with grpc.insecure_channel(member.endpoint) as channel:
+    with grpc.insecure_channel(member.endpoint, [("grpc.primary_user_agent", GO_AGENT)]) as channel:
         grpc.channel_ready_future(channel).result(SECONDS)
         with cluster.isolate(member):
-            queued = channel.unary_unary(PUT).future(put(b"queued"), timeout=SECONDS)
+            queued = channel.unary_unary(PUT).future(put(b"queued"), metadata=LIKE_GO, timeout=SECONDS)
             wait_until_draining(member)
         assert queued.exception() is None or queued.details().startswith(errors.Timeout.TEXT)
     assert "\nraftkv_drained_calls_total 0" in page(member, "/metrics")[1]

@@ -120,7 +120,7 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
     assert [path.name for path in (small.data / "member/quarantine/0001-lost").iterdir()] == ["reason.txt"]
 
 
-def test_a_member_without_room_gives_no_backup_and_drains_json_clients(
+def test_a_member_without_room_gives_no_backup_and_refuses_writes_as_unavailable(
     three: Cluster, disk: Path, tmp_path: Path
 ) -> None:
     """With less than its reserve, it would answer a put with "database space exceeded", which clients take as final."""
@@ -128,9 +128,9 @@ def test_a_member_without_room_gives_no_backup_and_drains_json_clients(
     fill(disk, 40 * MIB)
     small.start()
     wait_log(small, "because this member's disk has no room")
-    for path in ("/v3/kv/put", "/v3/kv/range", "/v3/lease/grant"):
+    for path in ("/v3/kv/put", "/v3/lease/grant"):
         status, text = post(small, path, {"TTL": 60} if "lease" in path else {"key": "YQ=="})
-        assert (status, json.loads(text)["code"], "has no room" in text) == (503, 14, True), text
+        assert (status, json.loads(text)["code"], "no room" in text) == (503, 14, True), text
     with small.client() as client, pytest.raises(ClientError, match="save the snapshot from another member"):
         client.admin.save_snapshot(tmp_path / "backup.db")
     assert not (tmp_path / "backup.db").exists()

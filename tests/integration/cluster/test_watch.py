@@ -173,11 +173,10 @@ def test_every_watcher_receives_the_whole_history_through_ten_kills(three: Clust
 
 
 def test_streams_that_require_a_leader_end_when_there_is_none(three: Cluster) -> None:
-    """Watches end so that clients resume them elsewhere. New streams that require a leader are rejected."""
+    """New streams that require a leader are rejected. Other watches wait, as in etcd."""
     with_leader = (("hasleader", "true"),)
     survivor = next(member for member in three.members if member is not three.leader())
-    # The leader dies last. Otherwise a new term could begin, which delays the drain.
-    others = sorted(three.serving_members(survivor), key=[three.leader()].count)
+    others = three.serving_members(survivor)
     with Stream(survivor.endpoint, metadata=with_leader) as strict, Stream(survivor.endpoint) as patient:
         for stream in (strict, patient):
             stream.create(key=b"k")
@@ -194,7 +193,7 @@ def test_streams_that_require_a_leader_end_when_there_is_none(three: Cluster) ->
             for member in others:
                 member.kill()
             assert (observed.code(), observed.details()) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
-        assert error_of(strict) == error_of(patient) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: leader changed")
+        assert error_of(strict) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
         with Stream(survivor.endpoint, metadata=with_leader) as late:
             late.create(key=b"k")
             assert error_of(late) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
@@ -204,7 +203,7 @@ def test_streams_that_require_a_leader_end_when_there_is_none(three: Cluster) ->
         with watching(survivor) as again, three.client() as client:
             assert again.next().created
             client.put("k", "back")
-            assert again.next().events[0].kv.value == b"back"
+            assert again.next().events[0].kv.value == patient.next().events[0].kv.value == b"back"
 
 
 def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one(three: Cluster) -> None:
@@ -217,9 +216,8 @@ def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one
     first.start()
     first.wait_listening()
     timed_out = (grpc.StatusCode.UNAVAILABLE, "etcdserver: request timed out")
-    drained = (grpc.StatusCode.UNAVAILABLE, "etcdserver: leader changed")
     with watching(first) as alone:
-        assert error_of(alone) in (timed_out, drained)
+        assert error_of(alone) == timed_out
     for member in others:
         member.start()
     while True:
@@ -228,7 +226,7 @@ def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one
                 assert stream.next().created
                 return
             except grpc.RpcError as error:
-                assert (error.code(), error.details()) in (timed_out, drained)
+                assert (error.code(), error.details()) == timed_out
 
 
 def watching(member: Process) -> Stream:

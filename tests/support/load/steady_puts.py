@@ -27,16 +27,18 @@ class Puts:
 
 
 @contextlib.contextmanager
-def steady_puts(urls: Sequence[str], rate: int, *, ca: Path | None = None, streams: bool = False) -> Iterator[Puts]:
+def steady_puts(
+    urls: Sequence[str], rate: int, *, ca: Path | None = None, streams: bool = False, timeout: float = TIMEOUT_SECONDS
+) -> Iterator[Puts]:
     """Send `rate` puts per second during the `with` block. The result is filled in when the last one has ended.
 
-    With `streams`, the client also keeps a watch and a lease on each endpoint.
+    With `streams`, the client also keeps a watch and a lease on each endpoint. `timeout` is in seconds.
 
     Raises:
         CheckFailed: the client could not connect, or lost an event, a watch or a lease.
         GoError: the program cannot be built.
     """
-    flags = {"endpoints": ",".join(urls), "rate": rate, "timeout": f"{TIMEOUT_SECONDS}s", "cacert": ca or ""}
+    flags = {"endpoints": ",".join(urls), "rate": rate, "timeout": f"{timeout}s", "cacert": ca or ""}
     command = [
         str(build_program(STEADY)),
         *(f"-{name}={value}" for name, value in flags.items()),

@@ -1,12 +1,10 @@
 """Streams that many connections open or lose at once are spread over iterations, and other requests overtake them."""
 
 import asyncio
-from unittest.mock import Mock
 
 import pytest
 
 from raftkv import errors
-from raftkv.protocol.drain import FAILOVER_HEADER_BYTES
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Incoming, Method
@@ -102,28 +100,11 @@ def test_a_drain_ends_urgent_streams_without_waiting_for_the_others() -> None:
         await run_iterations()
         for _ in range(20):
             load.stream_pacer.run(lambda: MAX_SLICE_SECONDS)
-        app.end_streams(methods, errors.LeaderChanged)
+        app.end_streams(lambda *_: True, errors.LeaderChanged)
         await run_iterations()
         assert client.resets() == [(3, 0)]
         await run_iterations(25)
         assert client.resets() == [(1, 0)]
-
-    run(scenario)
-
-
-def test_streams_are_paced_again_after_a_drain() -> None:
-    async def scenario() -> None:
-        load, app = ServerLoad(), App(wait)
-        # This kind of client gets no GOAWAY, so its connection outlasts the drain.
-        client = Client(app, settings=[(frames.MAX_HEADER_LIST_SIZE, FAILOVER_HEADER_BYTES)], load=load)
-        client.connection.set_drain_policy(Mock(reason="test"))
-        client.connection.set_drain_policy(None)
-        crowd(App(wait), load)
-        client.send(client.headers(1, POST, end=False))
-        await run_iterations(1)
-        assert not app.requests
-        while not app.requests:
-            await run_iterations(1)
 
     run(scenario)
 
