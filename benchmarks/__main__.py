@@ -5,13 +5,14 @@ import shlex
 import signal
 import sys
 
-from benchmarks.commands import backup_cost, compare, distant_reads, failover, fleet, kubernetes, outage, run
+from benchmarks.commands import backup_cost, compare, distant_reads, failover, fleet, kubernetes, outage, pairs, run
 
 PROGRAM = "python -m benchmarks"
 COMMANDS = {
     "run": run,
     "compare": compare,
     "fleet": fleet,
+    "pairs": pairs,
     "failover": failover,
     "outage": outage,
     "distant-reads": distant_reads,

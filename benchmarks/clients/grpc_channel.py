@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 import grpc
 
-from benchmarks.clients.grpc_protocol import RANGE, STATUS
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.prefix import prefix_end
+from tests.support.load.grpc_protocol import RANGE, STATUS
 from tests.support.load.tls import certificates, uses_tls
 
 

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.clients.grpc_protocol import RANGE
 from benchmarks.comparison import CONTENDERS, Report, add_json_flag, run
 from benchmarks.generators.h2load import Call, drive
 from benchmarks.generators.load import Load
@@ -20,6 +19,7 @@ from raftkv.replica.driver.reads import LONG_ROUNDS
 from raftkv.testing import MemberGroup
 from raftkv.testing.links import MEMBERS
 from raftkv.testing.proxies import Proxies
+from tests.support.load.grpc_protocol import RANGE
 
 EXAMPLES = ("--round-trip 10", "--clients 1 20 100")
 READ = Call(path=RANGE, request=pb.RangeRequest(key=b"distant").SerializeToString(), writes=False)

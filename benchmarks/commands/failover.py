@@ -15,11 +15,11 @@ import grpc
 from rich.console import Console
 from rich.progress import MofNCompleteColumn, Progress
 
-from benchmarks.clients.grpc_protocol import PUT
 from benchmarks.comparison import CONTENDERS, Report, add_json_flag, run
 from benchmarks.servers.contenders import ETCD, PLAIN, Contender
 from benchmarks.servers.engines import Engine, EngineError, Member, running
 from raftkv.pb import rpc_pb2 as pb
+from tests.support.load.grpc_protocol import PUT
 
 EXAMPLES = ("--times 10", "--members 3 --json")
 ATTEMPT_SECONDS = 0.25

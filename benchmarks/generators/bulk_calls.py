@@ -5,8 +5,8 @@ from contextlib import closing
 
 from google.protobuf.message import Message
 
-from benchmarks.clients.http2 import END_STREAM, HEADERS, RST_STREAM, Connection
 from tests.support.load.errors import CheckFailed
+from tests.support.load.http2 import END_STREAM, HEADERS, RST_STREAM, Connection
 
 IN_FLIGHT = 200
 

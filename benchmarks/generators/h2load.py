@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks.clients.grpc_channel import Channel
-from benchmarks.clients.grpc_protocol import FRAME_HEAD_BYTES, frame
 from benchmarks.generators.load import Load, p50_and_p99_ms
 from tests.support.load.errors import CheckFailed
+from tests.support.load.grpc_protocol import FRAME_HEAD_BYTES, frame
 
 RUN_SECONDS_MAX = 180.0
 

@@ -14,12 +14,12 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from benchmarks.clients.grpc_protocol import PUT, WATCH, unframe
-from benchmarks.clients.http2 import DATA, END_STREAM, HEADERS, RECEIVE_BYTES, RST_STREAM, Connection, Frame, split
 from benchmarks.generators.child_process import NANOSECONDS_PER_MS, BadResponse, serve_plan, timed
 from benchmarks.generators.load import p50_and_p99_ms
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.prefix import prefix_end
+from tests.support.load.grpc_protocol import PUT, WATCH, unframe
+from tests.support.load.http2 import DATA, END_STREAM, HEADERS, RECEIVE_BYTES, RST_STREAM, Connection, Frame, split
 
 MARK = b"#event#"
 VALUE_BYTES = 64

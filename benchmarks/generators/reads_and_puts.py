@@ -13,11 +13,11 @@ import time
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from benchmarks.clients.grpc_protocol import FRAME_HEAD_BYTES, PUT, RANGE
-from benchmarks.clients.http2 import DATA, END_STREAM, HEADERS, RST_STREAM, Connection, Frame
 from benchmarks.generators.child_process import NANOSECONDS_PER_MS, BadResponse, serve_plan, timed
 from benchmarks.generators.load import p50_and_p99_ms
 from raftkv.pb import rpc_pb2 as pb
+from tests.support.load.grpc_protocol import FRAME_HEAD_BYTES, PUT, RANGE
+from tests.support.load.http2 import DATA, END_STREAM, HEADERS, RST_STREAM, Connection, Frame
 
 PREFIX = b"/mixed/"
 METHODS = (RANGE, PUT)
@@ -96,7 +96,7 @@ class Driver:
     def end(self, request: PendingRequest, body: bytes) -> None:
         """Check a response. In this example, key 1 is read as of revision 8:
 
-        >>> from benchmarks.clients.grpc_protocol import frame
+        >>> from tests.support.load.grpc_protocol import frame
         >>> driver = Driver(Mix(endpoint="", connections=1, streams=1, keys=3, value_bytes=2, reads=0.5, requests=9))
         >>> response = pb.RangeResponse(kvs=[{"key": key_of(1), "value": b"vv", "mod_revision": 8}])
         >>> body = frame(response.SerializeToString())

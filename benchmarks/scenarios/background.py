@@ -9,7 +9,6 @@ from dataclasses import dataclass
 import grpc
 
 from benchmarks.clients.grpc_channel import Channel
-from benchmarks.clients.grpc_protocol import COMPACT, DEFRAGMENT, RANGE, SNAPSHOT
 from benchmarks.generators.child_process import BUSY_MAX
 from benchmarks.generators.reads_and_puts import Mix
 from benchmarks.scenarios.job import Sample
@@ -17,6 +16,7 @@ from benchmarks.scenarios.mixed import run_mix
 from benchmarks.scenarios.stored_keys import MANY, MANY_END, SMALL, store_many
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.load.errors import CheckFailed
+from tests.support.load.grpc_protocol import COMPACT, DEFRAGMENT, RANGE, SNAPSHOT
 
 STEADY_RATE = 1000.0
 """Puts per second."""

@@ -4,13 +4,13 @@ import statistics
 import time
 from dataclasses import dataclass
 
-from benchmarks.clients.grpc_protocol import PUT
 from benchmarks.scenarios.job import Sample
 from benchmarks.scenarios.stored_keys import HOT, SMALL
 from benchmarks.servers.contenders import Contender
 from benchmarks.servers.engines import Engine
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.load.errors import CheckFailed
+from tests.support.load.grpc_protocol import PUT
 from tests.support.load.tls import certificates, uses_tls
 
 

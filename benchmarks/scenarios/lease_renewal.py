@@ -3,13 +3,13 @@
 import time
 from dataclasses import dataclass
 
-from benchmarks.clients.grpc_protocol import GRANT, KEEP_ALIVE, TXN, unframe
-from benchmarks.clients.http2 import DATA, END_STREAM, RST_STREAM, Connection
 from benchmarks.generators.bulk_calls import call_each
 from benchmarks.generators.child_process import BUSY_MAX
 from benchmarks.scenarios.job import Sample
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.load.errors import CheckFailed
+from tests.support.load.grpc_protocol import GRANT, KEEP_ALIVE, TXN, unframe
+from tests.support.load.http2 import DATA, END_STREAM, RST_STREAM, Connection
 
 KEYS_PER_LEASE = 10
 TTL_SECONDS = 3600

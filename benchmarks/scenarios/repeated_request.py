@@ -5,12 +5,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks.clients.grpc_channel import Channel
-from benchmarks.clients.grpc_protocol import GRANT, KEEP_ALIVE, PUT, RANGE, TXN
 from benchmarks.generators.h2load import Call, drive, read_latency_ms
 from benchmarks.generators.load import Load
 from benchmarks.scenarios.job import Sample
 from benchmarks.scenarios.stored_keys import HOT, MANY, MANY_END, SMALL, many_key
 from raftkv.pb import rpc_pb2 as pb
+from tests.support.load.grpc_protocol import GRANT, KEEP_ALIVE, PUT, RANGE, TXN
 
 LIST_KEYS = 10_000
 PAGE_KEYS = 500

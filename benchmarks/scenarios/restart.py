@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 from itertools import islice
 
-from benchmarks.clients.grpc_protocol import PUT
 from benchmarks.generators.bulk_calls import call_each
 from benchmarks.scenarios.stored_keys import PUTS_PER_TXN, SMALL, check_count, put_in_transactions
 from benchmarks.servers.engines import Engine, settle
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.load.errors import CheckFailed
+from tests.support.load.grpc_protocol import PUT
 
 SINGLE_PUTS = 30_000
 """Number of keys that are written last, one by one. Members keep their newest log entries in memory and read them at a

@@ -4,11 +4,11 @@ from collections.abc import Iterable
 from itertools import islice
 
 from benchmarks.clients.grpc_channel import Channel
-from benchmarks.clients.grpc_protocol import TXN
 from benchmarks.generators.reads_and_puts import PREFIX, key_of
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.prefix import prefix_end
 from tests.support.load.errors import CheckFailed
+from tests.support.load.grpc_protocol import TXN
 
 SMALL = b"v" * 256
 """The usual value."""

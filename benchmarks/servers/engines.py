@@ -11,7 +11,7 @@ from benchmarks.servers.contenders import ETCD, Contender
 from raftkv.client._core.tls import ClientTls
 from raftkv.testing import MemberExited, MemberGroup, MemberProcess
 from tests.support.load import usage
-from tests.support.load.cpu_time import process_cpu_seconds
+from tests.support.load.cpu_time import is_working, process_cpu_seconds
 from tests.support.load.tls import certificates, member_flags
 
 SETTLE_SECONDS = 3.0
@@ -39,12 +39,12 @@ class Member:
         self.endpoint = process.client_url
         self.channel = Channel(self.endpoint)
         self._kind = kind
-        self._process = process
+        self.process = process
 
     def kill(self) -> None:
         """Close the channel and kill the process."""
         self.channel.close()
-        self._process.kill()
+        self.process.kill()
 
     def restart(self) -> float:
         """Kill and restart the process. Return the seconds until it serves a linearizable read.
@@ -55,23 +55,23 @@ class Member:
         self.kill()
         self.channel = Channel(self.endpoint)
         begin = time.monotonic()
-        self._process.start()
+        self.process.start()
         with _as_engine_error(self._kind):
-            self._process.wait_ready()
+            self.process.wait_ready()
         return time.monotonic() - begin
 
     def resident_bytes(self) -> int:
         """Return the resident memory (VmRSS), which includes mapped files."""
-        pages = Path(f"/proc/{self._process.pid}/statm").read_text().split()[1]
+        pages = Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]
         return int(pages) * os.sysconf("SC_PAGE_SIZE")
 
     def anonymous_bytes(self) -> int:
         """Return the anonymous memory of all its processes."""
-        return usage.anonymous_bytes(self._process.pid)
+        return usage.anonymous_bytes(self.process.pid)
 
     def disk_bytes(self) -> int:
         """Return the space allocated to the data directory."""
-        return usage.disk_bytes(self._process.data)
+        return usage.disk_bytes(self.process.data)
 
 
 class Engine:
@@ -117,13 +117,15 @@ class Engine:
                 raise EngineError(f"{self.kind}: {process} has exited. Its log ends with:\n{process.log()[-2000:]}")
 
 
-def settle(*engines: Engine) -> None:
-    """Wait up to `SETTLE_SECONDS` until background work (commits, compaction, garbage collection) is done."""
-    deadline = time.monotonic() + SETTLE_SECONDS
+def settle(*engines: Engine, quiet_seconds: float = SETTLE_WINDOW_SECONDS, timeout: float = SETTLE_SECONDS) -> None:
+    """Wait up to `timeout` seconds until background work (commits, compaction, garbage collection) is done."""
+    deadline = time.monotonic() + timeout
     while time.monotonic() < deadline:
         before = {engine: engine.cpu_seconds() for engine in engines}
-        time.sleep(SETTLE_WINDOW_SECONDS)
-        if all(engine.cpu_seconds() - used <= SETTLE_WINDOW_SECONDS * IDLE_SHARE for engine, used in before.items()):
+        time.sleep(quiet_seconds)
+        quiet = all(engine.cpu_seconds() - used <= quiet_seconds * IDLE_SHARE for engine, used in before.items())
+        # On a busy machine, a member may also use little CPU time because it gets little.
+        if quiet and not any(is_working(member.process.pid) for engine in engines for member in engine.members):
             return
 
 

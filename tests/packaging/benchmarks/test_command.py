@@ -42,6 +42,16 @@ def test_the_fleet_workload_fills_its_table_and_plot(tmp_path: Path, capfd: pyte
     assert "CPU time per event" in plot.read_text()
 
 
+@needs_h2load
+@pytest.mark.etcd
+def test_a_pair_is_measured_on_both_servers(capfd: pytest.CaptureFixture[str]) -> None:
+    assert python("-m", "benchmarks", "pairs", "--forms=plain", "--cases=watched-deletion", "--scale=0.1") == 0
+    _, title, *figures, elections = capfd.readouterr().out.splitlines()[-1].strip("| ").split(" | ")
+    assert "5,000 keys" in title
+    assert all(float(figure.strip("*").replace(",", "")) > 0 for figure in figures)
+    assert elections == "0, 0"
+
+
 @pytest.mark.soak
 @pytest.mark.skipif(WEED is None, reason="needs SeaweedFS: put weed in PATH")
 def test_the_requests_of_a_backup_are_counted(capfd: pytest.CaptureFixture[str]) -> None:

@@ -1,5 +1,6 @@
 """The CPU time of single processes and of the whole machine."""
 
+import contextlib
 import os
 import resource
 import time
@@ -12,6 +13,15 @@ def process_cpu_seconds(process: int) -> float:
     """Return the CPU time of the process with this ID, in seconds."""
     # This is the clock of clock_getcpuclockid(3), which Python lacks. /proc only counts in steps of 10 ms.
     return time.clock_gettime(~process << 3 | 2)
+
+
+def is_working(process: int) -> bool:
+    """Return whether a thread of the process with this ID runs, or waits for a CPU or a disk."""
+    for thread in Path(f"/proc/{process}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            if (thread / "stat").read_text().rpartition(")")[2].split()[0] in "RD":
+                return True
+    return False
 
 
 class Processors:

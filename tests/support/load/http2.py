@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from hpack import Encoder, NeverIndexedHeaderTuple
 
-from benchmarks.clients.grpc_protocol import frame
+from tests.support.load.grpc_protocol import frame
 from tests.support.load.tls import uses_tls
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
@@ -35,7 +35,8 @@ class Frame(NamedTuple):
     payload: bytes
 
 
-def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+def encode_frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    """Return a frame with its header."""
     return len(payload).to_bytes(3, "big") + bytes((kind, flags)) + stream.to_bytes(4, "big") + payload
 
 
@@ -51,10 +52,11 @@ def split(data: bytes) -> Iterator[tuple[Frame, int]]:
         position = end
 
 
-def _block(endpoint: str, path: str) -> bytes:
+def header_block(endpoint: str, path: str, *metadata: tuple[str, str]) -> bytes:
+    """Return the encoded headers of a gRPC call."""
     scheme, _, address = endpoint.partition("://")
     pairs = [(":method", "POST"), (":scheme", scheme), (":path", path), (":authority", address)]
-    pairs += [("content-type", "application/grpc"), ("te", "trailers")]
+    pairs += [("content-type", "application/grpc"), ("te", "trailers"), *metadata]
     # Headers that are never indexed can be encoded once and sent with every request.
     return Encoder().encode([NeverIndexedHeaderTuple(name, value) for name, value in pairs])
 
@@ -72,7 +74,7 @@ class Connection:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             context.set_alpn_protocols(["h2"])
             self.socket = context.wrap_socket(self.socket)
-        self._blocks = [_block(endpoint, path) for path in paths]
+        self._blocks = [header_block(endpoint, path) for path in paths]
         self._window = WINDOW_DEFAULT
         self._waiting: deque[tuple[int, bytes]] = deque()
         self._next_stream = 1
@@ -80,7 +82,9 @@ class Connection:
         """Received data after the last complete frame."""
         settings = INITIAL_WINDOW_SIZE.to_bytes(2, "big") + WINDOW_MAX.to_bytes(4, "big")
         enlarge = (WINDOW_MAX - WINDOW_DEFAULT).to_bytes(4, "big")
-        self.socket.sendall(PREFACE + _frame(SETTINGS, 0, 0, settings) + _frame(WINDOW_UPDATE, 0, 0, enlarge))
+        self.socket.sendall(
+            PREFACE + encode_frame(SETTINGS, 0, 0, settings) + encode_frame(WINDOW_UPDATE, 0, 0, enlarge)
+        )
 
     def request(self, messages: list[bytes], *, last: bool) -> int:
         """Start a call with these messages and return its stream ID. `last` ends the request."""
@@ -92,8 +96,8 @@ class Connection:
         """Start a call with the next `flush`, and return its stream ID. `method` is the index of its path."""
         stream, self._next_stream = self._next_stream, self._next_stream + 2
         body = b"".join(map(frame, messages))
-        head = _frame(HEADERS, END_HEADERS, stream, self._blocks[method])
-        self._waiting.append((len(body), head + _frame(DATA, END_STREAM * last, stream, body)))
+        head = encode_frame(HEADERS, END_HEADERS, stream, self._blocks[method])
+        self._waiting.append((len(body), head + encode_frame(DATA, END_STREAM * last, stream, body)))
         return stream
 
     def flush(self) -> None:
@@ -131,7 +135,7 @@ class Connection:
             self._window += int.from_bytes(one.payload, "big")
             self.flush()
         elif one.kind in (SETTINGS, PING) and not one.flags & ACK:
-            self.socket.sendall(_frame(one.kind, ACK, 0, one.payload if one.kind == PING else b""))
+            self.socket.sendall(encode_frame(one.kind, ACK, 0, one.payload if one.kind == PING else b""))
         elif one.kind == GOAWAY:
             raise ConnectionError("the server sent a GOAWAY")
 

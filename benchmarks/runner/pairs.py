@@ -1,0 +1,68 @@
+"""Measures a workload of `tests.support.pairs` on a new cluster."""
+
+import contextlib
+import re
+import signal
+import sys
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from benchmarks.servers import timed_member
+from benchmarks.servers.contenders import ETCD, Contender
+from benchmarks.servers.engines import Engine, EngineError, running, settle
+from tests.support.load.errors import CheckFailed
+from tests.support.pairs.world import FLAGS, Pair, World
+
+QUIET_SECONDS = 0.25
+"""Time without work that ends a measurement. etcd defers commits and watchers by 100 ms."""
+MAX_DEFERRED_SECONDS = 60.0
+
+
+@dataclass(slots=True)
+class Cost:
+    """The result of one server. If `failure` is set, the figures do not count."""
+
+    cpu_ms: float = 0.0
+    """CPU time of all members, until they are idle again."""
+    hold_ms: float = 0.0
+    """CPU time of the longest event loop iteration of any member; 0 for etcd."""
+    elections: int = 0
+    failure: str = ""
+
+
+def measure(pair: Pair, contender: Contender, base: Path) -> Cost:
+    """Run a workload, with the members' data in a temporary directory below `base`."""
+    if contender is not ETCD:
+        timed = replace(contender.server, command=(sys.executable, "-P", timed_member.__file__))
+        contender = replace(contender, server=timed)
+    cost = Cost()
+    try:
+        with (
+            tempfile.TemporaryDirectory(dir=base) as directory,
+            running(contender, pair.members, Path(directory), flags=FLAGS) as engine,
+            World(engine.leader().endpoint, partial(_measured, engine, cost)) as world,
+        ):
+            pair.run(world, pair.first, pair.second)
+    except (CheckFailed, EngineError, OSError) as error:
+        cost.failure = f"{contender.name}: {error}"
+    return cost
+
+
+@contextlib.contextmanager
+def _measured(engine: Engine, cost: Cost, world: World) -> Iterator[None]:
+    timed = [] if engine.contender is ETCD else [member.process for member in engine.members]
+    term = world.term()
+    settle(engine, quiet_seconds=QUIET_SECONDS, timeout=MAX_DEFERRED_SECONDS)
+    for process in timed:
+        process.signal(signal.SIGUSR1)
+    settle(engine)
+    before = engine.cpu_seconds()
+    yield
+    settle(engine, quiet_seconds=QUIET_SECONDS, timeout=MAX_DEFERRED_SECONDS)
+    cost.cpu_ms = 1000 * (engine.cpu_seconds() - before)
+    holds = re.findall(rf"{timed_member.LABEL}(\d+\.\d+)", "".join(process.log() for process in timed))
+    cost.hold_ms = 1000 * max(map(float, holds), default=0.0)
+    cost.elections = world.term() - term

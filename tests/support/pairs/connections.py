@@ -1,0 +1,96 @@
+"""Many connections and streams: idle, busy at the same moment, cancelled and lost."""
+
+from typing import Any
+
+from google.protobuf.message import Message
+
+from raftkv.pb import rpc_pb2 as pb
+from tests.support.load.calls import Caller
+from tests.support.pairs.world import (
+    ALL_KEYS,
+    Pair,
+    World,
+    expect,
+    key,
+    watch_keys,
+    watch_request,
+)
+
+
+def _watching_clients(world: World, connections: int, watchers: int) -> list[Caller]:
+    clients = [world.connect() for _ in range(connections)]
+    for client in clients:
+        watch_keys(client, watchers // connections)
+    return clients
+
+
+def _disconnect(world: World, clients: list[Caller]) -> None:
+    with world.measured():
+        for client in clients:
+            client.close()
+    world.wait_for_watchers(0)
+
+
+def idle_connections(world: World, puts: int, connections: int) -> None:
+    _watching_clients(world, connections, connections)
+    with world.measured():
+        for number in range(puts):
+            expect(world.client.call("Put", pb.PutRequest(key=b"other")).header.revision, number + 2)
+
+
+def scrapes(world: World, times: int, streams: int) -> None:
+    world.client.call_each("Watch", [watch_request(**ALL_KEYS)] * streams)
+    with world.measured():
+        for _ in range(times):
+            expect(world.watchers(), streams)
+
+
+def _burst(world: World, connections: int, calls: int, method: str, request: Message) -> list[Any]:
+    clients = _watching_clients(world, connections, connections)
+    started = [(client, client.start(method, request)) for client in clients for _ in range(calls // connections)]
+    with world.measured():
+        for client in clients:
+            client.flush()
+        return [client.response(call) for client, call in started]
+
+
+def burst_of_gets(world: World, connections: int, gets: int) -> None:
+    world.fill([key(0)])
+    responses = _burst(world, connections, gets, "Range", pb.RangeRequest(key=key(0)))
+    expect({response.count for response in responses}, {1})
+
+
+def burst_of_streams(world: World, connections: int, streams: int) -> None:
+    responses = _burst(world, connections, streams, "Watch", watch_request(**ALL_KEYS))
+    expect({(response.created, response.canceled) for response in responses}, {(True, False)})
+
+
+def cancelled_streams(world: World, cancelled: int, streams: int) -> None:
+    calls = [watch_keys(world.client, 1) for _ in range(streams)]
+    with world.measured():
+        for call in calls[:cancelled]:
+            world.client.cancel(call)
+        world.client.flush()
+    world.wait_for_watchers(streams - cancelled)
+
+
+def lost_connections(world: World, connections: int, watchers: int) -> None:
+    _disconnect(world, _watching_clients(world, connections, watchers))
+
+
+def lost_streams(world: World, streams: int, watchers: int) -> None:
+    client = world.connect()
+    client.call_each("Watch", [watch_request(**ALL_KEYS)] * streams)
+    watch_keys(client, watchers)
+    _disconnect(world, [client])
+
+
+PAIRS = (
+    Pair(idle_connections, 500, 3000, "{:,} puts beside {:,} connections with a watcher"),
+    Pair(scrapes, 50, 10_000, "{:,} scrapes of the metrics beside {:,} streams"),
+    Pair(burst_of_gets, 1000, 20_000, "{:,} connections send {:,} gets at once"),
+    Pair(burst_of_streams, 500, 10_000, "{:,} connections open {:,} watch streams at once"),
+    Pair(cancelled_streams, 5000, 10_000, "{:,} of a connection's {:,} streams are cancelled at once"),
+    Pair(lost_connections, 3000, 30_000, "{:,} connections with {:,} watchers close at once"),
+    Pair(lost_streams, 10_000, 50_000, "a connection closes with {:,} streams, and {:,} watchers on one more"),
+)

@@ -1,0 +1,97 @@
+"""Watchers that resume, match changes, and are cancelled."""
+
+from raftkv.pb import rpc_pb2 as pb
+from tests.support.load.calls import Call
+from tests.support.pairs.world import (
+    ALL_KEYS,
+    Pair,
+    World,
+    expect,
+    expect_events,
+    key,
+    prefix,
+    watch,
+    watch_keys,
+    watch_request,
+)
+
+
+def quiet_resume(world: World, watchers: int, versions: int) -> None:
+    world.fill((b"/busy/%d" % (number % 1000) for number in range(versions)), bytes(2000))
+    keys = [key(number) for number in range(watchers)]
+    world.fill(keys)
+    with world.measured():
+        call = world.client.start("Watch", *(watch_request(**prefix(one), start_revision=2) for one in keys))
+        expect_events(world.client, call, keys)
+
+
+def scattered_resume(world: World, watchers: int, versions: int) -> None:
+    last = world.fill(b"/busy/%d" % number for number in range(versions))
+    world.fill([key(0)])
+    with world.measured():
+        starts = [2 + number * last // watchers for number in range(watchers)]
+        calls = [world.client.start("Watch", watch_request(**ALL_KEYS, start_revision=start)) for start in starts]
+        for call in calls:
+            expect_events(world.client, call, [key(0)])
+
+
+def _put_watched(world: World, call: Call, keys: list[bytes]) -> None:
+    with world.measured():
+        world.put_each(keys)
+        expect_events(world.client, call, keys)
+
+
+def watched_ranges(world: World, puts: int, watchers: int) -> None:
+    call = watch(world.client, (watch_request(key=key(2 * n), range_end=key(2 * n + 2)) for n in range(watchers)))
+    _put_watched(world, call, [key(number) for number in range(puts)])
+
+
+def prefix_lengths(world: World, puts: int, watchers: int) -> None:
+    starts = [b"/" * length + b"k" for length in range(watchers)]
+    call = watch(world.client, (watch_request(**prefix(start)) for start in starts))
+    _put_watched(world, call, [starts[-1]] * puts)
+
+
+def watched_deletion(world: World, keys: int, watchers: int) -> None:
+    world.fill(map(key, range(keys)))
+    call = watch_keys(world.client, watchers)
+    with world.measured():
+        expect(world.delete(**ALL_KEYS), keys)
+        expect_events(world.client, call, [key(number) for number in range(watchers)])
+
+
+def cancelled_watchers(world: World, cancelled: int, watchers: int) -> None:
+    call = watch(world.client, [watch_request(**ALL_KEYS)] * watchers)
+    with world.measured():
+        world.client.send(call, *(pb.WatchRequest(cancel_request={"watch_id": n}) for n in range(cancelled)))
+        expect(sum(world.client.response(call).canceled for _ in range(cancelled)), cancelled)
+    world.wait_for_watchers(watchers - cancelled)
+
+
+def progress(world: World, requests: int, watchers: int) -> None:
+    call = watch_keys(world.client, watchers)
+    revision = world.fill([b"other"])
+    with world.measured():
+        for _ in range(requests):
+            world.client.send(call, pb.WatchRequest(progress_request={}))
+            expect(world.client.response(call).header.revision, revision)
+
+
+def watched_compactions(world: World, times: int, watchers: int) -> None:
+    call = watch_keys(world.client, watchers)
+    with world.measured():
+        for _ in range(times):
+            world.client.call("Compact", pb.CompactionRequest(revision=world.fill([key(0)]), physical=True))
+            expect_events(world.client, call, [key(0)])
+
+
+PAIRS = (
+    Pair(quiet_resume, 1000, 60_000, "{:,} watchers of quiet prefixes resume behind {:,} values of 2 KB", target=0.5),
+    Pair(scattered_resume, 1000, 50_000, "{:,} streams resume at different points of {:,} other changes"),
+    Pair(watched_ranges, 2000, 20_000, "{:,} puts among {:,} watched ranges"),
+    Pair(prefix_lengths, 2000, 1000, "{:,} puts beside watched prefixes of {:,} lengths"),
+    Pair(watched_deletion, 50_000, 20_000, "one deletion of {:,} keys, of which {:,} have a watcher"),
+    Pair(cancelled_watchers, 10_000, 20_000, "{:,} of {:,} watchers of a prefix are cancelled"),
+    Pair(progress, 200, 20_000, "{:,} progress requests on a stream with {:,} watchers"),
+    Pair(watched_compactions, 50, 20_000, "{:,} compactions beside {:,} watchers"),
+)
