@@ -7,7 +7,8 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.wire import field_tag, varint
 from raftkv.store.cooperative import BATCH_ITEMS, Task
 from raftkv.store.mvcc import encoding as enc
-from raftkv.store.mvcc.keyspace import Keyspace
+from raftkv.store.mvcc.interval import Interval
+from raftkv.store.mvcc.keyspace import HOP_COST, Keyspace
 from raftkv.store.mvcc.view import ReadView
 from raftkv.system.resources import UNLIMITED
 
@@ -17,6 +18,8 @@ _EVENT_PREV_KV: Final = field_tag(kv_pb2.Event, "prev_kv")
 
 SHARED_BYTES: Final = 4 << 20
 """Maximum size of the encoded events that are kept for other watchers."""
+MAX_LOOKED_UP: Final = 4096
+"""Maximum number of changes that `Events.look_up` collects. They are sorted in one step."""
 
 
 class Events:
@@ -44,6 +47,30 @@ class Events:
         """Return the keys of one batch of the changes from `first` to `end`: at least one."""
         segment, low, high = self._view.history.run(first, min(end, first + 4 * BATCH_ITEMS))
         return segment.keys[low:high]
+
+    def look_up(self, span: Interval, first: int, max_cost: int) -> Task[tuple[list[int] | None, int]]:
+        """Find the changes of an interval from position `first` on through its keys, without visiting other changes.
+
+        Return them in order, and the cost. They are None if they exceed `MAX_LOOKED_UP`, or would exceed `max_cost`.
+        """
+        changes: list[int] = []
+        # The next change to visit of each key. Every record links to the previous one of its key.
+        pending: list[int] = []
+        rest: Interval | None = span
+        spent = 0
+        while spent < max_cost and len(changes) <= MAX_LOOKED_UP:
+            if pending:
+                changes += [number for number in pending if number < self.end]
+                cost = HOP_COST * len(pending)
+                links = self._view.history.column("previous", pending)
+                pending = [abs(link) for link in links if abs(link) >= first]
+            elif rest is not None:
+                pending, rest, cost = self._view.keyspace.index.changed(rest, first)
+            else:
+                return sorted(changes), spent
+            spent += cost
+            yield cost
+        return None, spent
 
     def describe(self, number: int, with_previous: bool) -> tuple[int, bool, int]:
         """Return the revision of a change, whether it is a deletion, and about the size of its event (bytes)."""

@@ -17,6 +17,8 @@ from raftkv.store.mvcc.interval import Interval
 PAGE_KEYS = 512
 """Number of keys above which a page is split."""
 _FIRST: Final = b""
+_COMPARED_PER_UNIT: Final = 16
+"""Number of record numbers that cost one unit to compare."""
 
 
 class Page:
@@ -170,6 +172,27 @@ class KeyIndex:
             keys.reverse()
             heads.reverse()
         return keys, heads, rest
+
+    def changed(self, span: Interval, since: int) -> tuple[list[int], Interval | None, int]:
+        """Find one batch of the keys of an interval that were put or deleted from record number `since` on.
+
+        Return the unsigned numbers of their newest records, the rest of the interval or None, and the cost.
+        """
+        first, end = span
+        low, high = self._page_numbers(span)
+        number = low
+        while number <= high and self._pages[number].newest < since:
+            number += 1
+        if number > high:
+            return [], None, 1 + (number - low) // _COMPARED_PER_UNIT
+        page = self._pages[number]
+        stop = len(page.keys) if end is None else bisect_left(page.keys, end)
+        heads: list[int] = list(map(abs, page.heads[bisect_left(page.keys, first) : stop]))
+        if heads and len(heads) == len(page.keys):
+            # After a restart or a split, the bound is too high to let the next search skip this page.
+            page.newest = max(heads)
+        rest = (self._bounds[number + 1], end) if number < high else None
+        return [head for head in heads if head >= since], rest, 1 + (number - low + len(heads)) // _COMPARED_PER_UNIT
 
     def delete_some(
         self, span: Interval, max_keys: int, first_number: int

@@ -1,4 +1,9 @@
-"""Batches of history, for watchers that have not caught up with the store."""
+"""Batches of history, for watchers that have not caught up with the store.
+
+There are two ways to find the changes of an interval. A *lookup* follows the versions of its keys, and costs nothing
+for the history of other keys. A *scan* sorts a stretch of all changes by key, once for any number of intervals. It is
+the fallback for intervals that have a large part of the changes.
+"""
 
 from array import array
 from bisect import bisect_left
@@ -6,7 +11,7 @@ from collections.abc import Callable
 
 from raftkv.store.cooperative import BATCH_ITEMS, SORT_COST, Task
 from raftkv.store.mvcc import Events, Store
-from raftkv.store.mvcc.interval import Interval
+from raftkv.store.mvcc.interval import Interval, contains
 from raftkv.store.watch.event import EventBatch, next_batch
 from raftkv.system.resources import UNLIMITED
 
@@ -21,6 +26,10 @@ SHARE_FACTOR = 3
 """Catch-up work earned for each unit of work in puts. It also covers the deletion that may follow each put."""
 SAVED_BYTES = 2 << 20
 """Earned work at which `CatchUpShare` stops growing, as when all unsynced watchers wait for slow clients."""
+LOOKUP_SHARE = 0.5
+"""Maximum cost of a lookup, for each change that a scan would visit instead."""
+SCANNED_PER_LOOKUP_COST = 8
+"""Number of changes to scan after a lookup, for each unit of its cost. Repeated lookups thus add little to a scan."""
 
 
 class CatchUpShare:
@@ -53,7 +62,10 @@ def _written(store: Store) -> int:
 
 
 class HistoryBatch:
-    """All changes of the revisions from `first` to `last`. It must be loaded, and closed."""
+    """All changes of the revisions from `first` to `last`. It must be closed.
+
+    Before `events_for`, call either `scan` once, or `look_up` for each interval.
+    """
 
     def __init__(
         self,
@@ -64,7 +76,7 @@ class HistoryBatch:
         clock: Callable[[], float],
         max_event_bytes: int = UNLIMITED,
     ) -> None:
-        """Open the history at a revision. `load` then decides where the batch ends.
+        """Open the history at a revision. The batch ends at the store's revision, unless `scan` shortens it.
 
         Args:
             store: the store to read.
@@ -85,28 +97,46 @@ class HistoryBatch:
         self._runs: list[tuple[list[bytes], array[int]]] = []
         """Keys and numbers of consecutive changes, each run sorted by key."""
         self._selected: dict[Interval, list[int]] = {}
+        self._next_lookups: dict[Interval, int] = {}
         self._responses: dict[tuple[Interval, int, int], EventBatch] = {}
 
     def close(self) -> None:
         """Release the history, so that compaction can remove it."""
         self._events.close()
 
-    def load(self, share: int) -> Task[None]:
+    def look_up(self, span: Interval, revision: int) -> Task[tuple[bool, int]]:
+        """Try to find the changes of an interval from a revision on, which must not be below that of an earlier call.
+
+        Return whether they were found, and the revision from which another lookup is worth its cost.
+        """
+        if span not in self._next_lookups:
+            events, start = self._events, self._store.history.first_at(revision)
+            changes, cost = yield from events.look_up(span, start, int((events.end - start) * LOOKUP_SHARE))
+            if changes is not None:
+                self._selected[span] = changes
+            retry = start + SCANNED_PER_LOOKUP_COST * cost
+            self._next_lookups[span] = 1 + (events.describe(retry, False)[0] if retry < events.end else self.last)
+        return span in self._selected, self._next_lookups[span]
+
+    def scan(self, span: Interval, share: int) -> Task[None]:
         """Choose the last revision of the batch, and index its changes by key. No value is read.
 
         The batch takes whole revisions until it has reached `BATCH_BYTES` or `BATCH_REVISIONS`, and also amounts to
-        `share` bytes of work (`CatchUpShare`).
+        `share` bytes of work (`CatchUpShare`). Only the values in `span` count towards `BATCH_BYTES`.
         """
         events = self._events
-        end, size, last = self._start, 0, 0
+        end, size, work, last = self._start, 0, 0, 0
+        keys: list[bytes] = []
         while end < events.end:
             revision, _, event_bytes = events.describe(end, False)
-            if last and revision != last:
-                full = size >= BATCH_BYTES or revision - self.first >= BATCH_REVISIONS
-                if full and size + (end - self._start) * EVENT_BYTES >= share:
-                    self.last = last
-                    break
-            end, size, last = end + 1, size + event_bytes, revision
+            full = size >= BATCH_BYTES or revision - self.first >= BATCH_REVISIONS
+            if last and revision != last and full and work >= share:
+                self.last = last
+                break
+            keys = keys or events.keys(end, min(events.end, end + BATCH_ITEMS))[::-1]
+            key = keys.pop()
+            size += event_bytes if contains(span, key) else len(key)
+            end, work, last = end + 1, work + event_bytes + EVENT_BYTES, revision
             if not end % BATCH_ITEMS:
                 yield BATCH_ITEMS
         first = self._start

@@ -12,9 +12,10 @@ large one, `notify` only adds it to the group's `Backlog`, which `fan_out` deliv
 `notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of `sync`, the
 store may change and `notify` may run. Clients come and go between any two steps.
 
-Unsynced watchers share batches. Streams are served in rotation: a batch starts where the first unsynced watcher of the
-next stream continues, and also serves all others that continue within it. A watcher that is far behind therefore does
-not delay one that has nearly caught up.
+An unsynced watcher of quiet keys catches up with one lookup (`raftkv.store.watch.history`). The others share scanned
+batches. Streams are served in rotation: a batch starts where the first unsynced watcher of the next stream continues,
+and also serves all others that continue within it. A watcher that is far behind therefore does not delay one that has
+nearly caught up.
 
 While writes continue, rotation among many positions would let all of them fall behind. Two batches are then sent, whose
 size grows with the writes. One starts at the watcher that is closest to the store's revision, which soon becomes
@@ -51,6 +52,8 @@ BACKLOG_BYTES = 64 << 10
 """Maximum size of a backlog. Merging more would hardly save work, so `notify` then delivers the events itself."""
 WRITE_COST = 25
 """Cost of sending a queue to its client."""
+WATCHER_COST = 16
+"""Cost of adding a watcher to the index, or of removing it."""
 MATCH_COST = 1024
 """Cost after which a step of finding the watchers of changes ends. A key may have thousands of groups."""
 
@@ -393,6 +396,39 @@ class WatchHub(StreamHub):
 
     def sync(self) -> Task[None]:
         """Send one round of history to unsynced watchers. On a warm disk, this takes a few milliseconds."""
+        for watcher in list(self._waiting()):
+            if watcher.next_revision < self._store.compacted_revision and watcher in watcher.stream.unsynced:
+                self._cancel_compacted(watcher)
+                yield WATCHER_COST
+        yield from self._serve_by_lookup()
+        yield from self._serve_by_scan()
+        self._answer_all_progress()
+
+    def _serve_by_lookup(self) -> Task[None]:
+        """Send all their history to the next watchers whose changes can be found through their keys."""
+        compacted = self._store.compacted_revision
+        due = [one for one in self._waiting() if max(compacted, one.next_lookup) <= one.next_revision <= self.revision]
+        if not due:
+            return
+        due = sorted(due[:BATCH_WATCHERS], key=_position)
+        history = self._open_history(due[0].next_revision)
+        deadline = self._clock() + BATCH_SECONDS / 4
+        try:
+            for watcher in due:
+                if watcher.stream.queue.full:
+                    continue
+                found, next_lookup = yield from history.look_up(watcher.span, watcher.next_revision)
+                watcher.next_lookup = next_lookup
+                if found:
+                    yield from self._send_history(watcher, history)
+                    yield WATCHER_COST
+                if self._clock() > deadline:
+                    break
+        finally:
+            history.close()
+        self._pause_full_streams(due)
+
+    def _serve_by_scan(self) -> Task[None]:
         leader = next(iter(self._resumable), None)
         if leader is None:
             return
@@ -408,7 +444,6 @@ class WatchHub(StreamHub):
             # Move this stream to the back, so that streams take turns.
             del self._resumable[leader]
             self._resumable[leader] = None
-        self._answer_all_progress()
 
     def _serve_closest(self, share: int) -> Task[set[Watcher]]:
         """Send history to the unsynced watchers closest to the store's revision, and return those that were served.
@@ -436,13 +471,11 @@ class WatchHub(StreamHub):
         """
         served: list[Watcher] = []
         if first.next_revision < self._store.compacted_revision:
-            self._cancel_compacted(first.stream)
+            self._cancel_compacted(first)
         else:
-            history = HistoryBatch(
-                self._store, first.next_revision, self._header, self.fragment_bytes, self._clock, self._max_event_bytes
-            )
+            history = self._open_history(first.next_revision)
             try:
-                yield from history.load(share)
+                yield from history.scan(first.span, share)
                 for watcher in self._watchers_within(history, first):
                     yield from self._send_history(watcher, history)
                     served.append(watcher)
@@ -450,16 +483,19 @@ class WatchHub(StreamHub):
                         break
             finally:
                 history.close()
-        # Examine no more streams than `_waiting` does, so that the cost of a batch does not grow with their number.
-        for stream in list(islice(self._resumable, 8 * BATCH_WATCHERS)):
-            if not stream.unsynced or not stream.queue.has_room:
-                del self._resumable[stream]
+        self._pause_full_streams(served)
         return served
 
-    def _cancel_compacted(self, stream: WatchStream) -> None:
-        compacted = self._store.compacted_revision
-        for watcher in [watcher for watcher in stream.unsynced if watcher.next_revision < compacted]:
-            stream.cancel(watcher.id, compact_revision=compacted)
+    def _open_history(self, first: int) -> HistoryBatch:
+        return HistoryBatch(self._store, first, self._header, self.fragment_bytes, self._clock, self._max_event_bytes)
+
+    def _pause_full_streams(self, served: list[Watcher]) -> None:
+        for watcher in served:
+            if not watcher.stream.queue.has_room:
+                self._resumable.pop(watcher.stream, None)
+
+    def _cancel_compacted(self, watcher: Watcher) -> None:
+        watcher.stream.cancel(watcher.id, compact_revision=self._store.compacted_revision)
 
     def _waiting(self) -> Iterator[Watcher]:
         """Iterate over the first unsynced watchers whose queues have room."""

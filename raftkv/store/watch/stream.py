@@ -39,6 +39,7 @@ class Watcher:
         "fragment",
         "group",
         "id",
+        "next_lookup",
         "next_revision",
         "options",
         "progress_notify",
@@ -62,6 +63,8 @@ class Watcher:
         """Whether it has received nothing since the last periodic progress notification."""
         self.next_revision = 0
         """First revision whose events it still needs. For a synced watcher, only a lower bound."""
+        self.next_lookup = 0
+        """Value of `next_revision` from which its history is looked up again, instead of scanned."""
         self.start_revision = request.start_revision
 
     @property

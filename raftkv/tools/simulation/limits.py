@@ -9,6 +9,7 @@ from raftkv.replica.persistence import flush
 from raftkv.replica.requests import shared_ranges
 from raftkv.store.engine import chains, history, reclaim, segment_file
 from raftkv.store.mvcc import index
+from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub
 
 LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
@@ -26,6 +27,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "ITERATION_BYTES": (shared_ranges, (1,)),
     "SMALL_GROUP": (hub, (0,)),
     "BACKLOG_BYTES": (hub, (2000,)),
+    "LOOKUP_SHARE": (watch_history, (100.0,)),
     "COST_PER_SECOND": (fan_out, (100,)),
 }
 """The module of each constant, and the values that a seed may choose instead of the real one.

@@ -44,9 +44,8 @@ def watches_skip_snapshot(original: Any) -> Any:
 def silent_gaps_after_compaction(original: Any) -> Any:
     """A slow watcher continues after the compacted revision instead of being cancelled (etcd #17529)."""
 
-    def cancel_compacted(self: WatchHub, stream: Any) -> None:
-        for watcher in stream.unsynced:
-            watcher.next_revision = max(watcher.next_revision, self._store.compacted_revision)
+    def cancel_compacted(self: WatchHub, watcher: Any) -> None:
+        watcher.next_revision = self._store.compacted_revision
 
     return cancel_compacted
 

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.store.mvcc import index as key_index
 from raftkv.store.watch import event as watch_event
 from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
@@ -188,6 +189,8 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_event, "MERGE_BYTES", 150)
     monkeypatch.setattr(watch_history, "BATCH_BYTES", 200)
     monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 6)
+    monkeypatch.setattr(watch_history, "LOOKUP_SHARE", 2.0)
+    monkeypatch.setattr(key_index, "PAGE_KEYS", 2)
     monkeypatch.setattr(watch_history, "EVENT_BYTES", 10)
     monkeypatch.setattr(watch_history, "SAVED_BYTES", 400)
     monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 2)
