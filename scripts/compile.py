@@ -42,7 +42,7 @@ MODULES = (
     "store/mvcc/view store/mvcc/writer",
     "store/wal/format store/wal/log store/wal/reader",
     "store/watch/backlog store/watch/event store/watch/history store/watch/hub store/watch/index store/watch/queue",
-    "store/watch/stream",
+    "store/watch/progress store/watch/stream",
     "system/budget system/disk system/histogram",
     "transport/grpc/app transport/grpc/cancellation transport/grpc/counters transport/grpc/framing",
     "transport/grpc/method transport/grpc/multiplexer transport/grpc/requests transport/grpc/stream_responses",

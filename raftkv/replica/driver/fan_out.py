@@ -40,7 +40,7 @@ class FanOut:
         """Loop time (seconds) at which the steps so far are within `COST_PER_SECOND` and `TIME_SHARE`."""
 
     def start(self) -> None:
-        """Deliver the hub's backlogs until none is left. Safe to call at any time."""
+        """Deliver the hub's backlogs and run its chores, until none is left. Safe to call at any time."""
         if self._running or not self._hub.can_fan_out:
             return
         self._running = True

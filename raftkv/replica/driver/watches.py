@@ -64,7 +64,7 @@ class Watches:
 
         Args:
             hub: creates the tasks.
-            unsynced: set by the hub when it has history to send.
+            unsynced: set by the hub when it has history to send, or a chore.
             run_job: runs the disk reads of a task in a thread.
             fail_stop: stops the member if a task fails.
             budget: the cost that a task may spend in one event loop iteration.
@@ -86,6 +86,7 @@ class Watches:
         self._resume_applier: Callable[[], None] | None = None
         """The applier's callback, while it waits for its turn."""
         unsynced.subscribe(self._request_sync)
+        unsynced.subscribe(self._fan_out.start)
 
     @property
     def busy(self) -> bool:

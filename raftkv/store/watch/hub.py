@@ -7,6 +7,8 @@ store, so no event is lost or repeated.
 
 Synced watchers of the same interval and options form a group. A small group receives a change during `notify`. For a
 large one, `notify` only adds it to the group's `Backlog`, which `fan_out` delivers at any later time.
+`fan_out` also runs *chores*: loops over any number of watchers that do not read the store, such as the removal of those
+of a closed stream. A chore yields the cost of each step.
 
 `notify` and `sync` are cooperative tasks, because a revision may be large and values may be on a cold disk. While
 `notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of `sync`, the
@@ -24,8 +26,8 @@ The other starts at the farthest watcher, and takes the others along as it reach
 """
 
 import random
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, filterfalse, islice
 from typing import NamedTuple
 
@@ -38,6 +40,7 @@ from raftkv.store.watch.backlog import Backlog
 from raftkv.store.watch.event import MAX_HEAD_BYTES, EventBatch, next_batch
 from raftkv.store.watch.history import BATCH_SECONDS, CatchUpShare, HistoryBatch
 from raftkv.store.watch.index import WatcherGroup, WatcherIndex
+from raftkv.store.watch.progress import ProgressWaits
 from raftkv.store.watch.queue import WatchMemory
 from raftkv.store.watch.stream import StreamHub, Watcher, WatchStream, cancel_reason
 from raftkv.system.budget import MemoryBudget
@@ -54,6 +57,8 @@ WRITE_COST = 25
 """Cost of sending a queue to its client."""
 WATCHER_COST = 16
 """Cost of adding a watcher to the index, or of removing it."""
+SMALL_CHORE_COST = 64
+"""Cost up to which a chore runs at once. Thousands may start together, as when a connection closes."""
 MATCH_COST = 1024
 """Cost after which a step of finding the watchers of changes ends. A key may have thousands of groups."""
 
@@ -73,9 +78,10 @@ class WatchHub(StreamHub):
     Invariants:
     1. Each event up to `revision` that a synced watcher wants has entered its queue, or is in its group's backlog.
     2. The queue of an unsynced watcher has received all events below its `next_revision`.
-    3. `_resumable` holds all streams with unsynced watchers whose queue has room.
+    3. `_resumable` holds all open streams with unsynced watchers whose queue has room.
     4. `_unsynced` is the number of unsynced watchers.
     5. A group with a backlog has watchers.
+    6. An unanswered progress request is in `_progress_waits`, or its stream has unsynced watchers or queued responses.
     """
 
     def __init__(
@@ -97,7 +103,7 @@ class WatchHub(StreamHub):
             rng: balances the index of watchers. Clients must not know its seed.
             fragment_bytes: maximum size of a response fragment, for watchers that ask for fragments.
             memory: counts the watchers and their queues.
-            on_unsynced: called when `sync` has work.
+            on_unsynced: called when `sync` has work, or `fan_out` has a new chore.
             clock: returns seconds, to limit the duration of a history batch.
         """
         super().__init__(WatchMemory(memory or MemoryBudget()))
@@ -121,7 +127,10 @@ class WatchHub(StreamHub):
         """Backlogs by interval and options, in the order of their turns."""
         self._streams: dict[WatchStream, None] = {}
         self._resumable: dict[WatchStream, None] = {}
-        self._progress_requests: dict[WatchStream, None] = {}
+        self._chores: deque[Iterator[int]] = deque()
+        self._abandoned: list[Watcher] = []
+        """Watchers of closed streams that have yet to `leave`. They receive nothing."""
+        self._progress_waits = ProgressWaits()
         self._postponed: dict[WatchStream, None] = {}
         """Streams whose periodic progress notifications wait for the end of `notify`."""
 
@@ -143,13 +152,23 @@ class WatchHub(StreamHub):
         return stream
 
     def closed(self, stream: WatchStream) -> None:
-        """Forget a stream, which has no watchers left."""
-        if stream in self._streams:
-            del self._streams[stream]
-            self._closed_events += stream.events_sent
+        """Forget a stream, and stop its watchers."""
+        if stream not in self._streams:
+            return
+        del self._streams[stream]
+        self._closed_events += stream.events_sent
         self._resumable.pop(stream, None)
-        self._progress_requests.pop(stream, None)
+        self._progress_waits.remove(stream)
         self._postponed.pop(stream, None)
+        self._abandoned.extend(stream.watchers.values())
+        self.start_chore(self._remove_abandoned(len(stream.watchers)))
+
+    def _remove_abandoned(self, count: int) -> Iterator[int]:
+        for _ in range(count):
+            if not self._abandoned:
+                break
+            self.leave(self._abandoned.pop())
+            yield WATCHER_COST
 
     def count(self) -> WatchCounters:
         """Return the current counters of streams, watchers and events."""
@@ -170,6 +189,11 @@ class WatchHub(StreamHub):
 
     def join(self, watcher: Watcher, start_revision: int) -> None:
         """Start a new watcher at a revision; 0: with the next change."""
+        if self._abandoned:
+            # Their memory no longer counts, so they must go at least as fast as new watchers come.
+            self.leave(self._abandoned.pop())
+        if start_revision > self.revision:
+            watcher.stream.future[watcher] = None
         if 0 < start_revision <= self.revision or self._notifying:
             self._unsync(watcher, start_revision or self._store.revision + 1)
         else:
@@ -178,14 +202,19 @@ class WatchHub(StreamHub):
 
     def leave(self, watcher: Watcher) -> None:
         """Stop a watcher."""
-        unsynced = watcher.stream.unsynced
-        if watcher not in unsynced:
+        if watcher in watcher.stream.unsynced:
+            self._leave_unsynced(watcher)
+        else:
             self._leave_group(watcher)
-            return
-        del unsynced[watcher]
+
+    def _leave_unsynced(self, watcher: Watcher) -> None:
+        stream = watcher.stream
+        del stream.unsynced[watcher]
         self._unsynced -= 1
-        if not unsynced:
-            self._resumable.pop(watcher.stream, None)
+        if not stream.unsynced:
+            self._resumable.pop(stream, None)
+            if stream.progress_requested and not stream.closed:
+                self._progress_waits.add(stream, self.revision)
 
     def _leave_group(self, watcher: Watcher) -> None:
         self._index.remove(watcher.span, watcher.options, watcher)
@@ -199,10 +228,14 @@ class WatchHub(StreamHub):
         The changes between the two are read from the new store's history. Watchers that need compacted history are
         canceled, as after any compaction.
         """
+        for backlog in list(self._backlogs.values()):
+            for watcher in list(backlog.watchers):
+                self._send_backlog(watcher)
+        while self._backlogs:
+            self._backlogs.popitem()[1].close()
         for watcher in self._index.all_watchers():
-            if self._send_backlog(watcher):
-                self._leave_group(watcher)
-                self._unsync(watcher, max(watcher.next_revision, self.revision + 1))
+            self._unsync(watcher, max(watcher.next_revision, self.revision + 1))
+        self._index.clear()
         self.revision, self._position = self._store.revision, self._store.position
 
     # Synced watchers
@@ -221,23 +254,25 @@ class WatchHub(StreamHub):
         self._share.update(store, wanted=self._unsynced > 0 and not overloaded)
         self._answer_all_progress()
         while self._postponed:
-            self._postponed.popitem()[0].periodic_progress()
+            yield from self._postponed.popitem()[0].progress_steps()
 
     def _notify(self, events: Events) -> Task[None]:
+        # The start and end of each run of consecutive changes. A deletion is one run, however many keys it has.
         by_group: defaultdict[WatcherGroup[Watcher], list[int]] = defaultdict(list)
         number = self._position
         while number < events.end:
             cost = 0
             for key in events.keys(number, events.end):
                 for group in self._index.match(key):
-                    by_group[group].append(number)
+                    _extend_runs(by_group[group], number)
                     cost += 1
                 number += 1
                 cost += 1
                 if cost >= MATCH_COST:
                     break
             yield cost
-        for group, changes in by_group.items():
+        for group, runs in by_group.items():
+            changes = _expand_runs(runs)
             for options in tuple(group.watchers):
                 start = 0
                 while start < len(changes) and options in group.watchers:
@@ -289,7 +324,9 @@ class WatchHub(StreamHub):
                 self._unsync(watcher, watcher.next_revision)
 
     def _send(self, watcher: Watcher, batch: EventBatch) -> bool:
-        """Queue the next batch of a synced watcher. Return False if the watcher becomes unsynced instead."""
+        """Queue the next batch of a synced watcher. Return False if it has ended or becomes unsynced instead."""
+        if not watcher.stream.may_receive(watcher):
+            return False
         if batch.last < watcher.next_revision:
             # The watcher starts at a future revision.
             return True
@@ -308,16 +345,36 @@ class WatchHub(StreamHub):
             return False
         return self._backlog_of(watcher) is None
 
-    # Backlogs
+    # Backlogs and chores
+
+    def start_chore(self, steps: Iterator[int]) -> None:
+        """Run the first few steps of a chore now, and leave the others to `fan_out`."""
+        cost = 0
+        for step in steps:
+            cost += step
+            if cost > SMALL_CHORE_COST:
+                self._chores.append(steps)
+                self._on_unsynced()
+                break
+
+    def _run_chores(self, budget: int) -> int:
+        cost = 0
+        while self._chores and cost <= budget:
+            steps = self._chores.popleft()
+            step = next(steps, None)
+            if step is not None:
+                self._chores.append(steps)
+            cost += step or 1
+        return cost
 
     @property
     def can_fan_out(self) -> bool:
         """Whether `fan_out` has work."""
-        return bool(self._backlogs)
+        return bool(self._backlogs) or bool(self._chores)
 
     def fan_out(self, budget: int) -> int:
-        """Deliver backlogs, which take turns, until the budget is spent. Return the cost, including the writes."""
-        cost = 0
+        """Run chores and deliver backlogs, in turns, until the budget is spent. Return the cost, with the writes."""
+        cost = self._run_chores(budget // 2 if self._backlogs else budget)
         while self._backlogs and cost < budget:
             group = next(iter(self._backlogs))
             backlog = self._backlogs[group] = self._backlogs.pop(group)
@@ -346,24 +403,36 @@ class WatchHub(StreamHub):
 
     # Progress requests
 
-    def request_progress(self, stream: WatchStream) -> None:
-        """Record a stream's progress request, and answer it now if possible."""
-        self._progress_requests[stream] = None
-        self.answer_progress(stream)
-
     def answer_progress(self, stream: WatchStream) -> None:
         """Answer the stream's progress request, if it has one and is synced."""
-        if stream not in self._progress_requests:
+        if not stream.progress_requested:
             return
+        self._progress_waits.remove(stream)
         if stream.watchers:
-            # Under sustained load, a backlog is never empty, so the request cannot wait for that.
-            if self._backlogs and not stream.unsynced and not stream.queue.full:
-                for watcher in stream.watchers.values():
-                    self._send_backlog(watcher)
-            if stream.queue.full or not all(map(self.is_synced, stream.watchers.values())):
+            awaited = self._store.revision if self._notifying else stream.awaited_revision(self.revision)
+            if awaited:
+                self._progress_waits.add(stream, awaited)
+                return
+            if not self._queue_all_events(stream):
                 return
             stream.queue.add(wire.encode_response(self.header(), wire.NO_ID))
-        del self._progress_requests[stream]
+            stream.reported_revision = self.revision
+        stream.progress_requested = False
+
+    def _queue_all_events(self, stream: WatchStream) -> bool:
+        """Queue a stream's backlogs. Return whether its queue then has received all its events, and is not full."""
+        # Under sustained load, a backlog is never empty, so a progress request cannot wait for that.
+        if self._backlogs and stream.reported_revision < self.revision and _keeps_up(stream):
+            for watcher in self._with_backlog(stream):
+                self._send_backlog(watcher)
+        return _keeps_up(stream)
+
+    def _with_backlog(self, stream: WatchStream) -> list[Watcher]:
+        """Return the stream's watchers whose group has a backlog. Search the smaller of the two sets."""
+        backlogs, count = self._backlogs, len(stream.watchers)
+        if len(backlogs) < count and sum([len(backlog.watchers) for backlog in backlogs.values()]) < count:
+            return [one for backlog in backlogs.values() for one in backlog.watchers if one.stream is stream]
+        return [one for one in stream.watchers.values() if one.group in backlogs]
 
     def postpones(self, stream: WatchStream) -> bool:
         """Return whether a stream's periodic progress notifications must wait. `notify` then sends them."""
@@ -372,7 +441,7 @@ class WatchHub(StreamHub):
         return self._notifying
 
     def _answer_all_progress(self) -> None:
-        for stream in tuple(self._progress_requests):
+        for stream in self._progress_waits.due(self.revision):
             self.answer_progress(stream)
 
     # Unsynced watchers
@@ -385,7 +454,7 @@ class WatchHub(StreamHub):
 
     def resume(self, stream: WatchStream) -> None:
         """Let the unsynced watchers of a stream continue, if its queue has room."""
-        if stream.queue.has_room and stream not in self._resumable:
+        if stream not in self._resumable and stream.queue.has_room and not stream.closed:
             self._resumable[stream] = None
             self._on_unsynced()
 
@@ -525,7 +594,7 @@ class WatchHub(StreamHub):
             except StatusError as error:
                 _cancel(watcher, error)
                 return
-            if watcher not in stream.unsynced or stream.queue.full:
+            if watcher not in stream.unsynced or stream.queue.full or not stream.may_receive(watcher):
                 return
             if batch.count:
                 stream.send(watcher, batch)
@@ -542,15 +611,33 @@ class WatchHub(StreamHub):
         if history.last < self.revision:
             watcher.next_revision = max(watcher.next_revision, history.last + 1)
         else:
-            self.leave(watcher)
+            self._leave_unsynced(watcher)
             watcher.next_revision = max(watcher.next_revision, self.revision + 1)
             self._index.add(watcher.span, watcher.options, watcher)
+
+
+def _extend_runs(runs: list[int], number: int) -> None:
+    if runs and runs[-1] == number:
+        runs[-1] = number + 1
+    else:
+        runs.append(number)
+        runs.append(number + 1)
+
+
+def _expand_runs(runs: list[int]) -> Sequence[int]:
+    if len(runs) == 2:
+        return range(runs[0], runs[1])
+    return [number for at in range(0, len(runs), 2) for number in range(runs[at], runs[at + 1])]
 
 
 def _cancel(watcher: Watcher, error: StatusError) -> None:
     """Cancel a watcher whose next events cannot be sent, unless its client has done so."""
     if watcher.stream.watchers.get(watcher.id) is watcher:
         watcher.stream.cancel(watcher.id, cancel_reason(error.code, error.message))
+
+
+def _keeps_up(stream: WatchStream) -> bool:
+    return not stream.unsynced and not stream.queue.full
 
 
 def _position(watcher: Watcher) -> int:

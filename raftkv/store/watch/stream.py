@@ -1,12 +1,13 @@
 """A watch stream: the watchers of one client, its requests, and the responses that enter its queue."""
 
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import count, filterfalse
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import GO_NAMES, Code
+from raftkv.store.cooperative import OPERATION_COST
 from raftkv.store.mvcc.interval import EVERYTHING, Interval, interval
 from raftkv.store.watch import event as wire
 from raftkv.store.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch
@@ -81,7 +82,21 @@ class WatchStream:
     1. A watcher is either in `unsynced` or in the hub's index.
     """
 
-    __slots__ = ("_hub", "_ids", "_send_now", "events_sent", "queue", "unsynced", "watcher_bytes", "watchers")
+    __slots__ = (
+        "_hub",
+        "_ids",
+        "_progress_due",
+        "_send_now",
+        "closed",
+        "events_sent",
+        "future",
+        "progress_requested",
+        "queue",
+        "reported_revision",
+        "unsynced",
+        "watcher_bytes",
+        "watchers",
+    )
 
     def __init__(
         self, hub: "StreamHub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
@@ -100,6 +115,14 @@ class WatchStream:
         self.queue = ResponseQueue(hub.memory, on_ready, deep=deep)
         self.watchers: dict[int, Watcher] = {}
         self.unsynced: dict[Watcher, None] = {}
+        self.future: dict[Watcher, None] = {}
+        """The watchers whose start revision the store may not have reached."""
+        self.progress_requested = False
+        self.reported_revision = 0
+        """Revision of the latest answer to a progress request."""
+        self._progress_due: list[Watcher] = []
+        """The watchers that `progress_steps` has yet to visit, in reverse order."""
+        self.closed = False
         self.events_sent = 0
         self.watcher_bytes = 0
         """Memory of this stream's watchers."""
@@ -154,34 +177,56 @@ class WatchStream:
 
     def request_progress(self) -> None:
         """Report the store's revision as soon as all watchers are synced."""
-        self._hub.request_progress(self)
+        self.progress_requested = True
+        self._hub.answer_progress(self)
 
     def periodic_progress(self) -> None:
         """Send progress notifications to watchers that asked for them and have received nothing since the last call."""
-        if self._hub.postpones(self):
-            return
-        for watcher in self.watchers.values():
-            if not watcher.progress_notify:
-                continue
-            if watcher.quiet and not self.queue.full and self._hub.is_synced(watcher):
+        if not self._progress_due:
+            self._progress_due = list(self.watchers.values())[::-1]
+        self._hub.start_chore(self.progress_steps())
+
+    def progress_steps(self) -> Iterator[int]:
+        """Continue `periodic_progress` until it is done or postponed. Yield the cost of each step."""
+        while self._progress_due and not self._hub.postpones(self):
+            watcher = self._progress_due.pop()
+            wanted = watcher.progress_notify and watcher.quiet and self.watchers.get(watcher.id) is watcher
+            if wanted and not self.queue.full and self._hub.is_synced(watcher):
                 self.queue.add(wire.encode_response(self._hub.header(), watcher.id))
             watcher.quiet = True
+            yield OPERATION_COST if wanted else 1
+
+    def awaited_revision(self, revision: int) -> int:
+        """Return the start revision of any watcher that starts after the store's `revision`, or 0."""
+        while self.future:
+            watcher = self.future.popitem()[0]
+            if watcher.start_revision > revision:
+                self.future[watcher] = None
+                return watcher.start_revision
+        return 0
 
     def close(self) -> None:
-        """Remove all watchers and drop all responses."""
+        """Remove all watchers and drop all responses. Safe to call twice."""
+        self.closed = True
         self.queue.close()
         self._send_now = None
-        for watcher in list(self.watchers.values()):
-            self._remove(watcher)
         self._hub.closed(self)
+        self._hub.memory.remove_watcher(self.watcher_bytes)
+        self.watcher_bytes = 0
+        self.watchers, self.future, self._progress_due = {}, {}, []
 
     def _remove(self, watcher: Watcher) -> None:
         del self.watchers[watcher.id]
+        self.future.pop(watcher, None)
         self._hub.memory.remove_watcher(watcher.held_bytes)
         self.watcher_bytes -= watcher.held_bytes
         self._hub.leave(watcher)
 
     # Responses
+
+    def may_receive(self, watcher: Watcher) -> bool:
+        """Return whether a watcher may still receive events."""
+        return not self.closed
 
     def send(self, watcher: Watcher, batch: EventBatch) -> None:
         """Queue events for a watcher. The queue must not be full."""
@@ -244,8 +289,8 @@ class StreamHub:
         """Let the unsynced watchers of a stream continue, if its queue has room."""
 
     @abstractmethod
-    def request_progress(self, stream: WatchStream) -> None:
-        """Record a stream's progress request, and answer it now if possible."""
+    def start_chore(self, steps: Iterator[int]) -> None:
+        """Run the first few steps of a chore now, and leave the others to `fan_out`."""
 
     @abstractmethod
     def answer_progress(self, stream: WatchStream) -> None:
@@ -257,7 +302,7 @@ class StreamHub:
 
     @abstractmethod
     def closed(self, stream: WatchStream) -> None:
-        """Forget a stream, which has no watchers left."""
+        """Forget a stream, and stop its watchers."""
 
 
 def watched_interval(request: rpc_pb2.WatchCreateRequest) -> Interval:

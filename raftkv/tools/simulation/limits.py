@@ -28,6 +28,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "SMALL_GROUP": (hub, (0,)),
     "BACKLOG_BYTES": (hub, (2000,)),
     "LOOKUP_SHARE": (watch_history, (100.0,)),
+    "SMALL_CHORE_COST": (hub, (0,)),
     "COST_PER_SECOND": (fan_out, (100,)),
 }
 """The module of each constant, and the values that a seed may choose instead of the real one.

@@ -15,10 +15,10 @@ from tests.simulation.mutants.registry import replaces, searched
 
 
 @searched(seeds=2000, faults="slow-cpu,client-partition", soak=True)
-@replaces(WatchHub, "is_synced")
+@replaces(WatchHub, "_queue_all_events")
 def progress_overtakes_events(original: Any) -> Any:
     """Progress is sent while events are queued (etcd #15220)."""
-    return lambda self, watcher: True
+    return lambda self, stream: True
 
 
 @searched(seeds=2000, seconds=8, soak=True)

@@ -171,7 +171,8 @@ class Watching(RuleBasedStateMachine):
         if hasattr(self, "world"):
             streams = [client.stream for client in self.world.clients]
             watchers = [watcher for stream in streams for watcher in stream.watchers.values()]
-            assert self.world.hub.count().unsynced == sum(len(stream.unsynced) for stream in streams)
+            abandoned = sum(watcher in watcher.stream.unsynced for watcher in self.world.hub._abandoned)
+            assert self.world.hub.count().unsynced == abandoned + sum(len(stream.unsynced) for stream in streams)
             assert self.world.hub.memory.watcher_bytes == sum(watcher.held_bytes for watcher in watchers)
             chunks = [chunk for stream in streams for chunk in held(stream)]
             small = sum(len(chunk) for chunk in chunks if len(chunk) < watch_queue.SHARED_BYTES)
@@ -194,6 +195,7 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_history, "EVENT_BYTES", 10)
     monkeypatch.setattr(watch_history, "SAVED_BYTES", 400)
     monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 2)
+    monkeypatch.setattr(watch_hub, "SMALL_CHORE_COST", 0)
     monkeypatch.setattr(watch_hub, "SMALL_GROUP", 1)
     monkeypatch.setattr(watch_hub, "BACKLOG_BYTES", 150)
 

@@ -139,6 +139,7 @@ def test_clients_and_snapshots_between_steps_lose_nothing(
     monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 3)
     monkeypatch.setattr(watch_hub, "SMALL_GROUP", seed % 2)
     monkeypatch.setattr(watch_history, "LOOKUP_SHARE", seed % 3 * 2.0)
+    monkeypatch.setattr(watch_hub, "SMALL_CHORE_COST", 0)
     chaos = Chaos(tmp_path, seed)
     world, rng = chaos.world, chaos.rng
     for _ in range(30):
