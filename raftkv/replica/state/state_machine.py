@@ -27,7 +27,7 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.auth.passwords import decode_hash
 from raftkv.store.auth.tokens import SimpleTokens
-from raftkv.store.cooperative import OPERATION_COST, Task
+from raftkv.store.cooperative import BATCH_ITEMS, OPERATION_COST, Task
 from raftkv.store.engine import META, Backend, Flush, StoreDamaged, Tables
 from raftkv.store.lease.store import LeaseObserver, LeaseStore
 from raftkv.store.mvcc import Body, Store
@@ -111,6 +111,12 @@ def _finished(body: bytes | None) -> Task[bytes | None]:
 def _in_one_step(operation: Callable[[Any], bytes | None], proposal: Proposal) -> Task[bytes | None]:
     """Apply an operation that never needs to pause, and return its result as a task."""
     return _finished(operation(proposal.request))
+
+
+def _change_auth(operation: Callable[[Any], bytes | None], proposal: Proposal) -> Task[bytes | None]:
+    """Change a user or a role. Only a few such changes share an iteration, because a role may have many users."""
+    yield BATCH_ITEMS
+    return operation(proposal.request)
 
 
 class StateSnapshot(NamedTuple):
@@ -207,7 +213,9 @@ class ReplicatedState:
         }
         """Creates the task for each operation. Its result is the response without a header: a `Body`, or None."""
         for name, operation in short.items():
-            self._operations[name] = partial(_in_one_step, operation)
+            self._operations[name] = partial(
+                _change_auth if name.startswith(("user_", "role_")) else _in_one_step, operation
+            )
 
     def _load(self) -> None:
         self.index, self.term = applied_position(self.store.backend)

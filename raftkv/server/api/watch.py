@@ -11,14 +11,16 @@ from collections.abc import AsyncIterator
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import Overloaded
-from raftkv.protocol.status import GO_NAMES, Code
+from raftkv.protocol.status import Code
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.runtime.read_memory import WAIT_SECONDS
 from raftkv.server.api.access import authenticate
 from raftkv.server.api.messages import decode
+from raftkv.server.api.watch_access import WatchAccess
 from raftkv.server.api.watch_progress import ProgressTimers
 from raftkv.server.api.watch_sender import Outlet, WatchSender
 from raftkv.store.watch import watched_interval
+from raftkv.store.watch.stream import cancel_reason
 from raftkv.transport.grpc import Context, FramedMessages, Incoming
 
 MEMORY_WAIT_SECONDS = 1.0
@@ -33,12 +35,13 @@ class WatchService:
         self._replica = replica
         self._progress = ProgressTimers(progress_seconds)
         self._sender = WatchSender()
+        self._access = WatchAccess(replica.state.auth, replica.hub)
         self._streams: dict[_Stream, None] = {}
         self._evicting = False
 
     async def watch(self, requests: Incoming, context: Context) -> AsyncIterator[FramedMessages]:
         """Create and cancel watchers as requested, and send their events."""
-        stream = _Stream(self._replica, requests, context, self._sender, self._progress)
+        stream = _Stream(self._replica, requests, context, self._sender, self._progress, self._access)
         if not self._streams:
             self._replica.memory.evictors.append(self._evict_soon)
         self._streams[stream] = None
@@ -92,13 +95,14 @@ class _Stream:
         context: Context,
         sender: WatchSender,
         progress: ProgressTimers,
+        access: WatchAccess,
     ) -> None:
         self._sender = sender
         self._replica = replica
         self._context = context
         self._user = ""
         """The user that created the latest watcher."""
-        replica.state.auth.subscribe(self._recheck)
+        self._access = access
         self._progress = progress
         self.outlet = Outlet(replica.hub, sender, context)
         self._watches = self.outlet.watches
@@ -138,7 +142,7 @@ class _Stream:
         """Drop the queued responses now, and end the call with an error."""
         if self._context.cancel_scope is not None:
             self._context.cancel_scope(error)
-            self._watches.close()
+            self.close()
 
     def close(self) -> None:
         """Cancel the watchers and stop reading requests."""
@@ -147,7 +151,6 @@ class _Stream:
             self._reader.cancel()
             # Break the reference cycle with the exception of the task, so that both are freed immediately.
             self._reader = None
-        self._replica.state.auth.unsubscribe(self._recheck)
         self._watches.close()
 
     async def _read(self, requests: AsyncIterator[bytes]) -> None:
@@ -159,15 +162,16 @@ class _Stream:
             if kind == "create_request":
                 refusal = await self._refusal(request.create_request)
                 if refusal is None and await self._wait_for_memory(request):
-                    # Permissions may have changed during the wait, and `_recheck` sees only existing watchers.
+                    # Permissions may have changed during the wait, and `WatchAccess` sees only existing watchers.
                     refusal = await self._refusal(request.create_request)
                 if refusal is None:
-                    code = self._watches.create(request.create_request)
+                    grant = self._access.grant(self._user, watched_interval(request.create_request))
+                    code = self._watches.create(request.create_request, grant=grant)
                     if request.create_request.progress_notify:
                         self._progress.add(self._watches)
                 else:
                     code = refusal.code
-                    self._watches.reject(_go_text(refusal))
+                    self._watches.reject(cancel_reason(code, refusal.message))
                 self._record(request, code)
             elif kind == "cancel_request":
                 self._record(request, Code.OK)
@@ -217,8 +221,8 @@ class _Stream:
             try:
                 await self._check(request)
             except errors.PermissionDenied:
-                # Catch up and check again: the permission may have just been granted through another member. `_recheck`
-                # handles revocations.
+                # Catch up and check again: the permission may have just been granted through another member.
+                # `WatchAccess` handles revocations.
                 await self._replica.consensus.linearizable()
                 await self._check(request)
         except errors.EtcdError as error:
@@ -231,19 +235,3 @@ class _Stream:
         caller = await authenticate(self._replica, self._context)
         self._user = caller.user
         self._replica.state.auth.check_read(caller, watched_interval(request))
-
-    def _recheck(self) -> None:
-        """Cancel watchers that are no longer allowed, after a change of users or roles."""
-        auth = self._replica.state.auth
-        if not auth.enabled:
-            return
-        for watcher in list(self._watches.watchers.values()):
-            try:
-                auth.recheck_read(self._user, watcher.span)
-            except errors.EtcdError as error:
-                self._watches.cancel(watcher.id, _go_text(error))
-
-
-def _go_text(error: errors.EtcdError) -> str:
-    """Return the text of an error in Go's gRPC implementation, which clients compare."""
-    return f"rpc error: code = {GO_NAMES[error.code]} desc = {error.message}"

@@ -1,8 +1,8 @@
 """Callers, and the permissions of one user, merged from all its roles into sets of key ranges."""
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
-from itertools import repeat
+from itertools import repeat, zip_longest
 from operator import and_
 from typing import NamedTuple
 
@@ -48,20 +48,30 @@ class RangeSet:
     __slots__ = ("_bounds",)
 
     def __init__(self, spans: Iterable[Interval]) -> None:
-        bounds: list[bytes] = []
-        for first, end in sorted(((_first(span), span[1]) for span in spans), key=lambda span: span[0]):
-            if end is not None and end <= first:
-                continue
-            if not bounds or first > bounds[-1]:
-                bounds.append(first)
-            elif end is None or end > bounds[-1]:
-                bounds.pop()
-            else:
-                continue
-            if end is None:
-                break
-            bounds.append(end)
-        self._bounds = bounds
+        self._bounds: list[bytes] = []
+        for span in spans:
+            self._add(_first(span), span[1])
+
+    def _add(self, first: bytes, end: bytes | None) -> None:
+        if end is not None and end <= first:
+            return
+        bounds = self._bounds
+        low, high = bisect_left(bounds, first), len(bounds) if end is None else bisect_right(bounds, end)
+        # A bound at an odd place lies within an interval, or touches it.
+        bounds[low:high] = ([] if low % 2 else [first]) + ([] if high % 2 or end is None else [end])
+
+    def update(self, other: "RangeSet") -> None:
+        """Add the intervals of another set. Only the smaller of the two is visited."""
+        added = other._bounds
+        if len(added) > len(self._bounds):
+            added, self._bounds = self._bounds, added.copy()
+        for first, end in zip_longest(added[::2], added[1::2]):
+            self._add(first, end)
+
+    def around(self, key: bytes) -> Interval:
+        """Return the largest interval in the union that contains a key, which must be covered."""
+        place = bisect_right(self._bounds, key)
+        return self._bounds[place - 1], self._bounds[place] if place < len(self._bounds) else None
 
     def covers(self, span: Interval) -> bool:
         """Return whether the union contains an entire interval.
@@ -96,6 +106,11 @@ class Permissions:
         self.root = root
         self.read = RangeSet(span for kind, span in granted if kind in (READ, READWRITE))
         self.write = RangeSet(span for kind, span in granted if kind in (WRITE, READWRITE))
+
+    def update(self, other: "Permissions") -> None:
+        """Add the key ranges of a role."""
+        self.read.update(other.read)
+        self.write.update(other.write)
 
     def may_read(self, span: Interval) -> bool:
         """Return whether the user may read every key of an interval."""

@@ -1,7 +1,7 @@
 """The replicated store of users and roles, and whether authentication is enabled.
 
 It changes only when log entries are applied, so all members decide alike. It is saved in the same backend as the keys,
-with the same flush. The merged permissions of a user are computed on first use and cached until the next change.
+with the same flush. The merged permissions of a user are computed on first use and cached until they change.
 
 The auth revision counts the changes. Callers are authenticated at some revision. After a later change, requests for
 keys fail with `AuthOldRevision`, because the caller's permissions may have changed. Requests that require only the role
@@ -9,12 +9,13 @@ root fail this way only if the calling user itself has changed.
 """
 
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.pb import auth_pb2, rpc_pb2
-from raftkv.store.auth.permissions import READWRITE, ROOT, Caller, Permissions, is_valid
+from raftkv.store.auth.permissions import READ, READWRITE, ROOT, Caller, Permissions, is_valid
 from raftkv.store.engine import AUTH, Backend, Tables
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import Interval
@@ -24,6 +25,9 @@ _REVISION = b"revision"
 _USER = b"user/"
 _ROLE = b"role/"
 _NUMBER = struct.Struct(">Q")
+
+RevocationListener = Callable[[Collection[str] | None], None]
+"""Called with the users that may have lost a permission to read, or with None if any caller may have."""
 
 
 def import_auth(
@@ -77,40 +81,43 @@ class AuthStore:
     """The users and roles of one member.
 
     Invariants:
-    1. `_permissions` caches the permissions of some users, computed from the current users and roles.
+    1. `_permissions` and `_role_ranges` cache the current permissions of some users and roles.
     2. `revision` increases with every change, and only then.
+    3. `_holders` has the users of each role.
+    4. The permissions of a role are sorted by key, as in etcd.
     """
 
     def __init__(self, store: Store, revoke_tokens: Callable[[str | None], None] = lambda user: None) -> None:
         """`revoke_tokens` is called with a user whose tokens are no longer valid, or with None for all users."""
         self._store = store
         self._revoke_tokens = revoke_tokens
-        self._listeners: dict[Callable[[], None], None] = {}
+        self._listeners: list[RevocationListener] = []
         self.enabled = False
         self.revision = 0
         self._users: dict[str, auth_pb2.User] = {}
         self._roles: dict[str, auth_pb2.Role] = {}
         self._changed: dict[str, int] = {}
         self._permissions: dict[str, Permissions] = {}
+        self._role_ranges: dict[str, Permissions] = {}
+        self._holders: dict[str, dict[str, None]] = {}
 
     def load(self) -> None:
         """Load everything from the backend, at start or after installing a snapshot. This revokes all tokens."""
         self.enabled, self.revision, self._users, self._changed, self._roles = stored_auth(self._store.backend)
-        self._permissions.clear()
+        self._permissions, self._role_ranges, self._holders = {}, {}, {}
+        for name, user in self._users.items():
+            for role in user.roles:
+                self._holders.setdefault(role, {})[name] = None
         self._revoke_tokens(None)
-        self._notify()
+        self._revoked(None)
 
-    def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` whenever permissions may have changed. Open streams then check theirs again."""
-        self._listeners[listener] = None
+    def subscribe(self, listener: RevocationListener) -> None:
+        """Call `listener` after each change that may take away a permission to read."""
+        self._listeners.append(listener)
 
-    def unsubscribe(self, listener: Callable[[], None]) -> None:
-        """Stop calling a listener. Safe to call twice."""
-        self._listeners.pop(listener, None)
-
-    def _notify(self) -> None:
-        for listener in tuple(self._listeners):
-            listener()
+    def _revoked(self, users: Collection[str] | None) -> None:
+        for listener in self._listeners:
+            listener(users)
 
     # Permission checks
 
@@ -139,10 +146,16 @@ class AuthStore:
             user = self._users.get(name)
             if user is None:
                 raise errors.PermissionDenied
-            roles = [self._roles[role] for role in user.roles if role in self._roles]
-            granted = [permission for role in roles for permission in role.keyPermission]
-            permissions = self._permissions[name] = Permissions(granted, root=ROOT in user.roles)
+            permissions = self._permissions[name] = Permissions((), root=ROOT in user.roles)
+            for role in user.roles:
+                if role in self._roles:
+                    permissions.update(self._ranges_of(role))
         return permissions
+
+    def _ranges_of(self, role: str) -> Permissions:
+        if role not in self._role_ranges:
+            self._role_ranges[role] = Permissions(self._roles[role].keyPermission, root=False)
+        return self._role_ranges[role]
 
     def check_read(self, caller: Caller, span: Interval) -> None:
         """Check that the caller may read an interval.
@@ -191,7 +204,7 @@ class AuthStore:
             PermissionDenied: the user does not exist or lacks the role.
         """
         self.check_user(caller)
-        if ROOT not in self._users[caller.user].roles:
+        if not self.has_role(caller.user, ROOT):
             raise errors.PermissionDenied
 
     def password_hash(self, name: str) -> bytes | None:
@@ -240,8 +253,11 @@ class AuthStore:
 
     def has_role(self, user: str, role: str) -> bool:
         """Return whether the user exists and has been granted the role."""
-        found = self._users.get(user)
-        return found is not None and role in found.roles
+        return user in self._holders.get(role, ())
+
+    def has_user(self, name: str) -> bool:
+        """Return whether the user exists."""
+        return name in self._users
 
     def _user(self, name: str) -> auth_pb2.User:
         if name not in self._users:
@@ -270,7 +286,7 @@ class AuthStore:
         if ROOT not in root.roles:
             raise errors.RootRoleNotExist
         self._switch(on=True)
-        self._notify()
+        self._revoked(None)
 
     def disable(self) -> None:
         """Stop requiring authentication."""
@@ -309,11 +325,14 @@ class AuthStore:
         """
         if self.enabled and name == ROOT:
             raise errors.InvalidAuthMgmt
-        self._user(name)
+        for role in self._user(name).roles:
+            self._holders[role].pop(name, None)
+        self._permissions.pop(name, None)
         del self._users[name], self._changed[name]
         self._store.backend.delete(AUTH, _USER + name.encode())
         self._revoke_tokens(name)
         self._commit()
+        self._revoked([name])
 
     def user_change_password(self, name: str, password_hash: bytes) -> None:
         """Change a password. Users created without a password stay without one.
@@ -338,9 +357,10 @@ class AuthStore:
         user = self._user(name)
         if role != ROOT:
             self._role(role)
-        if role in user.roles:
+        if self.has_role(name, role):
             return
-        user.roles[:] = sorted([*user.roles, role])
+        user.roles.insert(bisect_left(user.roles, role), role)
+        self._holders.setdefault(role, {})[name] = None
         self._save_user(user)
         self._commit()
 
@@ -358,8 +378,10 @@ class AuthStore:
         if role not in user.roles:
             raise errors.RoleNotGranted
         user.roles.remove(role)
+        del self._holders[role][name]
         self._save_user(user)
         self._commit()
+        self._revoked([name])
 
     def role_add(self, name: str) -> None:
         """Add a role.
@@ -387,12 +409,16 @@ class AuthStore:
         self._role(name)
         del self._roles[name]
         self._store.backend.delete(AUTH, _ROLE + name.encode())
-        for user in self._users.values():
-            if name in user.roles:
-                user.roles.remove(name)
-                self._save_user(user)
-                self._revoke_tokens(user.name.decode())
+        self._role_ranges.pop(name, None)
+        # Sorted, so that the order of the writes does not depend on when this member started.
+        holders = sorted(self._holders.pop(name, {}))
+        for holder in holders:
+            user = self._users[holder]
+            user.roles.remove(name)
+            self._save_user(user)
+            self._revoke_tokens(holder)
         self._commit()
+        self._revoked(holders)
 
     def role_grant_permission(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> None:
         """Add a permission, or replace the one for the same range.
@@ -407,11 +433,13 @@ class AuthStore:
         wanted = request.perm
         if not is_valid(wanted):
             raise errors.InvalidAuthMgmt
-        role = self._role(request.name)
-        others = [one for one in role.keyPermission if (one.key, one.range_end) != (wanted.key, wanted.range_end)]
-        granted = sorted([*others, wanted], key=lambda one: (one.key, one.range_end))
-        self._save_role(auth_pb2.Role(name=role.name, keyPermission=granted))
+        role, removed = _without(self._role(request.name), wanted.key, wanted.range_end)
+        place = bisect_left(role.keyPermission, _bounds(wanted), key=_bounds)
+        role.keyPermission.insert(place, wanted)
+        self._save_role(role)
         self._commit()
+        if removed and wanted.permType not in (READ, READWRITE):
+            self._revoked(self._holders.get(request.name, ()))
 
     def role_revoke_permission(self, name: str, key: bytes, range_end: bytes) -> None:
         """Remove a permission from a role.
@@ -420,27 +448,51 @@ class AuthStore:
             RoleNotFound: the role does not exist.
             PermissionNotGranted: the role has no permission for exactly this range.
         """
-        role = self._role(name)
-        kept = [one for one in role.keyPermission if (one.key, one.range_end) != (key, range_end)]
-        if len(kept) == len(role.keyPermission):
+        role, removed = _without(self._role(name), key, range_end)
+        if not removed:
             raise errors.PermissionNotGranted
-        self._save_role(auth_pb2.Role(name=role.name, keyPermission=kept))
+        self._save_role(role)
         self._commit()
+        self._revoked(self._holders.get(name, ()))
 
     def _save_user(self, user: auth_pb2.User) -> None:
         """Store a user as part of the current change."""
         name = user.name.decode()
         self._users[name] = user
+        self._permissions.pop(name, None)
         changed = self._changed[name] = self.revision + 1
         record = _NUMBER.pack(changed) + user.SerializeToString(deterministic=True)
         self._store.backend.put(AUTH, _USER + user.name, record)
 
     def _save_role(self, role: auth_pb2.Role) -> None:
-        self._roles[role.name.decode()] = role
+        name = role.name.decode()
+        self._roles[name] = role
+        # The permissions of a user are cached only together with those of its roles, except for a new, empty role.
+        if self._role_ranges.pop(name, None) is not None or not role.keyPermission:
+            for holder in self._holders.get(name, ()):
+                self._permissions.pop(holder, None)
         self._store.backend.put(AUTH, _ROLE + role.name, role.SerializeToString(deterministic=True))
 
     def _commit(self) -> None:
         self.revision += 1
         self._store.backend.put(AUTH, _REVISION, _NUMBER.pack(self.revision))
-        self._permissions.clear()
-        self._notify()
+
+
+def _without(role: auth_pb2.Role, key: bytes, range_end: bytes) -> tuple[auth_pb2.Role, bool]:
+    """Return a copy of a role without its permissions for exactly this range, and whether it had any."""
+    # A message that is changed in place never frees the memory of its removed parts.
+    copy = auth_pb2.Role()
+    copy.CopyFrom(role)
+    granted = copy.keyPermission
+    for place in reversed(range(bisect_left(granted, key, key=_key), bisect_right(granted, key, key=_key))):
+        if granted[place].range_end == range_end:
+            del granted[place]
+    return copy, len(granted) < len(role.keyPermission)
+
+
+def _key(permission: auth_pb2.Permission) -> bytes:
+    return permission.key
+
+
+def _bounds(permission: auth_pb2.Permission) -> tuple[bytes, bytes]:
+    return permission.key, permission.range_end

@@ -15,6 +15,7 @@ from typing import Any
 
 from raftkv.protocol.duration import parse_duration
 from raftkv.store.auth.permissions import Caller
+from raftkv.store.cooperative import BATCH_ITEMS
 
 logger = logging.getLogger(__name__)
 
@@ -53,6 +54,7 @@ class SimpleTokens:
 
     Invariants:
     1. `_tokens` is ordered by expiry, because each use moves a token to the end.
+    2. `_by_user` has the same tokens, and no empty set.
     """
 
     def __init__(self, ttl_seconds: float, clock: Clock) -> None:
@@ -61,6 +63,7 @@ class SimpleTokens:
         self._clock = clock
         # A plain dict would search past all deleted entries for its first one.
         self._tokens: OrderedDict[str, tuple[str, float]] = OrderedDict()
+        self._by_user: dict[str, set[str]] = {}
 
     def __len__(self) -> int:
         return len(self._tokens)
@@ -88,15 +91,17 @@ class SimpleTokens:
         """Add a new token."""
         self._forget_expired()
         self._tokens[token] = user, self._clock() + self._ttl
+        self._by_user.setdefault(user, set()).add(token)
         if len(self._tokens) > MAX_SIMPLE_TOKENS:
-            self._tokens.popitem(last=False)
+            self._forget(next(iter(self._tokens)))
 
     def user(self, token: str) -> str | None:
         """Return the user of a token and extend its lifetime, or return None if the token is unknown or expired."""
         self._forget_expired()
-        found = self._tokens.pop(token, None)
-        if found is None:
+        found = self._tokens.get(token)
+        if found is None or found[1] <= self._clock():
             return None
+        self._tokens.move_to_end(token)
         self._tokens[token] = found[0], self._clock() + self._ttl
         return found[0]
 
@@ -104,17 +109,25 @@ class SimpleTokens:
         """Revoke the tokens of a user, or all tokens if `user` is None."""
         if user is None:
             self._tokens.clear()
+            self._by_user.clear()
         else:
-            for token in [token for token, (owner, _) in self._tokens.items() if owner == user]:
+            for token in self._by_user.pop(user, ()):
                 del self._tokens[token]
 
     def _forget_expired(self) -> None:
+        """Forget one batch of expired tokens. All tokens of a storm of logins expire together."""
         now = self._clock()
-        while self._tokens:
+        for _step in range(min(len(self._tokens), BATCH_ITEMS)):
             token, (_, until) = next(iter(self._tokens.items()))
             if until > now:
                 return
-            del self._tokens[token]
+            self._forget(token)
+
+    def _forget(self, token: str) -> None:
+        user, _ = self._tokens.pop(token)
+        self._by_user[user].remove(token)
+        if not self._by_user[user]:
+            del self._by_user[user]
 
 
 class JwtTokens:

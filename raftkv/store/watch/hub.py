@@ -202,6 +202,7 @@ class WatchHub(StreamHub):
 
     def leave(self, watcher: Watcher) -> None:
         """Stop a watcher."""
+        watcher.rely_on(None)
         if watcher in watcher.stream.unsynced:
             self._leave_unsynced(watcher)
         else:

@@ -33,11 +33,21 @@ def cancel_reason(code: Code, message: str) -> str:
 TOO_MANY = cancel_reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory: raise the memory limit")
 
 
+class Grant:
+    """The watchers that rely on one permission to read."""
+
+    def __init__(self) -> None:
+        self.watchers: dict[Watcher, None] = {}
+        self.recheck: Callable[[Watcher], bool] | None = None
+        """Set while the permission is in doubt. It returns whether a watcher may continue, and otherwise cancels it."""
+
+
 class Watcher:
     """One watcher of a stream."""
 
     __slots__ = (
         "fragment",
+        "grant",
         "group",
         "id",
         "next_lookup",
@@ -67,6 +77,15 @@ class Watcher:
         self.next_lookup = 0
         """Value of `next_revision` from which its history is looked up again, instead of scanned."""
         self.start_revision = request.start_revision
+        self.grant: Grant | None = None
+
+    def rely_on(self, grant: Grant | None) -> None:
+        """Move the watcher to another grant, or to none."""
+        if self.grant is not None:
+            self.grant.watchers.pop(self, None)
+        self.grant = grant
+        if grant is not None:
+            grant.watchers[self] = None
 
     @property
     def held_bytes(self) -> int:
@@ -129,10 +148,11 @@ class WatchStream:
 
     # Requests of the client
 
-    def create(self, request: rpc_pb2.WatchCreateRequest, *, bounded: bool = True) -> Code:
+    def create(self, request: rpc_pb2.WatchCreateRequest, *, bounded: bool = True, grant: Grant | None = None) -> Code:
         """Create a watcher and return the status. If it is rejected, queue a response with the reason.
 
         With `bounded`, watchers are rejected while all of them together use their maximum of memory.
+        `grant` is the permission that the watcher relies on; None: it needs none.
         """
         code, reason = self._check(request, bounded)
         if code is not Code.OK:
@@ -140,6 +160,7 @@ class WatchStream:
             return code
         watch_id = request.watch_id or next(filterfalse(self.watchers.__contains__, self._ids))
         watcher = Watcher(self, watch_id, request)
+        watcher.rely_on(grant)
         self.watchers[watcher.id] = watcher
         self._hub.memory.add_watcher(watcher.held_bytes)
         self.watcher_bytes += watcher.held_bytes
@@ -225,8 +246,9 @@ class WatchStream:
     # Responses
 
     def may_receive(self, watcher: Watcher) -> bool:
-        """Return whether a watcher may still receive events."""
-        return not self.closed
+        """Return whether a watcher may still receive events. Cancel it if it has lost its permission."""
+        recheck = None if watcher.grant is None else watcher.grant.recheck
+        return not self.closed and (recheck is None or recheck(watcher))
 
     def send(self, watcher: Watcher, batch: EventBatch) -> None:
         """Queue events for a watcher. The queue must not be full."""

@@ -475,7 +475,7 @@ def test_a_follower_that_falls_behind_applies_before_its_watchers_catch_up(tmp_p
             await member.iterate(20)
             replica = member.replica
             stream = replica.api.hub.open(lambda: None)
-            stream.create(pb.WatchCreateRequest(key=b"other", start_revision=2))
+            stream.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2, filters=["NOPUT"]))
             entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in range(1, 21)]
             replica.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
 

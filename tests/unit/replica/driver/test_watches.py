@@ -140,6 +140,7 @@ async def test_entries_do_not_wait_long_for_history_that_needs_many_short_reads(
 async def test_an_overdue_batch_lets_entries_pass_and_serves_no_compacted_watcher(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("raftkv.store.watch.history.LOOKUP_SHARE", 0.0)
     async with follower(tmp_path, watch_budget=1) as member:
         keys = await put_large_revision(member, 32)
         early = watch(member, start_revision=2)

@@ -264,7 +264,7 @@ def test_loading_clears_the_cached_permissions() -> None:
     other = new_store(backend)
     other.role_revoke_permission("r", b"a", b"")
     changed: list[bool] = []
-    store.subscribe(lambda: changed.append(True))
+    store.subscribe(lambda users: changed.append(users is None))
     revoked.clear()
     store.load()
     assert not store.user_permissions("u").may_read(interval(b"a", b""))
