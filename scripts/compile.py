@@ -36,7 +36,7 @@ MODULES = (
     "replica/state/alarms replica/state/entries replica/state/results replica/state/state_machine",
     "server/api/call_checks server/api/kv server/api/messages",
     "server/api/watch_progress server/api/watch_sender",
-    "store/engine/history store/engine/segment",
+    "store/engine/chains store/engine/history store/engine/segment",
     "store/mvcc/duplicates store/mvcc/encoding store/mvcc/events store/mvcc/index store/mvcc/interval",
     "store/mvcc/keyspace store/mvcc/ranges store/mvcc/responses store/mvcc/store store/mvcc/txn store/mvcc/validate",
     "store/mvcc/view store/mvcc/writer",

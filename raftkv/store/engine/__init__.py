@@ -5,6 +5,7 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
     segment       consecutive records: their columns in memory, their values on disk
     columns       one field of a segment's records, in little memory
     chains        successive versions of a key, which share most fields
+    grouping      finds the chains of a new segment
     history       all segments; appends, finds and reads records
     files         the directory and its open files
     segment_file  writes and loads a segment

@@ -3,7 +3,7 @@
 import sys
 from abc import abstractmethod
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import repeat
 from operator import add, eq, sub
 from typing import TypeVar, overload
@@ -11,14 +11,14 @@ from typing import TypeVar, overload
 T = TypeVar("T")
 
 
-class ComputedColumn(Sequence[T]):
+class _Column(Sequence[T]):
     """A column whose values are computed when they are read. Its slices are lists."""
 
     @abstractmethod
     def _one(self, row: int) -> T: ...
 
-    def _many(self, rows: slice) -> Iterator[T]:
-        return map(self._one, range(len(self))[rows])
+    @abstractmethod
+    def _many(self, rows: slice) -> Iterator[T]: ...
 
     @overload
     def __getitem__(self, rows: int) -> T: ...
@@ -33,7 +33,42 @@ class ComputedColumn(Sequence[T]):
         return self._many(slice(None))
 
 
-class _Relative(ComputedColumn[int]):
+class Computed(_Column[int]):
+    """The results of a function of the row."""
+
+    def __init__(self, function: Callable[[int], int], length: int) -> None:
+        self._function = function
+        self._rows = range(length)
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def _one(self, row: int) -> int:
+        return self._function(self._rows[row])
+
+    def _many(self, rows: slice) -> Iterator[int]:
+        return map(self._function, self._rows[rows])
+
+
+class Shared(_Column[T]):
+    """Values that are stored once for several rows (dictionary encoding)."""
+
+    def __init__(self, places: Sequence[int], values: Sequence[T]) -> None:
+        """`places` has the place in `values` for each row."""
+        self._places = places
+        self._values = values
+
+    def __len__(self) -> int:
+        return len(self._places)
+
+    def _one(self, row: int) -> T:
+        return self._values[self._places[row]]
+
+    def _many(self, rows: slice) -> Iterator[T]:
+        return map(self._values.__getitem__, self._places[rows])
+
+
+class _Relative(_Column[int]):
     """Integers that are stored as their distance from the first one (frame-of-reference encoding)."""
 
     def __init__(self, values: Sequence[int]) -> None:

@@ -12,14 +12,15 @@ import sys
 from array import array
 from bisect import bisect_left
 from collections.abc import Sequence
+from functools import partial
 from itertools import accumulate, compress, repeat
 from operator import not_, sub
 from typing import Final
 
 from google_crc32c import value as crc32c
 
-from raftkv.store.engine.chains import Chains, Links, Shared, Versions
-from raftkv.store.engine.columns import ascending, narrowest
+from raftkv.store.engine.chains import Chains
+from raftkv.store.engine.columns import Computed, Shared, ascending, narrowest
 from raftkv.store.engine.files import SegmentFile
 
 COLUMNS: Final = (
@@ -73,7 +74,7 @@ class Segment:
         self._chains = Chains(columns) if "chain" in columns else None
 
         # One element for each row.
-        self.keys: list[bytes] | Shared[bytes] = keys if self._chains is None else Shared(self._chains, keys)
+        self.keys: list[bytes] | Shared[bytes] = keys if self._chains is None else Shared(self._chains.chain, keys)
         self.number: Sequence[int] = columns["number"]
         """Place of the record in the history, from 1. It never changes, but may differ between members."""
         self.mod_revision: Sequence[int] = columns["mod_revision"]
@@ -96,7 +97,6 @@ class Segment:
         # One element for each chain.
         self.chain_keys = keys
         self._chain_create_revision = columns["create_revision"]
-        self._chain_version = columns["version"]
         self.chain_lease = columns["lease"]
         self.chain_previous = columns["previous"]
         self.chain_skip = columns["skip"]
@@ -132,11 +132,11 @@ class Segment:
     def _compute_columns(self, chains: Chains) -> None:
         """Give the columns that are stored by chain an element for each row."""
         self.mod_revision = self.columns["mod_revision"] = ascending(self.mod_revision)
-        self.create_revision = Shared(chains, self.create_revision)
-        self.version = Versions(chains, self.version)
-        self.lease = Shared(chains, self.lease)
-        self.previous = Links(chains, self.previous, self.number)
-        self.skip = Shared(chains, self.skip)
+        self.create_revision = Shared(chains.chain, self.create_revision)
+        self.version = Computed(chains.version, self.rows)
+        self.lease = Shared(chains.chain, self.lease)
+        self.previous = Computed(partial(chains.previous, self.number), self.rows)
+        self.skip = Shared(chains.chain, self.skip)
 
     @property
     def growth(self) -> Sequence[int]:
@@ -174,12 +174,9 @@ class Segment:
 
     def fields(self, row: int) -> tuple[bytes, int, int, int]:
         """Return the key, create revision, version and lease of a record. This is faster than reading each column."""
-        chain, rank = row, 0
-        if self._chains is not None:
-            chain = self._chains.chain[row]
-            rank = self._chains.rank(chain, row)
-        version: int = self._chain_version[chain]
-        return self.chain_keys[chain], self._chain_create_revision[chain], version + rank, self.chain_lease[chain]
+        chain = self.chain(row)
+        version = self.version[row] if self._chains is None else self._chains.version(row)
+        return self.chain_keys[chain], self._chain_create_revision[chain], version, self.chain_lease[chain]
 
     def chains_before(self, row: int) -> int:
         """Return the number of chains that begin before a row."""

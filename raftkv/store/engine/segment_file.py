@@ -16,9 +16,9 @@ from google.protobuf.message import DecodeError
 from google_crc32c import value as crc32c
 
 from raftkv.pb import storage_pb2
-from raftkv.store.engine.chains import CHAIN_COLUMNS, SHARED_COLUMNS, grouped
 from raftkv.store.engine.columns import narrowest
 from raftkv.store.engine.files import Files, SegmentFile
+from raftkv.store.engine.grouping import CHAIN_COLUMNS, SHARED_COLUMNS, grouped
 from raftkv.store.engine.segment import COLUMNS, Segment, unpack_flags
 
 CHUNK_BYTES = 1 << 20

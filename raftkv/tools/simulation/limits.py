@@ -7,7 +7,7 @@ from types import ModuleType
 from raftkv.replica.driver import fan_out, reads
 from raftkv.replica.persistence import flush
 from raftkv.replica.requests import shared_ranges
-from raftkv.store.engine import chains, history, reclaim, segment_file
+from raftkv.store.engine import grouping, history, reclaim, segment_file
 from raftkv.store.mvcc import index
 from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub
@@ -15,7 +15,7 @@ from raftkv.store.watch import hub
 LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "PAGE_KEYS": (index, (2, 5)),
     "SEGMENT_RECORDS": (history, (2, 7)),
-    "CHAIN_RECORDS": (chains, (1,)),
+    "CHAIN_RECORDS": (grouping, (1,)),
     "SMALL_BYTES": (reclaim, (0, 2000)),
     "CHUNK_BYTES": (segment_file, (300,)),
     "FLUSH_SECONDS": (flush, (0.5,)),
