@@ -74,8 +74,8 @@ restore:
 # required: each member has a node of its own. preferred: members share nodes if they must, and can then fail together.
 spreading: required
 
-# A member derives its own limits from the memory limit. 2Gi holds about three million keys and versions, and suits the
-# default quota; see docs/guides/sizing.md. There is no CPU limit, because a throttled leader misses heartbeats.
+# A member derives its budget from the memory limit. 2Gi suits the default quota; see docs/guides/sizing.md.
+# There is no CPU limit, because a throttled leader misses heartbeats.
 resources:
   requests:
     cpu: 500m

@@ -13,7 +13,7 @@ from raftkv.system.resources import UNLIMITED
 
 WAIT_SECONDS = 10.0
 """Longest wait for memory. A read then fails with UNAVAILABLE, so that its client can try another member. A required
-reservation then exceeds the budget."""
+reservation then exceeds the budget. A page keeps waiting for as long as other reads get their turns."""
 EVICT_SECONDS = 1.0
 """Time without any grant after which the waiting reads take memory from clients that do not read."""
 GATHER_SECONDS = 0.005
@@ -58,6 +58,8 @@ class ReadMemory:
         """Size of the reads that ended after the last pass, and before it. The transport counts a response only one
         or two event loop iterations later, and no other read may take its memory meanwhile."""
         self._waiting: dict[Reservation, None] = {}
+        self._granted_at = float("-inf")
+        """When a wait last ended with a grant (loop time, seconds)."""
         self._pass: asyncio.TimerHandle | None = None
         self._eviction: asyncio.TimerHandle | None = None
 
@@ -149,9 +151,10 @@ class ReadMemory:
             if not granted and overdue and reservation.required and may_exceed:
                 granted, may_exceed = self._may_exceed(), False
             if granted:
+                self._granted_at = now
                 self._grant(reservation)
                 self._end_wait(reservation, None)
-            elif overdue and not reservation.required:
+            elif overdue and not self._keeps_waiting(reservation, now):
                 self._end_wait(reservation, self._refusal())
             elif not reservation.bytes:
                 refused = min(refused, reservation.wanted)
@@ -161,6 +164,9 @@ class ReadMemory:
         if any(self._finished):
             self._schedule()
 
+    def _keeps_waiting(self, reservation: Reservation, now: float) -> bool:
+        return reservation.required or (self._is_page(reservation) and now - self._granted_at < WAIT_SECONDS)
+
     def _end_wait(self, reservation: Reservation, error: Exception | None) -> None:
         del self._waiting[reservation]
         if error is None and self._eviction is not None:
@@ -169,8 +175,8 @@ class ReadMemory:
         reservation.then(error)
 
     def _evict(self) -> None:
-        """Make room for the smallest waiting read. The pass that follows also ends the overdue ones."""
+        """Free the reserve, and make room for the smallest waiting read. The next pass also ends the overdue ones."""
         self._eviction = None
         if self._waiting:
-            self.budget.evict(min(map(self._needed, self._waiting)))
+            self.budget.evict(max(0, min(map(self._needed, self._waiting))))
             self._schedule()

@@ -117,6 +117,7 @@ def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> F
         summary = f"The index of {one.name} has reached its memory limit, so the whole cluster refuses puts."
         usage = f"Its keys, versions and leases take {size(int(index))} of {size(int(index_limit))}."
         remedies, near = [Remedy.COMPACT, Remedy.SHRINK_INDEX, Remedy.RAISE_MEMORY], True
+        commands = [command for command in commands if "defrag" not in command]
     elif not near and one.seen.is_raftkv:
         summary = f"The disk of {one.name} is full, so the whole cluster refuses puts."
         remedies = [Remedy.FREE_DISK]

@@ -547,19 +547,18 @@ def test_a_store_at_its_quota_shrinks_or_gets_more(tmp_path: Path, code: str, re
 def test_a_full_index_shrinks(tmp_path: Path, remedy: Remedy) -> None:
     with cluster(tmp_path, 1, "--memory-limit-bytes", "2000000") as one, one.client(timeout=60) as client:
         write(one)
-        # Beside this value, the dead versions are too small to make the member rewrite their segment by itself.
+        # Beside this value, the dead versions are only a small part of their segment.
         client.put("large", bytes(1_400_000))
         with contextlib.suppress(errors.NoSpace):
             for number in itertools.count():
                 suffix = number if remedy is Remedy.SHRINK_INDEX else 0
                 client.txn(then=[Put(f"small/{suffix}/{key}", "") for key in range(100)])
-        usage, compact, defragment, _ = advised(one.endpoints, "full", remedy)["commands"]
+        usage, compact, _ = advised(one.endpoints, "full", remedy)["commands"]
         assert "small/" in run(one, usage)
         if remedy is Remedy.SHRINK_INDEX:
             run(one, "raftctl del small/ --prefix")
             compact = f"raftctl compaction {client.admin.status().revision}"
         run(one, compact)
-        run(one, defragment)
         wait_gone(one.endpoints, "full")
         check_healthy(one)
 

@@ -10,9 +10,10 @@ from pathlib import Path
 import grpc
 import pytest
 
+from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.supervision.program import RAFTKV
-from raftkv.testing import MemberGroup, MemberProcess, until
+from raftkv.testing import until
 from tests.integration.cluster.large_txns import nested
 from tests.integration.cluster.limited_members import (
     ALL,
@@ -28,7 +29,7 @@ from tests.integration.cluster.limited_members import (
 )
 from tests.support.cgroups import confined, memory_group
 from tests.support.etcd_programs import ETCD
-from tests.support.processes import STABLE_LEADER, Process, cluster
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster
 from tests.support.servers import KINDS
 from tests.support.watching import PATH as WATCH
 
@@ -38,10 +39,10 @@ pytestmark = pytest.mark.timeout(600)
 
 
 @contextlib.contextmanager
-def sole_member(directory: Path, kind: str, limit: int) -> Iterator[MemberProcess]:
+def sole_member(directory: Path, kind: str, limit: int) -> Iterator[Process]:
     """Run raftkv or etcd in a control group. It must not be killed."""
     with memory_group(limit) as group:
-        running = MemberGroup(1, program=confined(ETCD if kind == "etcd" else RAFTKV), directory=directory, start=False)
+        running = Cluster(directory, 1, program=confined(ETCD if kind == "etcd" else RAFTKV))
         group.confine(running.members[0])
         with running:
             running.start()
@@ -104,10 +105,10 @@ def test_50000_leases_at_192_mib(tmp_path: Path, kind: str) -> None:
 def test_compaction_alone_keeps_puts_working(tmp_path: Path, keys: int, value_bytes: int, rounds: int) -> None:
     """Lasting values outweigh the small updates between them, so few bytes of each segment die."""
     updates = nested([pb.RequestOp(request_put={"key": b"status/%033d" % number}) for number in range(keys)])
-    with limited(tmp_path, 1, 192 * MIB, "--max-txn-ops", "1000") as running, running.client() as client:
+    with limited(tmp_path, 1, 192 * MIB, "--max-txn-ops", "1000") as running, running.client(timeout=SECONDS) as client:
         for number in range(1, 500_000 // keys):
             lasting = pb.RequestOp(request_put={"key": b"document/%d" % number, "value": bytes(value_bytes)})
-            call(running.members[0], "Txn", pb.TxnRequest(success=[updates, lasting]))
+            client.call(rpcs.TXN, pb.TxnRequest(success=[updates, lasting]))
             if number % rounds == 0:
                 client.admin.compact(number + 1)
 
@@ -156,6 +157,16 @@ def test_a_full_member_with_greedy_clients_does_what_is_essential(tmp_path: Path
             once("Compact", pb.CompactionRequest(revision=deleted.header.revision))
             until(lambda: not client.admin.alarms(), "the alarm has ended")
             client.put("small", "v")
+
+
+@soak
+def test_watchers_give_way_to_a_growing_index(tmp_path: Path) -> None:
+    with limited(tmp_path, 1, 192 * MIB) as running, greedy_clients(running.members[0]):
+        with connect(running.members[0]) as channel:
+            put = channel.unary_unary("/etcdserverpb.KV/Put", pb.PutRequest.SerializeToString)
+            for number in range(2000):
+                put(pb.PutRequest(key=b"%d" % number + bytes(15_000)), SECONDS)
+        assert metric(running.members[0], "raftkv_watch_bytes") < 80 * MIB
 
 
 @soak

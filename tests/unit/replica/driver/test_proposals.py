@@ -1,6 +1,7 @@
 """Which proposals are handed to a leader."""
 
 import asyncio
+import random
 
 import pytest
 
@@ -9,6 +10,8 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.state.entries import encode_proposal
+from raftkv.system.budget import MemoryBudget
+from tests.support.replica.alone import in_virtual_time
 
 
 class Fixed:
@@ -102,3 +105,20 @@ def test_cancelled_proposals_are_not_handed_to_a_leader() -> None:
         assert proposals.pending_bytes == len(entries[0])
 
     asyncio.run(main())
+
+
+@in_virtual_time
+async def test_one_window_is_submitted_at_a_time() -> None:
+    memory, sent = MemoryBudget(1 << 20, 4 * 1500, limited=True), list[bytes]()
+    proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=memory)
+    request = rpc_pb2.PutRequest(key=bytes(1000)).SerializeToString()
+    prepared = [proposals.prepare("put", request, None) for _ in range(4)]
+    for proposal in prepared:
+        proposals.add(proposal)
+    proposals.submit_batch(1, 1, sent.append)
+    proposals.term_applied(2)
+    for proposal, expected in zip(prepared, (4, 5, 6, 6), strict=True):
+        proposals.submit_batch(2, 1, sent.append)
+        assert len(sent) == expected
+        proposals.resolve(proposal.id, [])
+    assert memory.used_bytes == 0

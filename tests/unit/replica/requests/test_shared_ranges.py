@@ -18,6 +18,7 @@ from raftkv.replica.requests.shared_ranges import IDLE_SECONDS, RangeCall, Share
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.system.budget import MemoryBudget
 from tests.support import virtual
 from tests.support.replica.alone import in_virtual_time
 from tests.support.store_steps import apply_delete, apply_put
@@ -37,7 +38,10 @@ class World:
 
     def __init__(self, keys: int = 20, value: bytes = b"v") -> None:
         self.store, headers = filled(keys, value), HeaderEncoder(1, 1)
-        self.shared = SharedRanges(self.store, ReadScheduler(30), lambda: headers.encode(self.store.revision, 1), float)
+        self.memory = MemoryBudget()
+        self.shared = SharedRanges(
+            self.store, ReadScheduler(30, memory=self.memory), lambda: headers.encode(self.store.revision, 1), float
+        )
 
     def call(self, request: pb.RangeRequest = ALL, authorize: Callable[[], None] = lambda: None) -> asyncio.Future[Any]:
         future = asyncio.get_running_loop().create_future()
@@ -232,3 +236,11 @@ async def test_rounds_in_a_row_leave_no_callbacks_behind() -> None:
         await asyncio.sleep(0)
     assert max(call.callbacks for call in calls) == 1
     await asyncio.gather(*calls)
+
+
+@in_virtual_time
+async def test_kept_bodies_give_way_to_any_other_use() -> None:
+    world = World(value=bytes(1000))
+    await world.call(pb.RangeRequest(key=b"k", range_end=b"l"))
+    assert world.memory.used_bytes
+    assert world.memory.has_room(world.memory.max_bytes)

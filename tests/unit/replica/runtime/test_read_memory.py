@@ -93,6 +93,18 @@ async def test_pages_take_turns_in_the_reserve() -> None:
 
 
 @in_virtual_time
+async def test_a_page_is_not_refused_while_the_queue_moves() -> None:
+    world = World()
+    world.memory.reserve(8 * UNIT)
+    world.memory.evictors.append(world.memory.release)
+    pages = [world.read(0.5) for _ in range(30)]
+    for page in pages:
+        # Its client does not read it.
+        page.add_done_callback(lambda _: world.memory.reserve(UNIT // 2))
+    await asyncio.gather(*pages)
+
+
+@in_virtual_time
 async def test_a_read_evicts_others_only_after_it_has_waited() -> None:
     world = World()
     world.memory.reserve(8 * UNIT)
