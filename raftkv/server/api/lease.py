@@ -79,7 +79,7 @@ class LeaseService:
         yield OPERATION_COST
         if self._auth.enabled:
             for lease in list(self._replica.state.leases.leases.values()):
-                yield from self._check_keys(context, list(lease.keys or ()))
+                yield from self._check_keys(context, list(lease.keys))
         chunks = [self._replica.status.header()]
         ranking = yield from self._leases.soonest_first()
         while some := ranking.take():

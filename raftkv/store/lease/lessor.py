@@ -231,7 +231,7 @@ class Lessor:
                 heapq.heapreplace(self._expiries, (expiry, lease_id))
                 continue
             # The revocation itself counts as one key.
-            size += 1 + len(lease.keys or ())
+            size += 1 + len(lease.keys)
             if taken and size > max_keys:
                 break
             heapq.heappop(self._expiries)

@@ -106,8 +106,7 @@ class LeaseStore:
         """Number of leases that have a checkpoint."""
         self.granted_here = self.revoked_here = self.expired_here = 0
         """Operations that this member applied since it started."""
-        for lease in self.leases.values():
-            store.leases.add(lease.id, lease)
+        store.leases.track(self.leases)
         self.orphans: dict[int, list[bytes]] = {}
         """The keys whose lease did not exist at the start, by its id. A snapshot of etcd may have some, which etcd
         ignores as well."""
@@ -144,7 +143,7 @@ class LeaseStore:
         A write in progress may have attached or detached some already.
         """
         lease = self.leases.get(lease_id)
-        return () if lease is None or lease.keys is None else lease.keys
+        return () if lease is None else lease.keys
 
     def span_of(self, lease_id: int) -> Interval:
         """Return an interval that contains all keys attached to a lease, and possibly more."""
@@ -175,7 +174,6 @@ class LeaseStore:
         self.granted_here += 1
         self._store.set_meta(_GRANTS, _NUMBER.pack(self.grants))
         lease = self.leases[lease_id] = Lease(lease_id, ttl, self.grants)
-        self._store.leases.add(lease_id, lease)
         # Attach the orphaned keys that still name this ID. A member that restarts would attach them while loading, so
         # without this, members would delete different keys when the lease ends.
         for key in self.orphans.pop(lease_id, []):
@@ -200,7 +198,6 @@ class LeaseStore:
         del self.leases[lease_id]
         self.revoked_here += 1
         self.checkpointed -= int(lease.deadline != 0)
-        self._store.leases.remove(lease_id)
         self._store.backend.delete(LEASES, _ID.pack(lease_id))
         if self._observer is not None:
             self._observer.revoked(lease_id)

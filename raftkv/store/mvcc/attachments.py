@@ -3,6 +3,7 @@
 The keyspace maintains them while it writes. `raftkv.store.lease` decides which leases exist.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 
@@ -10,11 +11,11 @@ from dataclasses import dataclass
 class AttachedKeys:
     """The keys of one lease."""
 
-    keys: dict[bytes, None] | None = None
-    """Attached keys; None until the first is attached.
+    keys: dict[bytes, None] | tuple[bytes, ...] = ()
+    """Attached keys. Most leases have at most one, and a tuple takes a fifth of the memory of a dict.
 
-    A dict, because the garbage collector does not traverse a dict of bytes, but does traverse a set: with a hundred
-    thousand leases that takes longer than a heartbeat interval. Python 3.14 and later traverse both.
+    More are in a dict, because the garbage collector does not traverse a dict of bytes, but does traverse a set: with
+    100,000 leases that takes longer than a heartbeat interval. Python 3.14 and later traverse both.
     """
     lowest: bytes = b""
     highest: bytes = b""
@@ -25,7 +26,7 @@ class LeaseAttachments:
     """The leases that keys may be attached to, and their keys."""
 
     def __init__(self) -> None:
-        self._leases: dict[int, AttachedKeys] = {}
+        self._leases: Mapping[int, AttachedKeys] = {}
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -34,21 +35,20 @@ class LeaseAttachments:
         """Return whether keys may be attached to a lease."""
         return lease_id in self._leases
 
-    def add(self, lease_id: int, keys: AttachedKeys) -> None:
-        """Accept keys for a lease, and record them in `keys`."""
-        self._leases[lease_id] = keys
-
-    def remove(self, lease_id: int) -> None:
-        """Stop tracking a lease. The caller deletes its keys."""
-        del self._leases[lease_id]
+    def track(self, leases: Mapping[int, AttachedKeys]) -> None:
+        """Accept keys for these leases. The caller keeps adding and removing them."""
+        self._leases = leases
 
     def attach(self, lease_id: int, key: bytes) -> None:
         """Attach a key to a lease that exists."""
         lease = self._leases[lease_id]
         if not lease.keys:
-            lease.keys = {}
+            lease.keys = (key,)
             lease.lowest = lease.highest = key
-        elif key > lease.highest:
+            return
+        if isinstance(lease.keys, tuple):
+            lease.keys = dict.fromkeys(lease.keys)
+        if key > lease.highest:
             lease.highest = key
         elif key < lease.lowest:
             lease.lowest = key
@@ -57,5 +57,9 @@ class LeaseAttachments:
     def detach(self, lease_id: int, key: bytes) -> None:
         """Detach a key from a lease. Do nothing if the lease does not exist or lacks the key."""
         lease = self._leases.get(lease_id)
-        if lease is not None and lease.keys is not None:
-            lease.keys.pop(key, None)
+        if lease is None or key not in lease.keys:
+            return
+        if isinstance(lease.keys, tuple):
+            lease.keys = ()
+        else:
+            del lease.keys[key]

@@ -160,7 +160,7 @@ class ArchiveRestores:
         kvs = rpc_pb2.RangeResponse.FromString(b"".join(store.range(everything))).kvs
         if list(kvs) != list(self._model.range_at(everything, expected.revision).kvs):
             return f"has other keys than revision {expected.revision}"
-        leases = {lease.id: sorted(lease.keys or ()) for lease in LeaseStore(store).leases.values()}
+        leases = {lease.id: sorted(lease.keys) for lease in LeaseStore(store).leases.values()}
         roles = sorted(stored_auth(store.backend).roles)
         found = ModelState(expected.entry, store.revision, store.compacted_revision, leases, roles)
         return "" if found == expected else f"has {found}; the log says {expected}"

@@ -396,7 +396,7 @@ class Simulation:
                     raise
                 # Compare only the keys of a damaged store. The hashes below cover the checksums of the values.
                 _check_keys(process, model, keys_only=True)
-            leases = {lease.id: sorted(lease.keys or ()) for lease in process.replica.state.leases.leases.values()}
+            leases = {lease.id: sorted(lease.keys) for lease in process.replica.state.leases.leases.values()}
             if leases != expected_leases:
                 raise Violation(f"I5: member {number} has the leases {leases} instead of {expected_leases}")
             while store.compaction_step():

@@ -137,4 +137,4 @@ class World:
 
     def keys(self, lease_id: int) -> list[bytes]:
         lease = self.leader.leases.get(lease_id)
-        return sorted(lease.keys or ()) if lease is not None else []
+        return sorted(lease.keys) if lease is not None else []

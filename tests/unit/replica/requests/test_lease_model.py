@@ -145,7 +145,7 @@ class Run:
         for key, lease_id in self.client.keys.items():
             assert world.leader.store.newest(key)
             assert not lease_id or key in world.keys(lease_id)
-        attached = {key for lease in world.leader.leases.leases.values() for key in lease.keys or ()}
+        attached = {key for lease in world.leader.leases.leases.values() for key in lease.keys}
         assert attached == {key for key, lease_id in self.client.keys.items() if lease_id}
 
     def finish(self) -> None:

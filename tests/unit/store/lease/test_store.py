@@ -27,7 +27,7 @@ def put(store: Store, key: bytes, lease: int = 0, **options: bool) -> None:
 def keys(leases: LeaseStore, lease_id: int) -> set[bytes]:
     lease = leases.get(lease_id)
     assert lease is not None
-    return set(lease.keys or ())
+    return set(lease.keys)
 
 
 @pytest.mark.parametrize(
