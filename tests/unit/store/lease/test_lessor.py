@@ -4,6 +4,7 @@ import tracemalloc
 
 import pytest
 
+from raftkv.replica.persistence.quota import LEASE_BYTES
 from raftkv.store.cooperative import Ranking, Task, finish
 from raftkv.store.lease import checkpoint_interval
 from raftkv.store.lease.lessor import LOOK_LEASES
@@ -339,6 +340,19 @@ def test_leases_revoked_early_leave_no_memory() -> None:
         member.time += 0.9
         taken = member.lessor.take_expired(10)
     assert taken == [7]
+
+
+def test_a_lease_takes_about_the_memory_that_is_counted() -> None:
+    member, count = World(1).leader, 6000
+    tracemalloc.start()
+    try:
+        for lease_id in range(1 << 62, (1 << 62) + count):
+            member.leases.grant(lease_id, 1000 + lease_id % 1000)
+            member.store.leases.attach(lease_id, b"key")
+        # The rest is for the manifest, and for the allocator's rounding.
+        assert 0.6 < tracemalloc.get_traced_memory()[0] / (count * LEASE_BYTES) < 0.9
+    finally:
+        tracemalloc.stop()
 
 
 def test_the_remaining_time_is_never_negative(world: World) -> None:
