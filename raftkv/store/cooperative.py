@@ -127,10 +127,11 @@ def in_order(items: Collection[bytes], max_items: int) -> Iterator[tuple[list[by
     if len(items) <= max_items:
         yield sorted(items), len(items)
         return
-    ranking: Ranking[bytes] = Ranking()
+    ordered: SortedList[bytes] = SortedList()
     unsorted = iter(items)
     while some := list(islice(unsorted, max_items)):
-        ranking.add(some)
+        ordered.update(some)
         yield [], SORT_COST * len(some)
-    while some := ranking.take(max_items):
+    rest = iter(ordered)
+    while some := list(islice(rest, max_items)):
         yield some, len(some)

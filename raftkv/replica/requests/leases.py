@@ -15,12 +15,10 @@ import math
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
 
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.raft import NodeId, Role
 from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.replica.requests.renewals import COLLECT_SECONDS, NEEDS_LOG, RenewalBatcher
@@ -31,8 +29,6 @@ from raftkv.store.cooperative import BATCH_ITEMS, Ranking, in_order
 from raftkv.store.lease import LeaseStore, Lessor
 from raftkv.store.mvcc.keyspace import StoreCounters
 from raftkv.transport.peer.client import PeerClient
-
-_TIME_TO_LIVE_KEYS: Final = field_tag(rpc_pb2.LeaseTimeToLiveResponse, "keys")
 
 logger = logging.getLogger(__name__)
 
@@ -364,6 +360,6 @@ def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> 
         return rpc_pb2.LeaseTimeToLiveResponse(ID=response.ID, TTL=-1).SerializeToString()
     chunks = [response.SerializeToString()]
     for some, cost in in_order(list(store.keys_of(response.ID)), BATCH_ITEMS):
-        chunks.append(b"".join([bytes_field(_TIME_TO_LIVE_KEYS, key) for key in some]))
+        chunks.append(rpc_pb2.LeaseTimeToLiveResponse(keys=some).SerializeToString())
         yield cost + len(some)
     return b"".join(chunks)

@@ -31,6 +31,7 @@ from raftkv.transport.peer.client import PeerClient
 from raftkv.transport.peer.paths import LEASE_RENEW
 from tests.support import virtual
 from tests.support.replica.conditions import poll_until
+from tests.support.steps import assert_grows_with_sum, count_loop_steps
 
 OPTIONS = ReplicaOptions(tick_seconds=0.1, election_ticks=10)
 
@@ -603,3 +604,23 @@ def test_the_minimum_ttl_is_one_and_a_half_election_timeouts(election: float, se
         return Member(Group(), 1, election).leases.min_ttl_seconds
 
     assert virtual.run(main()) == seconds
+
+
+@pytest.mark.plain_python
+def test_a_renewal_costs_the_same_however_many_wait_for_the_log() -> None:
+    async def cost(waiting: int, renewals: int) -> int:
+        group = Group()
+        await group.grant(7, 15)
+        await group.grant(8, 90)
+        await group.run(12)
+        group.commits, leases = False, group.members[1].leases
+
+        async def renew() -> None:
+            for _ in range(waiting):
+                leases.renew(7)
+            for _ in range(renewals):
+                await leases.renew(8)
+
+        return (await count_loop_steps(renew())).total
+
+    assert_grows_with_sum(lambda waiting, renewals: virtual.run(cost(waiting, renewals)), 500, 30)

@@ -319,3 +319,15 @@ def test_the_keys_of_a_lease_are_read_only_if_no_permitted_range_contains_them_a
         finish(authorizer.check_renewal(caller, 1))
     apply_put(store, pb.PutRequest(key=outside))
     finish(authorizer.check_renewal(caller, 1))
+
+
+def test_the_renewal_of_a_large_lease_is_checked_in_steps_while_its_keys_change() -> None:
+    auth, keys = new_store(), {b"k%d" % number for number in range(10_000)}
+    for role in ("root", "writer"):
+        auth.role_add(role)
+        add(auth, role, role)
+    grant(auth, "writer", WRITE, b"k", b"l")
+    auth.enable()
+    authorizer = Authorizer(auth, lambda _: keys, lambda _: (b"", None))
+    detached = [keys.pop() for _ in authorizer.check_renewal(Caller("writer", auth.revision), 1)]
+    assert len(detached) > 4
