@@ -14,7 +14,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import MemberGroup, MemberProcess, until
 from tests.support import etcd_programs
 from tests.support.cgroups import CONFINED, confined, memory_group
-from tests.support.processes import STABLE_LEADER, Cluster
+from tests.support.processes import STABLE_LEADER, cluster
 from tests.support.watching import Stream
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(7200), etcd_programs.required]
@@ -23,8 +23,10 @@ LIMIT_BYTES = 384 << 20
 SECONDS = 900.0
 KEYS = 1000
 TXN_PUTS = 128
+LAST_TXNS = 2000
 MAX_TXNS = 200_000
 ALL: dict[str, Any] = {"key": b"/", "range_end": b"0"}
+INSTALLED = "continues from a snapshot"
 _GROUP = b"@@@@@@"
 
 
@@ -78,30 +80,41 @@ def check_oldest_revision(member: MemberProcess) -> None:
         assert stream.next().events[0].kv.mod_revision == 2
 
 
+def catch_up(member: MemberProcess) -> None:
+    """Start a member, and wait until it has received a snapshot."""
+    before = member.log().count(INSTALLED)
+    member.start(CONFINED)
+    until(lambda: member.log().count(INSTALLED) > before or not member.running(), "it has a snapshot", SECONDS)
+    member.wait_started()
+
+
 @pytest.mark.parametrize("distinct", [False, True], ids=["updates", "distinct keys"])
 def test_a_member_holds_as_many_versions_as_etcd(tmp_path: Path, distinct: bool) -> None:
     held = txns_that_etcd_holds(tmp_path / "etcd", distinct=distinct)
     assert held * TXN_PUTS > 500_000, "etcd has failed for another reason than its memory"
-    with contextlib.ExitStack() as stack:
-        groups = [stack.enter_context(memory_group(LIMIT_BYTES)) for _ in range(3)]
-        flags = [*STABLE_LEADER, "--snapshot-count", "10", "--snapshot-catchup-entries", "10"]
-        running = stack.enter_context(Cluster(tmp_path, 3, *flags, program=CONFINED))
-        for member, group in zip(running.members, groups, strict=True):
+    flags = [*STABLE_LEADER, "--snapshot-count", "100", "--snapshot-catchup-entries", "10"]
+    with (
+        memory_group(LIMIT_BYTES) as first,
+        memory_group(LIMIT_BYTES) as second,
+        cluster(tmp_path, 1, *flags) as running,
+    ):
+        leader, learner = running.members[0], running.add_member(learner=True)
+        for member, group in ((learner, second), (leader, first)):
+            member.kill()
             group.confine(member)
-        running.start()
-        leader, requests, missed = running.leader(), txns(distinct=distinct), held // 10
-        follower = next(member for member in running.members if member is not leader)
-        assert fill(leader, requests, held - missed) == held - missed
-        follower.stop()
-        assert fill(leader, requests, missed) == missed
-        # The follower loads its own store, and then the leader's beside it.
-        snapshots = follower.log().count("continues from a snapshot")
-        follower.start()
-        until(lambda: follower.log().count("continues from a snapshot") > snapshots, "it has a snapshot", SECONDS)
-        check_oldest_revision(follower)
-        hashes = [call(member, "Maintenance/HashKV", pb.HashKVRequest()) for member in (leader, follower)]
+        leader.start(CONFINED)
+        leader.wait_ready()
+        requests = txns(distinct=distinct)
+        # The second time, the learner loads its own store, and then the leader's beside it.
+        for part in (held - LAST_TXNS, LAST_TXNS):
+            learner.kill()
+            assert fill(leader, requests, part) == part
+            catch_up(learner)
+        running.promote(learner)
+        check_oldest_revision(learner)
+        hashes = [call(member, "Maintenance/HashKV", pb.HashKVRequest()) for member in running.members]
         assert len({pb.HashKVResponse.FromString(one).hash for one in hashes}) == 1
-        call(follower, "KV/Compact", pb.CompactionRequest(revision=held, physical=True))
-        assert fill(follower, requests, 1) == 1
+        call(leader, "KV/Compact", pb.CompactionRequest(revision=held, physical=True))
+        assert fill(leader, requests, 1) == 1
         print("peak resident MiB:", [member.peak_resident_bytes() >> 20 for member in running.members])
-        assert not any(group.kills() for group in groups)
+        assert not first.kills() + second.kills()
