@@ -454,9 +454,7 @@ def _build_persistence(
         confirm=requests.member_changes.confirm_majority,
         thread=environment.background_thread,
     )
-    compaction = CompactionTask(
-        state.store, runtime.timings, runtime.conditions.until, clock=environment.clock, fail=runtime.fail_stop.fail
-    )
+    compaction = CompactionTask(state.store, runtime.timings, clock=environment.clock, fail=runtime.fail_stop.fail)
     outgoing = OutgoingSnapshots(
         state.store,
         match_indexes=node.match_indexes,

@@ -15,7 +15,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Role
-from raftkv.replica.runtime.protocols import Proposer, RaftView, Until
+from raftkv.replica.runtime.protocols import Proposer, RaftView
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.auth import MEMBER
 from raftkv.store.mvcc import Store
@@ -26,7 +26,7 @@ PAUSE = 3
 """Ratio of a pause to the step before it. Several members may share the processors of a machine, and all compact at the
 same time."""
 PAUSE_SECONDS_MAX = 0.02
-"""Longest pause, so that a compaction also finishes on a slow machine. It also limits each wait for a read."""
+"""Longest pause, so that a compaction also finishes on a slow machine."""
 STEP_RECORDS = 500
 """Changes visited per step on a member without writes: about a millisecond."""
 RECORDS_PER_PUT = 3
@@ -40,7 +40,6 @@ class CompactionTask:
         self,
         store: Store,
         timings: Timings,
-        until: Until,
         *,
         clock: Callable[[], float],
         fail: Callable[[BaseException], None],
@@ -50,13 +49,13 @@ class CompactionTask:
         Args:
             store: the store whose compacted history is removed.
             timings: the histograms to update.
-            until: waits for a condition.
             clock: returns monotonic time in seconds.
             fail: stops the member with the error of a step.
         """
         self._store = store
         self._timings = timings
-        self._until = until
+        self._released = asyncio.Event()
+        store.on_release = self._released.set
         self._clock = clock
         self._fail = fail
         self._task: asyncio.Task[None] | None = None
@@ -89,14 +88,12 @@ class CompactionTask:
             times.compaction_pause_ms.observe(took * 1000)
             # Pause in proportion to the step's duration, so that compaction slows down on a busy machine.
             await asyncio.sleep(min(took * PAUSE, PAUSE_SECONDS_MAX))
-            if self._is_blocked():
-                await self._until(lambda: not self._is_blocked(), PAUSE_SECONDS_MAX)
+            while store.compacting and store.compaction_blocked:
+                self._released.clear()
+                await self._released.wait()
                 # The puts of a long wait would make the next step stall the event loop.
                 puts = store.counts.puts
         times.compacted(started, clock())
-
-    def _is_blocked(self) -> bool:
-        return self._store.compacting and self._store.compaction_blocked
 
     def _finished(self, task: "asyncio.Future[None]") -> None:
         error = None if task.cancelled() else task.exception()

@@ -8,6 +8,7 @@ A *position* is the number of a record. A read before a position sees all earlie
 go beyond `Keyspace.position`, so a large write can append its records over many event loop iterations.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import compress
 from typing import Final
@@ -95,6 +96,8 @@ class Keyspace:
         self._locate_compaction()
         self._readers: dict[int, int] = {}
         """Number of reads in progress, by the oldest position that they may read."""
+        self.on_release: Callable[[], None] = _ignore
+        """Called when `compaction_blocked` may have ended. It may only schedule work."""
 
     def replace(self, other: "Keyspace") -> None:
         """Take over the state of a newer store of the same cluster, which must not be used afterwards.
@@ -112,6 +115,7 @@ class Keyspace:
         self._locate_compaction()
         self._readers = {}
         self.generation += 1
+        self.on_release()
 
     def index_bytes(self) -> int:
         """Return the memory of all keys and versions, without their values.
@@ -314,6 +318,7 @@ class Keyspace:
         self._readers[oldest] -= 1
         if not self._readers[oldest]:
             del self._readers[oldest]
+            self.on_release()
 
     def compact(self, revision: int) -> None:
         """Make history below `revision` unreadable. `compaction_step` removes it.
@@ -398,3 +403,7 @@ class Keyspace:
                     self.index.forget(segment.keys[row], history.swept)
                 history.swept += 1
         return self.compacting
+
+
+def _ignore() -> None:
+    pass

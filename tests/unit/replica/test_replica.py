@@ -31,7 +31,6 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from tests.support import virtual
-from tests.support.replica.conditions import poll_until
 from tests.support.replica.members import member_of_three
 from tests.support.store_steps import apply_put
 
@@ -345,7 +344,7 @@ def test_compaction_pauses_between_its_steps_until_it_is_complete(
             apply_put(store, rpc_pb2.PutRequest(key=b"k%d" % (number % 500)))
         monkeypatch.setattr(asyncio, "sleep", pause)
         store.compact(store.revision)
-        compaction = CompactionTask(store, Timings(), poll_until, clock=count(0.0, took).__next__, fail=pytest.fail)
+        compaction = CompactionTask(store, Timings(), clock=count(0.0, took).__next__, fail=pytest.fail)
         compaction.start()
         await compaction.wait()
         assert not store.compacting
