@@ -77,8 +77,8 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl
 	@$(BIN)/python scripts/proto.py --check
 	@$(BIN)/python scripts/sync_client.py --check
-	@$(BIN)/python scripts/settings.py --check
-	@$(BIN)/python scripts/start_table.py --check
+	@$(BIN)/python -m scripts.settings --check
+	@$(BIN)/python -m scripts.start_table --check
 	@$(BIN)/python -m scripts.simulation --check
 	@$(BIN)/python -m scripts.kubernetes.generate --check
 
@@ -89,8 +89,8 @@ format: $(READY) ## format the code and sort its imports
 generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous client, tables in the docs and Kubernetes' types
 	@$(BIN)/python scripts/proto.py
 	@$(BIN)/python scripts/sync_client.py
-	@$(BIN)/python scripts/settings.py
-	@$(BIN)/python scripts/start_table.py
+	@$(BIN)/python -m scripts.settings
+	@$(BIN)/python -m scripts.start_table
 	@$(BIN)/python -m scripts.simulation
 	@if command -v go >/dev/null; then $(BIN)/python -m scripts.kubernetes.generate; \
 	else echo "Kubernetes' types are not regenerated: Go is not installed"; fi

@@ -9,13 +9,14 @@ from pathlib import Path
 
 from raftkv.server.config.flags import SETTINGS
 from raftkv.server.config.help import groups, shown_default
+from scripts.generated import write_or_check
 
 FILE = Path(__file__).parent.parent / "docs" / "reference" / "configuration.md"
 
 
 def main() -> int:
     """Replace the table under each group's heading, and return the exit status."""
-    text = before = FILE.read_text()
+    text = FILE.read_text()
     for group, flags in groups().items():
         rows = "".join(row(flag, text) for flag in flags)
         below = re.compile(rf"(?<=### {group}\n\| flag \| default \| meaning \|\n\|---\|---\|---\|\n)(\|.*\n)*")
@@ -23,12 +24,7 @@ def main() -> int:
         if not found:
             print(f"{FILE.name} has no table below the heading {group}", file=sys.stderr)
             return 1
-    if "--check" not in sys.argv[1:]:
-        FILE.write_text(text)
-    elif text != before:
-        print(f"docs/reference/{FILE.name} is out of date: run `make generate`", file=sys.stderr)
-        return 1
-    return 0
+    return write_or_check(FILE, text)
 
 
 def row(flag: str, text: str) -> str:

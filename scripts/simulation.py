@@ -14,6 +14,7 @@ from raftkv.tools.simulation import options
 from raftkv.tools.simulation.deployment.scenarios import SCENARIOS
 from raftkv.tools.simulation.faults import STATIC
 from raftkv.tools.simulation.staged import FAULTS
+from scripts.generated import write_or_check
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.mutants.registry import Search
 
@@ -54,12 +55,7 @@ def main() -> int:
         count=len(MUTANTS),
         mutants="\n".join(mutant_rows()),
     )
-    if "--check" not in sys.argv[1:]:
-        FILE.write_text(text)
-    elif text != FILE.read_text():
-        print(f"docs/reference/{FILE.name} is out of date: run `make generate`", file=sys.stderr)
-        return 1
-    return 0
+    return write_or_check(FILE, text)
 
 
 def fault_rows() -> Iterator[str]:

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from raftkv.server.start.cases import Action, Case
+from scripts.generated import write_or_check
 
 FILE = Path(__file__).parent.parent / "docs" / "explanations" / "start.md"
 
@@ -17,12 +18,7 @@ def main() -> int:
     """Replace the generated part of the page, and return the exit status."""
     before = FILE.read_text()
     text = re.sub(r"(?s)(?<=<!-- generated -->\n).*(?=<!-- end -->)", lambda _: tables(), before)
-    if "--check" not in sys.argv[1:]:
-        FILE.write_text(text)
-    elif text != before:
-        print(f"docs/explanations/{FILE.name} is out of date: run `make generate`", file=sys.stderr)
-        return 1
-    return 0
+    return write_or_check(FILE, text)
 
 
 def tables() -> str:
