@@ -79,7 +79,7 @@ def idle_watchers(member: Process, requests: list[pb.WatchCreateRequest]) -> Ite
     """Open a stream for each request, and read only the confirmation."""
     with connect(member, reads=False) as channel:
         watch = channel.unary_stream(WATCH, pb.WatchRequest.SerializeToString, pb.WatchResponse.FromString)
-        streams = [watch(pb.WatchRequest(create_request=request)) for request in requests]
+        streams = [watch(pb.WatchRequest(create_request=request), SECONDS) for request in requests]
         for stream in streams:
             assert next(stream).created
         yield streams
@@ -126,8 +126,9 @@ def test_lists_wait_for_memory_and_watchers_that_never_read_are_dropped(tmp_path
         requests = [pb.WatchCreateRequest(key=b"k/%029d" % number, start_revision=number + 2) for number in range(200)]
         with idle_watchers(member, requests) as streams:
             until(lambda: metric(member, "etcd_debugging_mvcc_watch_stream_total") < 150, "many streams have ended")
+            # Which ones have ended depends on timing. The others deliver their event.
             with pytest.raises(grpc.RpcError) as ended:
-                list(streams[0])
+                list(map(next, streams))
             assert ended.value.code() is UNAVAILABLE
             with contextlib.closing(Stream(member.endpoint)) as reader:
                 reader.create(**ALL, start_revision=195)

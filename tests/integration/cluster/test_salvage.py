@@ -107,13 +107,14 @@ def test_the_files_that_a_rejoin_has_quarantined_are_salvaged(tmp_path: Path, in
         former = member.id
         member.kill()
         with three.leader().client() as client:
-            client.put("bad", "later")
             if intact:
                 when_accepted(lambda: client.admin.remove_member(former), "unhealthy")
                 when_accepted(lambda: client.admin.add_member([member.peer_url]), "unhealthy")
             else:
                 for vote in member.data.glob("member/wal/vote*"):
                     vote.unlink()
+            # After the removal, because a removed member may still receive the entries that were queued for it.
+            client.put("bad", "later")
         member.start()
         member.wait_ready()
         lost = member.data / "member/quarantine/0001-lost"
