@@ -60,6 +60,24 @@ def burst_of_gets(world: World, connections: int, gets: int) -> None:
     expect({response.count for response in responses}, {1})
 
 
+def burst_of_puts(world: World, connections: int, puts: int) -> None:
+    responses = _burst(world, connections, puts, "Put", pb.PutRequest(key=b"other"))
+    expect(len({response.header.revision for response in responses}), len(responses))
+
+
+def burst_of_watchers(world: World, connections: int, watchers: int) -> None:
+    clients, each = [world.connect() for _ in range(connections)], watchers // connections
+    calls = {client: watch_keys(client, 1) for client in clients}
+    for client, call in calls.items():
+        client.send(call, *[watch_request(**ALL_KEYS)] * each)
+    with world.measured():
+        for client in clients:
+            client.flush()
+        for client, call in calls.items():
+            expect(sum(client.response(call).created for _ in range(each)), each)
+    expect(world.watchers(), connections * (1 + each))
+
+
 def burst_of_streams(world: World, connections: int, streams: int) -> None:
     responses = _burst(world, connections, streams, "Watch", watch_request(**ALL_KEYS))
     expect({(response.created, response.canceled) for response in responses}, {(True, False)})
@@ -89,6 +107,8 @@ PAIRS = (
     Pair(idle_connections, 500, 3000, "{:,} puts beside {:,} connections with a watcher"),
     Pair(scrapes, 50, 10_000, "{:,} scrapes of the metrics beside {:,} streams"),
     Pair(burst_of_gets, 1000, 20_000, "{:,} connections send {:,} gets at once"),
+    Pair(burst_of_puts, 500, 4000, "{:,} connections send {:,} puts at once"),
+    Pair(burst_of_watchers, 500, 30_000, "{:,} open streams ask for {:,} watchers at once"),
     Pair(burst_of_streams, 500, 10_000, "{:,} connections open {:,} watch streams at once"),
     Pair(cancelled_streams, 5000, 10_000, "{:,} of a connection's {:,} streams are cancelled at once"),
     Pair(lost_connections, 3000, 30_000, "{:,} connections with {:,} watchers close at once"),
