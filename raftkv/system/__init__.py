@@ -22,6 +22,7 @@ The other modules are the same on every system:
 - `systemd`: notifications to the service manager, and priorities for its journal.
 - `failpoints`: named places at which tests inject faults.
 - `byte_rate`, `timeouts`: a limit on bytes per second, and the timeouts that depend on each other.
+- `slices`: ending many calls over several event loop iterations.
 - `histogram`: bucket counts for metrics.
 - `build_info`: how this installation was built.
 """

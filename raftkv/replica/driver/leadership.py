@@ -8,6 +8,7 @@ from typing import Any
 from raftkv import errors
 from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.runtime.protocols import Until
+from raftkv.system.slices import end_in_slices
 from raftkv.system.timeouts import TRANSFER_TIMEOUT_SECONDS
 
 logger = logging.getLogger(__name__)
@@ -84,9 +85,11 @@ class Leadership:
         self._silent.discard(peer)
 
     def _wake_waiters(self) -> None:
-        for future in self._waiters:
-            if self._node.leader and not future.done():
-                future.set_result(None)
+        end_in_slices(list(self._waiters), self._wake_waiter)
+
+    def _wake_waiter(self, waiter: asyncio.Future[None]) -> None:
+        if self._node.leader and not waiter.done():
+            waiter.set_result(None)
 
     def tick(self) -> None:
         """End `calls` when there has been no leader for too many ticks.
@@ -105,16 +108,18 @@ class Leadership:
             return
         ends = list(self.calls)
         self.calls.clear()
-        for end in ends:
-            end(self._leaderless_error())
-        for future, indefinitely in self._waiters.items():
-            if not indefinitely and not future.done():
-                future.set_exception(self._leaderless_error())
+        error = self._leaderless_error()
+        end_in_slices(ends, lambda end: end(error()))
+        end_in_slices([future for future, indefinitely in self._waiters.items() if not indefinitely], self._give_up)
 
-    def _leaderless_error(self) -> errors.EtcdError:
+    def _give_up(self, waiter: asyncio.Future[None]) -> None:
+        if not self._led_by and not waiter.done():
+            waiter.set_exception(self._leaderless_error())
+
+    def _leaderless_error(self) -> type[errors.EtcdError]:
         # Return Timeout until the first leader is seen: etcd's client resumes a watch after Timeout, but gives it up
         # after NoLeader. It also resumes with etcd, whose members accept no connections before their first leader.
-        return errors.NoLeader() if self.changes else errors.Timeout()
+        return errors.NoLeader if self.changes else errors.Timeout
 
     def timeout_error(self) -> errors.EtcdError:
         """Return the error for a proposal whose time is up."""

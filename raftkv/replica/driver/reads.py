@@ -29,6 +29,8 @@ LONG_ROUNDS = 32
 rounds long, but a long link all of them."""
 SPACING_SECONDS = 0.002
 """Minimum time between the starts of overlapping rounds."""
+MAX_RELEASED = 1000
+"""Maximum reads that complete at once. Many more may have gathered during an election."""
 MAX_ROUNDS = 64
 """Maximum number of ReadIndex rounds in flight."""
 _CONTEXT = struct.Struct(">QQ")
@@ -92,6 +94,9 @@ class LinearizableReads:
         self._applying: list[tuple[int, list[Waiter]]] = []
         self.confirmed_index = 0
         """Read index of the last round that a quorum has confirmed."""
+        self._applied = 0
+        self._releasing = False
+        """Whether the next iteration completes more reads."""
         self.slow_rounds = 0
         """Number of rounds repeated because no response arrived in time."""
         self.failed = 0
@@ -146,9 +151,23 @@ class LinearizableReads:
 
     def applied(self, index: int) -> None:
         """Complete the reads that waited for this index to be applied."""
+        self._applied = index
         # Read indexes never decrease, so `_applying` is sorted.
-        while self._applying and self._applying[0][0] <= index:
-            self._release(self._applying.pop(0)[1])
+        left = MAX_RELEASED
+        while self._applying and self._applying[0][0] <= index and not self._releasing:
+            waiters = self._applying[0][1]
+            if len(waiters) > left:
+                self._release(waiters[:left])
+                del waiters[:left]
+                self._releasing = True
+                self._loop.call_soon(self._release_more)
+            else:
+                left -= len(waiters)
+                self._release(self._applying.pop(0)[1])
+
+    def _release_more(self) -> None:
+        self._releasing = False
+        self.applied(self._applied)
 
     def leader_changed(self) -> None:
         """Repeat the request for the rounds in flight: the previous leader may never respond."""

@@ -4,6 +4,7 @@ import asyncio
 from typing import Any, Self
 
 from raftkv.protocol.status import Code, StatusError
+from raftkv.system.slices import end_in_slices
 from raftkv.transport.grpc.framing import parse_timeout
 
 RESOLUTION_SECONDS = 0.02
@@ -101,8 +102,7 @@ class Deadlines:
         scope.join(group)
 
     def _expire(self, slot: int) -> None:
-        for scope in tuple(self._groups.pop(slot)):
-            scope(deadline_exceeded())
+        end_in_slices(list(self._groups.pop(slot)), lambda scope: scope(deadline_exceeded()))
 
 
 def deadline_of(timeout: bytes) -> float:

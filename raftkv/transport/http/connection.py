@@ -12,6 +12,7 @@ import logging
 from collections.abc import Callable
 from functools import partial
 
+from raftkv.system.slices import end_in_slices
 from raftkv.transport.http import frames, limits
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
@@ -35,6 +36,8 @@ unit, and one more per 64 bytes. The remaining data is processed later by the `F
 FIRST_READ_WORK = 16
 """Work units for the first data of a connection. They are fewer than `ITERATION_WORK`, because a flooding client could
 get a new budget by opening a new connection."""
+TASK_WORK = 3
+"""Work units that the pacer counts for starting or cancelling the task of a request."""
 MAX_PACED_REQUESTS = 8
 """Maximum streaming requests of a connection that wait for the pacer. More start at once, within the work budget."""
 MAX_PACED_BYTES = 4 << 10
@@ -144,10 +147,19 @@ class Connection(StreamOwner):
 
     def data_received(self, data: bytes) -> None:
         """Process complete frames, then start the requests that they contain."""
-        if not self.closed:
-            self._received = self._received + data if self._received else data
-            if not self._deferred:
-                self.load.scheduler.worked(self._process(ITERATION_WORK if self._preface_received else FIRST_READ_WORK))
+        if self.closed:
+            return
+        self._received = self._received + data if self._received else data
+        pacer = self.load.scheduler.pacer
+        if self._deferred:
+            self._update_reading()
+        elif pacer.has_room():
+            self._process_new()
+            return
+        else:
+            # Reading pauses only if more data arrives, which saves most connections two system calls.
+            self._deferred = True
+            pacer.run(self._process_new)
 
     def eof_received(self) -> None:
         """Let the transport close: a client that closes its half has disconnected."""
@@ -204,6 +216,12 @@ class Connection(StreamOwner):
         if self._deferred or self._budget <= 0:
             self._update_deferred()
         return used
+
+    def _process_new(self) -> float:
+        """Process data with the connection's own budget. The scheduler counts the cost, so this job returns none."""
+        if not self.closed:
+            self.load.scheduler.worked(self._process(ITERATION_WORK if self._preface_received else FIRST_READ_WORK))
+        return 0.0
 
     def _process_batch(self) -> int:
         """Process more received data when the scheduler allows it. Return the work units used."""
@@ -343,6 +361,7 @@ class Connection(StreamOwner):
             stream.end_request()
 
     def _receive_reset(self, stream: Stream, code: int) -> None:
+        self.load.scheduler.pace(TASK_WORK)
         self._cancel(stream)
 
     def _receive_ping(self, flags: int, payload: bytes) -> None:
@@ -421,6 +440,7 @@ class Connection(StreamOwner):
             self._running.add(stream)
             scope = stream.scope
             if try_inline is None or not stream.request_ended or not try_inline(stream):
+                self.load.scheduler.pace(TASK_WORK)
                 extensions = {**scope["extensions"], DIRECT: stream}
                 stream.run(self._app({**scope, "extensions": extensions}, stream.receive, stream.send))
 
@@ -479,12 +499,13 @@ class Connection(StreamOwner):
 
     def _cancel(self, stream: Stream) -> None:
         self._close_stream(stream)
-        if stream.task is not None:
-            stream.task.cancel()
+        _cancel_task(stream)
 
     def _cancel_all(self) -> None:
-        for stream in tuple(self._streams.values()):
-            self._cancel(stream)
+        streams = list(self._streams.values())
+        for stream in streams:
+            self._close_stream(stream)
+        end_in_slices(streams, _cancel_task)
 
     def _close_stream(self, stream: Stream) -> None:
         self._streams.pop(stream.id, None)
@@ -534,3 +555,8 @@ class Connection(StreamOwner):
         self._budget = 0
         self._cancel_all()
         self._lingering_close = LingeringClose(self._transport)
+
+
+def _cancel_task(stream: Stream) -> None:
+    if stream.task is not None:
+        stream.task.cancel()

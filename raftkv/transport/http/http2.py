@@ -70,7 +70,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         self._budget = 0
         """Work units left in this event-loop iteration."""
         self._deferred = False
-        """Whether the budget is used up, so that received data waits for the `FairScheduler`."""
+        """Whether a budget is used up, so that received data waits for the `FairScheduler`."""
         self._block = bytearray()
         self._block_stream = 0
         """Stream whose header block is incomplete; 0: none."""

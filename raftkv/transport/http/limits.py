@@ -18,6 +18,10 @@ STORE_FILES = 2048
 members. Within them, a quarter of the process's limit is reserved. A large store has several hundred files."""
 BATCH_WORK = 32
 """Work units of one batch, as `Connection` counts them; about a millisecond."""
+MAX_BATCH_WORK = 16 * BATCH_WORK
+"""Work units up to which a batch grows while other connections are busy."""
+WORK_SECONDS = 0.00001
+"""Cost of a work unit for the pacer, which thus allows 400 to 1,000 in an iteration."""
 SEND_WORK = 16
 """Work units spent on requests that entitle a large response to send another `stream.ITERATION_BYTES` without yielding
 to the event loop."""
@@ -43,19 +47,31 @@ class FairScheduler:
     Such connections are deferred: they take turns, and share one batch of work in every second iteration.
 
     If each of them had a batch in every iteration, the delay for all other connections would grow with the number of
-    flooding connections. While other connections are busy, the batch is as large as the work that they did.
+    flooding connections. While other connections are busy, the batch is as large as the work that they did, up to
+    `MAX_BATCH_WORK`.
     """
 
     new_work: int = 0
     """Work done since the last batch for connections that were not deferred."""
+    pacer: Pacer = field(default_factory=Pacer)
+    """Paces the new data of all connections, each of which may be within its own budget."""
+    _unpaced_work: int = 0
     _send_credit: int = 0
     _deferred: deque[Callable[[], int]] = field(default_factory=deque)
     _scheduled: bool = False
 
     def worked(self, units: int) -> None:
         """Count work for a connection that is not deferred."""
-        self.new_work += units
+        self.new_work = min(self.new_work + units, MAX_BATCH_WORK)
+        self.pace(max(units, 1))
         self._send_credit = min(self._send_credit + units, MAX_SEND_CREDIT)
+
+    def pace(self, units: int) -> None:
+        """Count work for the pacer. It is told only of whole batches, because waking it would slow a single call."""
+        self._unpaced_work += units
+        if self._unpaced_work >= BATCH_WORK:
+            self.pacer.spend(self._unpaced_work * WORK_SECONDS)
+            self._unpaced_work = 0
 
     def may_send_more(self) -> bool:
         """Return whether a large response may send another portion in this iteration, and count it if so.

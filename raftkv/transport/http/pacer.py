@@ -12,8 +12,9 @@ MAX_SLICE_SECONDS: Final = 0.01
 SHARE: Final = 1 / 4
 """Fraction of the previous iteration's CPU time that the jobs may use, within these bounds (docs/decisions/0017).
 
-The shares of a port's three pacers must add up to less than one, or their own jobs would keep the iterations long. A
-write needs about ten iterations. For the same reason, the time for which the process waits for a CPU does not count.
+The shares of a port's three pacers of connections and streams must add up to less than one, or their own jobs would
+keep the iterations long. A write needs about ten iterations. For the same reason, the time for which the process
+waits for a CPU does not count.
 """
 STREAM_SECONDS: Final = 0.0005
 """Estimated cost of starting or ending a streaming call. It cannot be measured, because the call's tasks run later."""

@@ -107,3 +107,17 @@ async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None
     one.start_round()
     one.reads.confirmed([ReadState(context, 3)], 3)
     assert not late.done(), "the response belongs to a round that started before this read"
+
+
+@in_virtual_time
+async def test_a_backlog_of_reads_completes_over_several_iterations() -> None:
+    one = Follower()
+    backlog = [one.reads.wait() for _ in range(3 * reads.MAX_RELEASED)]
+    one.reads.confirmed([ReadState(*one.start_round(), 3)], 2)
+    late = one.reads.wait()
+    one.reads.confirmed([ReadState(*one.start_round(), 4)], 2)
+    one.reads.applied(3)
+    for iterations in (1, 2, 3):
+        assert sum(future.done() for future in backlog) == iterations * reads.MAX_RELEASED
+        await asyncio.sleep(0)
+    assert not late.done()

@@ -424,6 +424,7 @@ def test_thousands_of_settings_visit_the_streams_once(monkeypatch: pytest.Monkey
         streams = range(1, 2001, 2)
         for stream in streams:
             client.send(client.headers(stream, GET))
+        await all_processed(client)
         await run_iterations()
         assert data_of(client) == {}
         asked = 0
@@ -594,6 +595,8 @@ def test_requests_reset_in_the_same_read_never_start() -> None:
         client = Client(app)
         for stream in range(1, 20_001, 2):
             client.send(client.headers(stream, POST, end=False) + frames.number_frame(frames.RST_STREAM, stream, 8))
+            await all_processed(client)
+        await run_iterations()
         assert app.requests == []
         for stream in range(20_001, 24_001, 2):
             client.send(client.headers(stream, POST, end=False))

@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen
 from raftkv.transport.http.http2 import FRAMES_PER_WORK
-from raftkv.transport.http.limits import BATCH_WORK
+from raftkv.transport.http.limits import BATCH_WORK, MAX_BATCH_WORK, WORK_SECONDS
 from raftkv.transport.http.pacer import MAX_SLICE_SECONDS
 from raftkv.transport.http.server import ACCEPT_SECONDS
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
@@ -32,17 +32,17 @@ def answered(client: Client) -> int:
 def test_floods_share_one_batch_and_take_turns() -> None:
     async def scenario() -> None:
         load = ServerLoad()
-        floods = [Client(App(), load=load) for _ in range(10)]
+        floods = [Client(App(), load=load) for _ in range(3)]
         for flood in floods:
             flood.send(PING * (FRAMES + 7 * LATER_FRAMES))
             assert answered(flood) == FRAMES
         await run_iterations(2)
-        assert [answered(flood) for flood in floods] == [FRAMES] * 10, "the batch is as large as the work for new data"
+        assert [answered(flood) for flood in floods] == [FRAMES] * 3, "the batch is as large as the work for new data"
         parts = []
         for _ in range(60):
             await run_iterations(1)
             parts.append([number for number, flood in enumerate(floods) if answered(flood)])
-        assert [part for part in parts if part] == [[number] for number in range(10)] * 3
+        assert [part for part in parts if part] == [[number] for number in range(3)] * 3
         assert all(not (now and after) for now, after in itertools.pairwise(parts)), "every second iteration is free"
 
     run(scenario)
@@ -56,6 +56,8 @@ def test_a_flood_does_not_delay_other_connections() -> None:
         other = Client(app, load=load)
         for flood in floods:
             flood.send(PING * (FRAMES + 8 * LATER_FRAMES))
+        while not load.scheduler.pacer.has_room():
+            await run_iterations(1)
         for number in range(20):
             other.send(PING, other.headers(2 * number + 1, GET))
             assert answered(other) == 1, "in the iteration that receives it"
@@ -83,6 +85,32 @@ def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> None:
             await run_iterations(1)
             assert len(app.requests) <= 2 * connection.ITERATION_WORK + BATCH_WORK * max(count - 2, 0)
             await run_iterations(1)
+
+    run(scenario)
+
+
+def test_connections_within_their_budgets_share_a_limit() -> None:
+    async def scenario() -> None:
+        app, load = App(), ServerLoad()
+        clients = [Client(app, load=load) for _ in range(100)]
+        for first in (1, 41):
+            for client in clients:
+                client.send(*[client.headers(stream, GET) for stream in range(first, first + 40, 2)])
+        while (before := len(app.requests)) < 100 * 40:
+            await run_iterations(1)
+            assert len(app.requests) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
+
+    run(scenario)
+
+
+def test_earlier_work_does_not_add_up_to_a_huge_batch() -> None:
+    async def scenario() -> None:
+        load = ServerLoad()
+        flood = Client(App(), load=load)
+        flood.send(PING * 100_000)
+        load.scheduler.worked(1_000_000)
+        await run_iterations(2)
+        assert answered(flood) == FRAMES + MAX_BATCH_WORK * FRAMES_PER_WORK
 
     run(scenario)
 

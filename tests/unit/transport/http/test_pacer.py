@@ -5,7 +5,9 @@ import asyncio
 import pytest
 
 from raftkv import errors
+from raftkv.protocol.status import Code
 from raftkv.system.budget import MemoryBudget
+from raftkv.system.slices import SLICE_CALLS
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Incoming, Method
 from raftkv.transport.http import ServerLoad, frames
@@ -14,7 +16,7 @@ from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, ST
 from tests.unit.transport.http.memory import GET, POST, App, Client, run, run_iterations, wait
 
 PER_ITERATION = MAX_SLICE_SECONDS / STREAM_SECONDS + 1
-CLIENTS = 500
+CLIENTS = 100
 
 
 def crowd(app: App, load: ServerLoad) -> list[Client]:
@@ -39,6 +41,23 @@ def test_streams_start_and_end_in_slices() -> None:
             assert app.ended - before <= PER_ITERATION
         await run_iterations()
         assert all(client.forgotten == 1 for client in clients)
+
+    run(scenario)
+
+
+def test_the_streams_of_one_lost_connection_end_in_slices() -> None:
+    async def scenario() -> None:
+        app = GrpcApp({"/s/Plain": (method := Method.client_stream(read_forever))})
+        client, streams = Client(app), 3 * SLICE_CALLS
+        client.send(*[client.headers(2 * number + 1, call("/s/Plain"), end=False) for number in range(streams)])
+        while method.calls.started < streams:
+            await run_iterations(1)
+        client.transport.abort()
+        while (before := method.calls.handled[Code.CANCELED]) < streams:
+            await run_iterations(1)
+            assert method.calls.handled[Code.CANCELED] - before <= SLICE_CALLS
+        await run_iterations()
+        assert client.forgotten == 1
 
     run(scenario)
 

@@ -1,0 +1,25 @@
+"""Calls that share a deadline."""
+
+import asyncio
+
+from raftkv.system.slices import SLICE_CALLS
+from raftkv.transport.grpc.cancellation import Deadlines, TaskCancelScope
+from tests.support import virtual
+
+
+def test_many_calls_with_one_deadline_end_over_several_iterations() -> None:
+    deadlines = Deadlines()
+
+    async def call() -> None:
+        with TaskCancelScope() as scope:
+            deadlines.add(1.0, scope)
+            await asyncio.Event().wait()
+
+    async def scenario() -> None:
+        calls = [asyncio.create_task(call()) for _ in range(6 * SLICE_CALLS)]
+        _, pending = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+        assert pending
+        assert all("deadline exceeded" in str(error) for error in errors)
+
+    virtual.run(scenario())
