@@ -315,7 +315,7 @@ class App:
             raise _stopping()
         deframer = Deframer(encoding, method.max_receive_bytes or self._max_receive_bytes)
         reservation = ByteReservation(self._load if method.limited else ServerLoad())
-        requests = Requests(receive, deframer, cancel_scope, method.calls, direct, reservation)
+        requests = Requests(receive, deframer, cancel_scope, method.calls, direct, reservation, self._load.scheduler)
         requests.start()
         self._streams[cancel_scope] = ("" if direct is None else direct.scope["path"], context)
         try:

@@ -12,11 +12,13 @@ from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, in_time
 from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.asgi import Receive
-from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.limits import FairScheduler, ServerLoad
 from raftkv.transport.http.stream import Stream
 
 READ_AHEAD_BYTES = 1 << 20
 READ_AHEAD_MESSAGES = 1024
+MESSAGE_WORK = 2
+"""Work units that the pacer counts for handling a message."""
 UNCOUNTED_BYTES = 64 << 10
 """Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
 wasted work, because most are processed in the same event-loop iteration."""
@@ -57,6 +59,9 @@ class Requests:
     _direct: Stream | None = None
     _reservation: ByteReservation = field(default_factory=lambda: ByteReservation(ServerLoad()))
     """Counts the waiting messages as bytes in flight."""
+    _scheduler: FairScheduler = field(default_factory=FairScheduler)
+    _admitted: int = 0
+    """Number of waiting messages that the scheduler has counted."""
     _waiting: list[bytes] = field(default_factory=list)
     _waiting_bytes: int = 0
     _callback: Callable[[bytes], None] | None = None
@@ -190,6 +195,12 @@ class Requests:
                 await self._arrived.wait()
             finally:
                 self._idle = False
+        if not self._admitted:
+            # One frame may hold hundreds of messages, but counts only for the first.
+            self._admitted = len(self._waiting)
+            if self._admitted > 1:
+                await self._scheduler.admit(MESSAGE_WORK * self._admitted)
+        self._admitted -= 1
         message = self._waiting.pop(0)
         self._waiting_bytes -= len(message)
         if self._reservation.bytes:

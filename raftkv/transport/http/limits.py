@@ -73,6 +73,17 @@ class FairScheduler:
             self.pacer.spend(self._unpaced_work * WORK_SECONDS)
             self._unpaced_work = 0
 
+    async def admit(self, units: int) -> None:
+        """Count work that a task is about to do, and wait until the pacer has room for it."""
+        admitted = asyncio.Event()
+
+        def job() -> float:
+            admitted.set()
+            return units * WORK_SECONDS
+
+        self.pacer.run(job)
+        await admitted.wait()
+
     def may_send_more(self) -> bool:
         """Return whether a large response may send another portion in this iteration, and count it if so.
 

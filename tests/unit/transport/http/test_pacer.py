@@ -12,6 +12,7 @@ from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Incoming, Method
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.connection import MAX_PACED_BYTES
+from raftkv.transport.http.limits import WORK_SECONDS
 from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, STREAM_SECONDS, Pacer
 from tests.unit.transport.http.memory import GET, POST, App, Client, run, run_iterations, wait
 
@@ -58,6 +59,30 @@ def test_the_streams_of_one_lost_connection_end_in_slices() -> None:
             assert method.calls.handled[Code.CANCELED] - before <= SLICE_CALLS
         await run_iterations()
         assert client.forgotten == 1
+
+    run(scenario)
+
+
+def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
+    handled = []
+
+    async def handle(requests: Incoming, context: Context) -> bytes:
+        while True:
+            handled.append(await anext(requests))
+
+    async def scenario() -> None:
+        load, method = ServerLoad(), Method.client_stream(handle)
+        app = GrpcApp({"/s/Plain": method}, load=load)
+        clients = [Client(app, load=load) for _ in range(CLIENTS)]
+        for client in clients:
+            client.send(client.headers(1, call("/s/Plain"), end=False))
+        while method.calls.started < CLIENTS:
+            await run_iterations(1)
+        for client in clients:
+            client.send(frames.frame(frames.DATA, 0, 1, bytes(5) * 50))
+        while (before := len(handled)) < 50 * CLIENTS:
+            await run_iterations(1)
+            assert len(handled) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
 
     run(scenario)
 
