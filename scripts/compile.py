@@ -49,7 +49,7 @@ MODULES = (
     "transport/grpc/unary_call transport/grpc/waiter",
     "transport/http/connection transport/http/frames transport/http/hpack transport/http/http2 transport/http/limits",
     "transport/http/requests transport/http/stream transport/http/unread_responses",
-    "transport/http/pacer transport/http/tls_transport",
+    "transport/http/account transport/http/pacer transport/http/tls_transport",
     "transport/peer/codec transport/peer/connection transport/peer/transport",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute

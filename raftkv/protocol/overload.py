@@ -16,5 +16,5 @@ class Overloaded(StatusError):
     """
 
     def __init__(self, what: str) -> None:
-        """`what` completes the message, such as "streams are open"."""
+        """`what` completes the message, such as "logins are waiting"."""
         super().__init__(Code.UNAVAILABLE, OVERLOAD_PREFIX + what)

@@ -90,15 +90,15 @@ class Authenticator:
             raise errors.InvalidAuthToken
         return Caller(user, self._store.revision)
 
-    def has_token_of(self, metadata: Mapping[str, str | bytes], user: str) -> bool:
-        """Return whether the metadata has a token of this user that this member knows, and that has not expired."""
+    def token_user(self, metadata: Mapping[str, str | bytes]) -> str | None:
+        """Return the user of the metadata's token; None unless this member knows the token and it has not expired."""
         token = _token(metadata)
         if not token:
-            return False
+            return None
         if isinstance(self._tokens, JwtTokens):
             caller = self._tokens.caller(token)
-            return caller is not None and caller.user == user
-        return self._tokens.user(token) == user
+            return None if caller is None else caller.user
+        return self._tokens.user(token)
 
     async def _identify_jwt(self, tokens: JwtTokens, token: str) -> Caller:
         caller = tokens.caller(token)

@@ -68,7 +68,7 @@ class AuthService:
             if not self._replica.status.leader and requires_leader(context):
                 await self._replica.leadership.wait(indefinitely=False)
             authenticator = self._replica.authenticator
-            origin = _origin(context, logged_in=authenticator.has_token_of(context.metadata, wanted.name))
+            origin = _origin(context, logged_in=authenticator.token_user(context.metadata) == wanted.name)
             token = await authenticator.log_in(wanted.name, wanted.password, origin)
         except errors.EtcdError as error:
             if error.code is not Code.UNAVAILABLE or isinstance(error, errors.NoLeader):

@@ -116,7 +116,7 @@ class _Stream:
         """Wait for the next responses and return them, or None when there can be no more.
 
         The call ends once the client has half-closed it and its last watcher has ended. etcd keeps such a call open,
-        but some clients (jetcd) never close it, and would use up `--max-streams`.
+        but some clients (jetcd) never close it, and would use up the memory.
 
         Raises:
             StatusError: the client has sent a malformed request.

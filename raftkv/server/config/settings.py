@@ -148,10 +148,6 @@ class Config:
         "Memory of this member, within which it keeps itself; 0: the limit of its cgroup, below 0: no limit.",
         kinds.integer(-(2**63), 2**62 - 1, "BYTES"),
     )
-    max_connections: int = _setting(
-        0, "Maximum number of client connections; 0: as many as the limit on open files allows.", kinds.COUNT
-    )
-    max_streams: int = _setting(0, "Maximum number of open streaming calls of all clients.", shown="65536")
     grpc_keepalive_min_time_seconds: float = _setting(
         5.0, "Disconnect clients that send keepalive pings more often than this; 0s: no limit.", shown="5s"
     )

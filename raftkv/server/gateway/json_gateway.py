@@ -22,11 +22,12 @@ from raftkv.server.gateway.json_events import WatchLines, result_line
 from raftkv.server.gateway.json_messages import decode, json_chunks, transcode
 from raftkv.server.gateway.json_paths import Route, json_routes
 from raftkv.server.gateway.json_shared import SharedJson
-from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps
+from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps, parsing_bytes
 from raftkv.server.gateway.rope import Rope
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout, single_message
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time, no_room
 from raftkv.transport.grpc.responses import READ_SECONDS
+from raftkv.transport.http.account import Priority
 from raftkv.transport.http.asgi import (
     BODY_COMPLETE,
     DIRECT,
@@ -65,7 +66,7 @@ _METADATA = b"grpc-metadata-"
 _LARGE_BYTES = 4 << 10
 _MAX_FRAME_BYTES = (1 << 32) - 1
 STREAMED_SHARE = 32
-"""A response above this fraction of the limit on bytes in flight is converted while it is sent, and has no
+"""A response above this fraction of the free memory is converted while it is sent, and has no
 content-length. Converting it at once takes about four times its size."""
 _STREAMED_BYTES = 1 << 20
 """Size of the JSON that is converted at a time for such a response. A smaller response is never streamed."""
@@ -93,7 +94,7 @@ class Gateway:
         Args:
             grpc: the application that serves the translated calls.
             max_receive_bytes: the maximum size of a message in `grpc`. Its JSON may be four times as large.
-            load: the port's in-flight limits, towards which request bodies count.
+            load: counts the memory of responses.
         """
         self._load = load or ServerLoad()
         self._grpc = grpc
@@ -106,11 +107,16 @@ class Gateway:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one HTTP request or WebSocket."""
         route = self._routes.get(scope["path"])
+        account = self._load.account_of(scope)
         if scope["type"] == "websocket":
             streams = route is not None and route.request_streams
-            await websocket.serve(self, scope, receive, send, streams=streams, max_body_bytes=self._max_body_bytes)
+            await websocket.serve(
+                self, scope, receive, send, account=account, streams=streams, max_body_bytes=self._max_body_bytes
+            )
         elif route is not None and scope["method"] == "POST":
-            requests = _Requests(route, receive, self._max_body_bytes, self._load)
+            # The call's priority is not known here. It is applied before and after the gateway.
+            reservation = ByteReservation(self._load, account, Priority.URGENT)
+            requests = _Requests(route, receive, self._max_body_bytes, reservation)
             try:
                 await self._call(route, requests, scope, send)
             finally:
@@ -149,12 +155,12 @@ class _Disconnected(Exception):
 class _Requests:
     """The requests of a call, decoded from the body of an HTTP request as they arrive."""
 
-    def __init__(self, route: Route, receive: Receive, max_bytes: int, load: ServerLoad) -> None:
+    def __init__(self, route: Route, receive: Receive, max_bytes: int, reserved: ByteReservation) -> None:
         self._kind = route.request
         self._streams = route.request_streams
         self._receive = receive
         self._max_bytes = max_bytes
-        self.reserved = ByteReservation(load)
+        self.reserved = reserved
         self._values = JsonSplitter(max_bytes)
         self._ready: list[Message] = []
         self._begun = False
@@ -179,7 +185,8 @@ class _Requests:
                 if len(body) > self._max_bytes:
                     text = f"the request's body is larger than {self._max_bytes} bytes"
                     raise StatusError(Code.RESOURCE_EXHAUSTED, text)
-                self.reserved.resize(len(body))
+                await self.reserved.acquire(len(body), len(body))
+            await self.reserved.acquire(parsing_bytes(body), len(body))
             self._ready.append(await _convert(len(body), lambda: decode(self._kind, bytes(body))))
         self._begun = True
 
@@ -196,6 +203,7 @@ class _Requests:
                 return {"type": "http.disconnect"}
         ready, self._ready, self._finished = self._ready, [], self._body_ended
         body = b"".join(frame(message.SerializeToString(), _MAX_FRAME_BYTES) for message in ready)
+        self.reserved.resize(self._values.waiting_bytes)
         return {"type": "http.request", "body": body, "more_body": not self._finished}
 
     async def _read(self) -> bytes:
@@ -203,12 +211,12 @@ class _Requests:
         if event["type"] == "http.disconnect":
             raise _Disconnected
         self._body_ended = not event.get("more_body", False)
-        return bytes(event.get("body", b""))
+        return bytes(event.pop("body", b""))
 
     async def _read_stream(self) -> None:
         data = await self._read()
         unread_bytes = self._values.waiting_bytes + len(data)
-        self.reserved.resize(unread_bytes)
+        await self.reserved.acquire(self._values.parsing_bytes(data), unread_bytes)
         try:
             await _convert(unread_bytes, lambda: self._decode(data))
         except InvalidJson:
@@ -274,7 +282,7 @@ class _Responses:
             await self._respond_unshared(Rope(self._chunks)[PREFIX_BYTES:])
 
     def _is_streamed(self, size: int) -> bool:
-        return size > max(_STREAMED_BYTES, self._load.memory.max_bytes // STREAMED_SHARE)
+        return size > max(_STREAMED_BYTES, self._load.memory.free_bytes // STREAMED_SHARE)
 
     async def _respond_shared(self, shared: SharedMessage) -> None:
         if self._is_streamed(len(shared)):
@@ -313,10 +321,10 @@ class _Responses:
         """Send a message of a stream.
 
         Raises:
-            StatusError: UNAVAILABLE if half of the bytes in flight are used. A stream may wait for its client forever,
-                so it must leave room for other calls.
+            StatusError: UNAVAILABLE if memory is short. A stream may wait for its client forever, so it must not use
+                the reserve.
         """
-        if self._load.memory.used_bytes > self._load.memory.max_bytes // 2:
+        if not self._load.memory.has_room(3 * len(message)):
             raise no_room(self._load)
         with self._counting(3 * len(message)):
             await self._send_line(200, await self._line(message), more=True)

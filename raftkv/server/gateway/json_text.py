@@ -11,6 +11,8 @@ _PARTIAL_NUMBER = re.compile(r"[-+.0-9eE]+\Z")
 _MAX_CHECKED_BYTES = 4 << 10
 """Maximum size of an incomplete value that is checked for syntax errors."""
 _ESCAPES = {ord(char): f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"}
+_VALUE_BYTES = 160
+_OBJECT_BYTES = 640
 _LITERALS = ("true", "false", "null")
 
 
@@ -37,6 +39,14 @@ _decoder = json.JSONDecoder(
 def dumps(value: object) -> bytes:
     """Encode a value without spaces and with HTML characters escaped, as Go does."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).translate(_ESCAPES).encode("utf-8", "replace")
+
+
+def parsing_bytes(text: bytes | bytearray) -> int:
+    """Return an upper estimate of the memory that parsing a text and filling its messages takes."""
+    # One character outside ASCII makes Python use up to four bytes for each of the others too.
+    copies = 5 if text.isascii() and b"\\u" not in text else 12
+    values = text.count(b",") + text.count(b":") + text.count(b"[")
+    return copies * len(text) + _VALUE_BYTES * values + _OBJECT_BYTES * text.count(b"{")
 
 
 def parse_first_value(body: bytes) -> Any:
@@ -97,13 +107,18 @@ class JsonSplitter:
         self._max_bytes = max_bytes
         self._buffer = bytearray()
         self._scanned = 0
-        self._open: list[bytes] = []
+        self._depth = 0
         self._in_string = False
+        self._parsing_bytes = 0
 
     @property
     def waiting_bytes(self) -> int:
         """Size of the incomplete value."""
         return len(self._buffer)
+
+    def parsing_bytes(self, data: bytes) -> int:
+        """Return the memory that parsing takes if `data` completes the waiting value."""
+        return self._parsing_bytes + parsing_bytes(data)
 
     def feed(self, data: bytes, *, last: bool = False) -> Iterator[bytes]:
         """Add bytes and yield the values that are now complete; after the last bytes, also the rest.
@@ -114,7 +129,9 @@ class JsonSplitter:
             InvalidJson: a value is too large.
         """
         self._buffer += data
+        size = len(self._buffer)
         yield from self._complete()
+        self._parsing_bytes = self.parsing_bytes(data) if len(self._buffer) == size else parsing_bytes(self._buffer)
         if len(self._buffer) > self._max_bytes:
             raise InvalidJson(f"a request is larger than {self._max_bytes} bytes")
         if not self._buffer.isspace() and self._buffer and (last or self._never_valid()):
@@ -130,7 +147,7 @@ class JsonSplitter:
         """
         if len(self._buffer) > _MAX_CHECKED_BYTES:
             return False
-        ended = not self._open and not self._in_string and self._buffer[-1:].isspace()
+        ended = not self._depth and not self._in_string and self._buffer[-1:].isspace()
         return ended or not _may_become_valid(self._buffer.decode("utf-8", "replace"))
 
     def _complete(self) -> Iterator[bytes]:
@@ -146,10 +163,10 @@ class JsonSplitter:
             elif self._in_string or char == b"\\":
                 continue
             elif char in b"{[":
-                self._open.append(char)
-            elif self._open:
-                self._open.pop()
-                if not self._open:
+                self._depth += 1
+            elif self._depth:
+                self._depth -= 1
+                if not self._depth:
                     yield bytes(self._buffer[: self._scanned])
                     del self._buffer[: self._scanned]
                     self._scanned = 0

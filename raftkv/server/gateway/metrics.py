@@ -34,6 +34,7 @@ from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import ClientVersionCounter, Method
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.http import ServerLoad
+from raftkv.transport.http.connection_budget import ConnectionBudget
 from raftkv.transport.peer import PeerTransport
 
 Labels = Mapping[str, str]
@@ -98,6 +99,7 @@ class Metrics:
     _flush_seconds: Histogram
     """Times of the store's commits."""
     _load: ServerLoad
+    _connections: ConnectionBudget
     """Load of the client port."""
     _scrapes: int = 0
     _registry: CollectorRegistry = field(default_factory=_runtime_metrics)
@@ -297,7 +299,7 @@ class Metrics:
         limit = api.quota.max_index_bytes if api.quota.max_index_bytes < UNLIMITED else 0
         yield gauge("raftkv_index_limit_bytes", "Size of the index at which puts are refused; 0: no limit.", limit)
         yield counter("raftkv_refused_calls_total", "Calls and watchers refused by limits.", refused_calls)
-        yield counter("raftkv_refused_connections_total", "Connections refused by limits.", load.refused_connections)
+        yield counter("raftkv_refused_connections_total", "Connections closed by limits.", self._connections.evictions)
 
     def _peers(self) -> Iterator[str]:
         transport, own = self._transport, f"{self._components.node.id:x}"

@@ -23,13 +23,33 @@ _METRICS = ((b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escapi
 logger = logging.getLogger(__name__)
 
 
+class _MetricsPage:
+    """Renders the page once for all requests that wait for it. No request gets values from before its arrival."""
+
+    PAUSE_SECONDS = 0.05
+    """Minimum time between two renderings, so that a flood of requests cannot take the event loop."""
+
+    def __init__(self, render: Callable[[], bytes]) -> None:
+        self._render = render
+        self._next: asyncio.Task[bytes] | None = None
+        self._earliest = 0.0
+
+    async def __call__(self, query: Query) -> PageResponse:
+        self._next = self._next or asyncio.create_task(self._render_next())
+        return PageResponse(200, await asyncio.shield(self._next), _METRICS)
+
+    async def _render_next(self) -> bytes:
+        clock = asyncio.get_running_loop().time
+        await asyncio.sleep(max(0.0, self._earliest - clock()))
+        self._next = None
+        page = self._render()
+        self._earliest = clock() + self.PAUSE_SECONDS
+        return page
+
+
 def metrics_pages(checks: HealthChecks, metrics: Callable[[], bytes]) -> dict[str, Page]:
     """Return the pages for monitoring, by path."""
-
-    async def metrics_page(query: Query) -> PageResponse:
-        return PageResponse(200, metrics(), _METRICS)
-
-    pages: dict[str, Page] = {"/metrics": metrics_page, "/health": partial(_health, checks)}
+    pages: dict[str, Page] = {"/metrics": _MetricsPage(metrics), "/health": partial(_health, checks)}
     for kind, known in checks.by_kind.items():
         pages[f"/{kind}"] = partial(_checks, checks, kind, None)
         pages |= {f"/{kind}/{name}": partial(_checks, checks, kind, name) for name in known}

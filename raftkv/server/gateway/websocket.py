@@ -9,6 +9,7 @@ to the client. The socket is closed after the last line. A token is passed as a 
 from typing import Any
 
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter
+from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
 
 _NORMAL = 1000
@@ -16,7 +17,7 @@ _BEARER = "Bearer"
 
 
 async def serve(
-    post: ASGIApp, scope: Scope, receive: Receive, send: Send, *, streams: bool, max_body_bytes: int
+    post: ASGIApp, scope: Scope, receive: Receive, send: Send, *, account: Account, streams: bool, max_body_bytes: int
 ) -> None:
     """Serve a WebSocket by translating it into a POST request to the same path.
 
@@ -25,12 +26,19 @@ async def serve(
         scope: the ASGI scope of the WebSocket.
         receive: returns the client's next ASGI event.
         send: sends an ASGI event to the client.
+        account: counts the copies that the translation keeps.
         streams: whether the request body lasts until the client disconnects. If not, it ends after the first JSON
             value, which may span several messages.
         max_body_bytes: the maximum size of that value.
     """
     values = JsonSplitter(max_body_bytes)
     unsent = b""
+    counted_bytes = 0
+
+    def count(size: int) -> None:
+        nonlocal counted_bytes
+        change, counted_bytes = size - counted_bytes, size
+        account.count_buffered(change)
 
     def ends_with(body: bytes) -> bool:
         try:
@@ -43,7 +51,9 @@ async def serve(
         if event["type"] != "websocket.receive":
             return {"type": "http.disconnect"}
         body = (event.get("bytes") or (event.get("text") or "").encode()) + b"\n"
-        return {"type": "http.request", "body": body, "more_body": not ends_with(body)}
+        more = not ends_with(body)
+        count(values.waiting_bytes + len(unsent))
+        return {"type": "http.request", "body": body, "more_body": more}
 
     async def send_lines(event: Any) -> None:
         nonlocal unsent
@@ -51,6 +61,10 @@ async def serve(
             return
         last = not event.get("more_body", False)
         *lines, unsent = (unsent + event.get("body", b"")).split(b"\n")
+        # A line is copied twice while it is sent.
+        count(values.waiting_bytes + 3 * len(unsent))
+        if account.closed:
+            raise ConnectionResetError("the client disconnected")
         for line in [*lines, unsent] if last and unsent else lines:
             await send({"type": "websocket.send", "text": line.decode()})
         if last:
@@ -64,4 +78,8 @@ async def serve(
     if token and _BEARER in offered:
         headers.insert(0, (b"authorization", f"{_BEARER} {token[0]}".encode("latin-1")))
     request = {**scope, "type": "http", "method": "POST", "scheme": "http", "headers": headers}
-    await post(request, receive_body, send_lines)
+    account.identify(request)
+    try:
+        await post(request, receive_body, send_lines)
+    finally:
+        count(0)

@@ -31,12 +31,10 @@ from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
-from raftkv.transport.grpc import App, ClientVersionCounter, Multiplexer
-from raftkv.transport.grpc.inflight import CALL_BYTES
+from raftkv.transport.grpc import App, ClientVersionCounter, Context, Multiplexer
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.asgi import ASGIApp
-from raftkv.transport.http.congestion import Congestion
-from raftkv.transport.http.limits import connections_allowed
+from raftkv.transport.http.account import Role
+from raftkv.transport.http.asgi import ASGIApp, Scope
 from raftkv.transport.peer import PeerTransport
 
 URGENT = (
@@ -45,10 +43,9 @@ URGENT = (
     "/grpc.health.v1.Health/Check",
 )
 """Small calls that overtake others. Without them, clients lose their leases and load balancers their targets."""
-METRICS_INFLIGHT_BYTES = 64 << 20
-"""Limit on the bytes in flight on the metrics port: large HTTP/2 headers, and responses that wait."""
-METRICS_STREAMS = 1024
-"""Maximum number of incomplete requests on the metrics port. Those of probes and scrapers arrive complete."""
+ESSENTIAL = (*URGENT, "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Compact")
+"""Calls that may use all of the budget's reserve."""
+PROBES = ("/health", "/livez", "/readyz")
 
 
 class ClientPort:
@@ -99,7 +96,7 @@ class ClientPort:
     async def start(self, monitors: Listeners) -> None:
         """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop_refusing`."""
         self._waiting = asyncio.get_running_loop().call_later(START_WAIT_SECONDS, self._begin_refusing)
-        load = ServerLoad(MemoryBudget(METRICS_INFLIGHT_BYTES), max_streams=METRICS_STREAMS)
+        load = ServerLoad(self._memory, Role.STRANGER)
         pages = Router(metrics_pages(self._checks, self._render_metrics))
         await monitors.serve(partial(App({}, load=load).pass_on, pages), load)
 
@@ -130,16 +127,22 @@ class ClientPort:
                 app.end_streams(self._drain.ends_stream, errors.LeaderChanged)
 
     def _new_load(self) -> ServerLoad:
-        limited = self._memory.limited
         return ServerLoad(
             self._memory,
-            self._config.max_connections or connections_allowed(),
-            self._config.max_streams or 1 << 16,
-            call_bytes=CALL_BYTES if limited else 0,
-            congestion=Congestion((lambda: not self._memory.has_room(1 << 20)) if limited else None),
+            has_credentials=self._has_credentials,
             paced_paths=frozenset({AUTHENTICATE}),
             urgent_paths=frozenset(URGENT),
         )
+
+    def _has_credentials(self, scope: Scope) -> bool:
+        """Return whether a request has a valid token, or needs none. Without a replica, that is not known."""
+        if self._serving is None:
+            return False
+        api = self._serving[0].api
+        if not api.state.auth.enabled:
+            return True
+        headers = [(name.removeprefix(b"grpc-metadata-"), value) for name, value in scope["headers"]]
+        return api.authenticator.token_user(Context(headers, None, None).metadata) is not None
 
     def _render_metrics(self) -> bytes:
         parts = (self._current, self._repairs, self._backup)
@@ -185,10 +188,19 @@ class ClientPort:
         )
         versions = ClientVersionCounter(b"client-api-version")
         metrics = Metrics(
-            config, replica.components, transport, checks, methods, versions, log_times, flush_seconds, load
+            config,
+            replica.components,
+            transport,
+            checks,
+            methods,
+            versions,
+            log_times,
+            flush_seconds,
+            load,
+            self._listeners.budget,
         )
         max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
-        urgent = {*URGENT, *gateway_paths(URGENT)}
+        urgent = {*ESSENTIAL, *gateway_paths(ESSENTIAL), *PROBES}
         app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)
         self._serving, self._replica_metrics = (replica, app), metrics.render
         # Apply the current state before serving: the member may have begun to drain while connections waited.

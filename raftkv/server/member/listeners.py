@@ -14,6 +14,7 @@ from raftkv.server.config.tls import Port, listener_tls
 from raftkv.server.member.resource_scope import completed
 from raftkv.transport.http import HttpServer, ServerLoad, listen, listen_unix
 from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.http.connection_budget import ConnectionBudget
 from raftkv.transport.http.tls import ListenerTls
 
 _REMEDIES = {
@@ -38,13 +39,16 @@ def _duplicate(listener: socket.socket) -> socket.socket:
 class Listeners:
     """The sockets of one kind of port, one for each URL of a --listen-... flag."""
 
-    def __init__(self, config: Config, flag: str, port: Port, closing: contextlib.AsyncExitStack) -> None:
+    def __init__(
+        self, config: Config, flag: str, port: Port, budget: ConnectionBudget, closing: contextlib.AsyncExitStack
+    ) -> None:
         """Bind every URL of a flag.
 
         Args:
             config: the member's settings.
             flag: the name of the flag, such as `listen-client-urls`.
             port: selects the TLS settings for clients or for peers.
+            budget: shared by all ports of the member.
             closing: receives the callback that closes the sockets.
 
         Raises:
@@ -52,6 +56,7 @@ class Listeners:
         """
         self._config = config
         self._port = port
+        self.budget = budget
         self._urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
         self._sockets: list[socket.socket] = []
         self._servers: list[HttpServer] = []
@@ -85,6 +90,7 @@ class Listeners:
                 max_concurrent_streams=self._config.max_concurrent_streams,
                 tls=self._tls_of(url),
                 load=load,
+                budget=self.budget,
                 ping_seconds=ping_seconds,
             )
             self._servers.append(server)

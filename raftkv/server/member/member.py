@@ -28,6 +28,7 @@ from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
 from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.transport.http.connection_budget import ConnectionBudget
 
 logger = logging.getLogger(__name__)
 
@@ -156,9 +157,10 @@ class MemberServer:
         config, current, scope, repairs = self.config, self._current, ResourceScope(), RepairStatus()
         check_config(config)
         backup = Backup(config, scope)
-        clients = Listeners(config, "listen-client-urls", "client", self._exit)
-        peers = Listeners(config, "listen-peer-urls", "peer", self._exit)
-        monitors = Listeners(config, "listen-metrics-urls", "client", self._exit)
+        connections = ConnectionBudget(self.memory)
+        clients = Listeners(config, "listen-client-urls", "client", connections, self._exit)
+        peers = Listeners(config, "listen-peer-urls", "peer", connections, self._exit)
+        monitors = Listeners(config, "listen-metrics-urls", "client", connections, self._exit)
         data_dir = DataDir(config.data_dir, etcd_import_command(config))
         data_dir.lock()
         self._exit.callback(data_dir.close)

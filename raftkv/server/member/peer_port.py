@@ -1,10 +1,10 @@
 """What a member serves to the other members: with a replica, and without one."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from raftkv.pb import peer_pb2
+from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
@@ -16,9 +16,10 @@ from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.peer_calls import absent_methods, peer_methods
 from raftkv.server.start.survey import Callers
-from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests
 from raftkv.transport.http import ServerLoad
+from raftkv.transport.http.account import Role
+from raftkv.transport.http.asgi import Scope
 from raftkv.transport.peer import snapshot as peer_snapshot
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (
@@ -34,10 +35,6 @@ PEER_MESSAGE_BYTES = 512 << 20
 
 Other requests on the peer port are read before the sender is known, and are small.
 """
-PEER_INFLIGHT_BYTES = 64 << 20
-"""Maximum bytes buffered for incomplete requests on the peer port."""
-PEER_STREAMS = 4096
-"""Maximum number of incomplete requests on the peer port; the streams of members do not count."""
 ANNOUNCEMENT_SECONDS = 30.0
 """Time for which a caller is remembered. A dead address would delay every survey."""
 MAX_ANNOUNCEMENTS = 64
@@ -121,9 +118,7 @@ class PeerPort:
             SNAPSHOT: Method.client_stream(calls.snapshot, limited=False),
             **peer_methods(authenticator, replica),
         }
-        await self._serve(
-            methods, Router(peer_pages(calls.identity.cluster_id, lambda: replica.state.membership.members))
-        )
+        await self._serve(methods, calls.identity.cluster_id, lambda: replica.state.membership.members)
 
     async def serve_without_replica(
         self, describe: Callable[[], peer_pb2.Description], methods: Mapping[str, Method] | None = None
@@ -138,12 +133,18 @@ class PeerPort:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no usable data")
 
         own = {DESCRIBE: Method.unary(answer), MESSAGES: Method.client_stream(refuse, limited=False)}
-        await self._serve(
-            {**absent_methods(), **own, **(methods or {})}, Router(peer_pages(describe().identity.cluster_id, tuple))
-        )
+        await self._serve({**absent_methods(), **own, **(methods or {})}, describe().identity.cluster_id, tuple)
 
-    async def _serve(self, methods: Mapping[str, Method], pages: Router) -> None:
-        load = ServerLoad(MemoryBudget(PEER_INFLIGHT_BYTES), max_streams=PEER_STREAMS)
+    async def _serve(
+        self, methods: Mapping[str, Method], cluster_id: int, members: Callable[[], Sequence[rpc_pb2.Member]]
+    ) -> None:
+        def is_member(scope: Scope) -> bool:
+            context = Context(scope["headers"], None, None)
+            return cluster_id != 0 and claimed_cluster(context) == cluster_id and claimed_sender(context) != 0
+
+        # The accounts of the connections count their memory. This load has no limit, so it refuses no response.
+        load = ServerLoad(role=Role.MEMBER, has_credentials=is_member)
+        pages = Router(peer_pages(cluster_id, members))
         await self._listeners.stop()
         self._scope.closing.push_async_callback(self._listeners.stop)
         await self._listeners.serve(Multiplexer(App(methods, load=load, urgent=methods), pages), load)

@@ -21,9 +21,9 @@ from raftkv.transport.grpc.framing import (
     single_message,
 )
 from raftkv.transport.grpc.inflight import (
+    CALL_BYTES,
+    STREAM_BYTES,
     ByteReservation,
-    inflight_bytes_exceeded,
-    too_many_streams,
     with_body_deadline,
 )
 from raftkv.transport.grpc.method import Context, Kind, Method
@@ -35,6 +35,7 @@ from raftkv.transport.grpc.responses import (
 )
 from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.grpc.unary_call import UnaryCall
+from raftkv.transport.http.account import SMALL_BYTES, Priority
 from raftkv.transport.http.asgi import (
     BODY_COMPLETE,
     CERTIFICATE_USER,
@@ -54,6 +55,7 @@ from raftkv.transport.http.pacer import STREAM_SECONDS
 from raftkv.transport.http.stream import Stream
 
 _GRPC_TYPE = re.compile(rb"application/grpc(?![^+; ])", re.IGNORECASE)
+_GOING_AWAY = 1001
 _NOT_POST = (405, b"gRPC calls are POST requests\n", (*TEXT, (b"allow", b"POST")))
 
 
@@ -77,9 +79,8 @@ class App:
             max_receive_bytes: the maximum size of a request message, uncompressed and without its prefix.
             max_send_bytes: the maximum size of a response message, without its prefix.
             client_versions: counts calls by the version that their client reports.
-            load: the shared counters and limits. Calls are refused while a limit is exceeded.
-            urgent: the paths whose calls are admitted above the limit on bytes in flight. Their limit on open streams
-                is an eighth higher.
+            load: the port's counters.
+            urgent: the paths whose calls may use all of the budget's reserve.
         """
         self._methods = dict(methods)
         self._services = {path.split("/")[1] for path in methods}
@@ -149,7 +150,9 @@ class App:
             self._not_grpc(scope, headers.get(b"content-type", b"")) is not None
             or headers.get(b"grpc-encoding", b"identity") != b"identity"
             or (message := single_message(request.body, self._max_receive_bytes)) is None
-            or self._load.memory.used_bytes >= self._load.memory.max_bytes
+            or not request.account.has_room(
+                CALL_BYTES + len(message), Priority.SMALL if len(message) <= SMALL_BYTES else Priority.BULK
+            )
         ):
             return False
         try:
@@ -157,7 +160,8 @@ class App:
         except StatusError:
             return False
         self._count_start(method, headers)
-        UnaryCall(method, request, self._max_send_bytes, self._load).start(message, context, self._deadlines)
+        call = UnaryCall(method, request, self._max_send_bytes, self._load, request.account)
+        call.start(message, context, self._deadlines)
         return True
 
     def _count_start(self, method: Method, headers: dict[bytes, bytes]) -> None:
@@ -182,7 +186,7 @@ class App:
     async def pass_on(self, http: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
         """Let `http` serve a request that is not a gRPC call.
 
-        A WebSocket, or a request whose body is still arriving, counts towards the limit on open streams.
+        A WebSocket, or a request whose body is still arriving, counts as an open stream.
 
         Args:
             http: the application for such requests.
@@ -190,21 +194,29 @@ class App:
             receive: returns the request's next ASGI event.
             send: sends an ASGI event of the response.
         """
-        if scope["type"] == "http" and _body_complete(scope):
-            await http(scope, receive, send)
-            return
-        self._load.streams += 1
+        is_http = scope["type"] == "http"
+        is_stream = not (is_http and _body_complete(scope))
+        reservation = self._reservation(scope, Priority.SMALL)
+        self._load.streams += is_stream
         try:
-            # Only HTTP/2 needs this check. HTTP/1.1 has one request per connection, and connections are limited.
-            if scope.get("http_version") == "2":
-                self._check_streams(scope["path"])
+            await reservation.acquire(STREAM_BYTES)
         except StatusError:
-            # Send no body, because it could wait for the client's flow-control window.
-            await respond(send, 503, b"", TEXT)
+            if is_http:
+                # Send no body, because it could wait for the client's flow-control window.
+                await respond(send, 503, b"", TEXT)
+            else:
+                await send({"type": "websocket.close", "code": _GOING_AWAY})
         else:
-            await http({**scope, COUNTED_STREAM: True}, receive, send)
+            await http({**scope, COUNTED_STREAM: is_stream}, receive, send)
         finally:
-            self._load.streams -= 1
+            self._load.streams -= is_stream
+            reservation.resize(0)
+
+    def _reservation(self, scope: Scope, priority: Priority) -> ByteReservation:
+        load = self._load
+        return ByteReservation(
+            load, load.account_of(scope), Priority.URGENT if scope["path"] in self._urgent else priority
+        )
 
     async def _call(self, scope: Scope, receive: Receive, send: Send, headers: dict[bytes, bytes]) -> None:
         path, load = scope["path"], self._load
@@ -220,6 +232,11 @@ class App:
         load.streams += counts
         try_send = scope["extensions"].get(TRY_SEND)
         responses = StreamResponses(send, self._max_send_bytes, method.calls, load, direct, try_send)
+        # Calls with a single request, such as Lock, are small even if they are served as streams.
+        overhead = self._reservation(
+            scope, Priority.SMALL if method.kind in (Kind.UNARY, Kind.SERVER_STREAM) else Priority.BULK
+        )
+        messages = self._reservation(scope, Priority.SMALL)
         code: Code | None = Code.CANCELED
         try:
             with TaskCancelScope() as cancel_scope:
@@ -233,21 +250,18 @@ class App:
                     context = _context(scope, headers, cancel_scope, responses)
                 else:
                     context = _context(scope, headers, cancel_scope, None, responses.try_send if try_send else None)
-                if load.memory.used_bytes >= load.memory.max_bytes and path not in self._urgent:
-                    load.refused_calls += 1
-                    raise inflight_bytes_exceeded()
-                if is_stream:
-                    self._check_streams(path)
                 if context.deadline is not None:
                     self._deadlines.add(context.deadline, cancel_scope)
+                if method.limited:
+                    await overhead.acquire(STREAM_BYTES)
                 if is_unary:
-                    message = await self._read_request(receive, direct, encoding)
+                    message = await self._read_request(receive, direct, encoding, messages)
                 else:
-                    await self._stream(method, receive, direct, encoding, context, responses)
+                    await self._stream(method, receive, direct, encoding, context, responses, messages)
             if is_unary:
                 # From here on, `UnaryCall` counts the status.
                 code = None
-                call = UnaryCall(method, direct, self._max_send_bytes, load)
+                call = UnaryCall(method, direct, self._max_send_bytes, load, messages.account)
                 await call.serve(message, context, self._deadlines, send)
             else:
                 code = Code.OK
@@ -258,15 +272,9 @@ class App:
             code = await send_error(send, error, method.handler, started=responses.started)
         finally:
             load.streams -= counts
+            overhead.resize(0)
             if code is not None:
                 method.calls.handled[code] += 1
-
-    def _check_streams(self, path: str) -> None:
-        """Raise `Overloaded` if too many streams are open."""
-        load = self._load
-        if load.streams > load.max_streams + (max(1, load.max_streams >> 3) if path in self._urgent else 0):
-            load.refused_calls += 1
-            raise too_many_streams()
 
     def _unknown_method(self, path: str) -> StatusError:
         service, slash, name = path.removeprefix("/").rpartition("/")
@@ -278,22 +286,27 @@ class App:
             text = f"unknown service {service}"
         return StatusError(Code.UNIMPLEMENTED, text)
 
-    async def _read_request(self, receive: Receive, direct: Stream | None, encoding: bytes) -> bytes:
+    async def _read_request(
+        self, receive: Receive, direct: Stream | None, encoding: bytes, reservation: ByteReservation
+    ) -> bytes:
         """Read the request of a unary call, which may be compressed and arrive in several chunks."""
         if direct is not None and not direct.request_ended:
             receive = with_body_deadline(receive)
         deframer = Deframer(encoding, self._max_receive_bytes)
         messages: list[bytes] = []
-        reservation = ByteReservation(self._load)
+        more = True
         try:
-            while (event := await receive()).get("more_body", False):
-                _add_only_message(messages, deframer.feed(event["body"]))
-                reservation.resize(deframer.waiting_bytes + sum(map(len, messages)))
+            while more:
+                event = await receive()
+                if event["type"] == "http.disconnect":
+                    raise Disconnected
+                more = event.get("more_body", False)
+                _add_only_message(messages, deframer.feed(event.pop("body", b"")))
+                # Reserve the whole message at once, so that incomplete ones cannot wait for each other.
+                size = deframer.expected_bytes + sum(map(len, messages))
+                await reservation.acquire(size, size)
         finally:
             reservation.resize(0)
-        if event["type"] == "http.disconnect":
-            raise Disconnected
-        _add_only_message(messages, deframer.feed(event.get("body", b"")))
         deframer.finish()
         if not messages:
             raise StatusError(Code.INTERNAL, "grpc: a unary call has one request message, but this one has none")
@@ -307,6 +320,7 @@ class App:
         encoding: bytes,
         context: Context,
         responses: StreamResponses,
+        reservation: ByteReservation,
     ) -> None:
         """Run the handler and send its responses."""
         cancel_scope = context.cancel_scope
@@ -314,7 +328,6 @@ class App:
         if self._stopping:
             raise _stopping()
         deframer = Deframer(encoding, method.max_receive_bytes or self._max_receive_bytes)
-        reservation = ByteReservation(self._load if method.limited else ServerLoad())
         requests = Requests(receive, deframer, cancel_scope, method.calls, direct, reservation, self._load.scheduler)
         requests.start()
         self._streams[cancel_scope] = ("" if direct is None else direct.scope["path"], context)

@@ -144,6 +144,11 @@ class Deframer:
         """Bytes received of an incomplete message."""
         return len(self._buffer)
 
+    @property
+    def expected_bytes(self) -> int:
+        """Announced size of an incomplete message; 0 if there is none."""
+        return int.from_bytes(self._buffer[1:PREFIX_BYTES], "big") if len(self._buffer) >= PREFIX_BYTES else 0
+
     def finish(self) -> None:
         """End the body; an incomplete message is an error."""
         if self._buffer:

@@ -1,87 +1,114 @@
-"""Limits on the bytes of all calls in flight, and on the time that a request message may take to arrive."""
+"""The memory of calls, for which they may have to wait, and the time that a request message may take to arrive."""
 
 import asyncio
 import contextlib
 from collections.abc import Awaitable
-from dataclasses import dataclass
 from typing import TypeVar
 
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
+from raftkv.transport.http.account import SMALL_BYTES, Account, Priority, Role
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.limits import ServerLoad
-from raftkv.transport.http.stream import Stream
-from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES
 
 BODY_SECONDS = 60.0
 """Maximum time from the first to the last byte of a message."""
 CALL_BYTES = 4 << 10
 """Estimated memory of a unary call that waits, without its messages."""
 MAX_DISCARDED_BYTES = 1 << 20
-LARGE_REQUEST_BYTES = 256 << 10
-"""Size above which a request is refused while memory is short. It counts once, but is copied several times."""
+STREAM_BYTES = 16 << 10
+"""Estimated memory of a call or an HTTP request that has a task, without its messages."""
+WAIT_SECONDS = 10.0
+"""Longest wait for memory. A call then fails with UNAVAILABLE, so that its client can try another member."""
+MAX_WAITING_CALLS = 512
+"""Number of calls that may wait. Together they may hold a quarter of the budget's reserve."""
+_EVICT_SECONDS = 1.0
+"""Wait after which a call takes memory from clients that do not read."""
+_GATHER_SECONDS = 0.05
+"""Minimum time between two attempts of a call, because a busy member releases memory all the time."""
 
 T = TypeVar("T")
 
 
-@dataclass(slots=True)
 class ByteReservation:
-    """The bytes in flight that belong to one call."""
+    """The memory of one call, in the account of its connection."""
 
-    _load: ServerLoad
-    bytes: int = 0
+    __slots__ = ("_load", "_priority", "account", "bytes", "small_bytes")
+
+    def __init__(self, load: ServerLoad, account: Account, priority: Priority = Priority.SMALL) -> None:
+        """`priority` applies while the reservation is small. `load` counts refusals."""
+        self._load = load
+        self.account = account
+        self._priority = priority
+        self.bytes = 0
+        self.small_bytes = SMALL_BYTES
+        """Size up to which the reservation is small."""
 
     def resize(self, size: int) -> None:
-        """Change the reservation to `size` bytes; 0 releases it.
+        """Change the reservation to `size` bytes, whether or not they fit; 0 releases it."""
+        change, self.bytes = size - self.bytes, size
+        if change:
+            self.account.count(change)
+
+    def try_resize(self, size: int) -> bool:
+        """Change the reservation to `size` bytes, or return False if they do not fit."""
+        priority = self._priority if size <= self.small_bytes else Priority.BULK
+        if size > self.bytes and not self.account.has_room(size - self.bytes, priority):
+            return False
+        self.resize(size)
+        return True
+
+    async def acquire(self, size: int, held_bytes: int = 0) -> None:
+        """Change the reservation to `size` bytes once they fit. Meanwhile, the call has `held_bytes` of data.
 
         Raises:
-            Overloaded: the limit is exceeded, or the request becomes large while memory is short.
+            Overloaded: they do not fit in time, or the call may not wait.
         """
-        more = size - self.bytes
-        self.bytes = size
-        if more <= 0:
-            self._load.memory.release(-more)
+        if self.try_resize(size):
             return
-        self._load.memory.reserve(more)
-        exceeded = self._load.memory.used_bytes > self._load.memory.max_bytes and self._load.memory.used_bytes > size
-        if exceeded or (size - more <= LARGE_REQUEST_BYTES < size and self._load.congestion.memory_is_short()):
-            self._load.refused_calls += 1
-            raise inflight_bytes_exceeded()
+        ledger, weight = self.account.ledger, STREAM_BYTES + held_bytes
+        if (
+            self.account.role is Role.STRANGER
+            or size > ledger.max_client_bytes
+            or ledger.waiting_calls >= MAX_WAITING_CALLS
+            or ledger.waiting_bytes + weight > ledger.memory.reserve_bytes // 4
+        ):
+            raise self._refusal()
+        ledger.waiting_calls += 1
+        ledger.waiting_bytes += weight
+        try:
+            await within(WAIT_SECONDS, self._wait(size))
+        except TimeoutError:
+            raise self._refusal() from None
+        finally:
+            ledger.waiting_calls -= 1
+            ledger.waiting_bytes -= weight
+
+    async def _wait(self, size: int) -> None:
+        ledger, clock = self.account.ledger, asyncio.get_running_loop().time
+        evict_at = clock() + _EVICT_SECONDS
+        while not self.try_resize(size):
+            ledger.released.clear()
+            ledger.memory.wake_on_release(ledger.released.set)
+            if clock() >= evict_at:
+                evict_at = clock() + _EVICT_SECONDS
+                ledger.memory.evict(size - self.bytes)
+            with contextlib.suppress(TimeoutError):
+                await within(_EVICT_SECONDS, ledger.released.wait())
+            await asyncio.sleep(_GATHER_SECONDS)
+
+    def _refusal(self) -> StatusError:
+        self._load.refused_calls += 1
+        return Overloaded("bytes of requests and responses are in flight")
 
 
 def check_response_fits(load: ServerLoad, size: int) -> None:
-    """Raise UNAVAILABLE if a large response would exceed the limit. Any size is allowed while less than an
-    eighth of the limit is in flight."""
-    if load.memory.used_bytes + size > load.memory.max_bytes and load.memory.used_bytes > load.memory.max_bytes >> 3:
-        raise no_room(load)
+    """Raise UNAVAILABLE if a response would take the memory of urgent calls.
 
-
-def has_room(load: ServerLoad, size: int, others: int) -> bool:
-    """Return whether a response may be assembled while `others` bytes are in flight.
-
-    This is stricter than `check_response_fits`: it leaves an eighth of the limit to requests, so that writes continue.
+    The response exists already, so waiting would save nothing. It may have any size while clients hold little else.
     """
-    eighth = load.memory.max_bytes >> 3
-    return others + size <= load.memory.max_bytes - eighth or others <= eighth
-
-
-def response_too_large(load: ServerLoad, size: int) -> StatusError:
-    """Count a response that needs more than `ServerLoad.max_response_bytes`, and return its status."""
-    load.refused_calls += 1
-    return StatusError(
-        Code.RESOURCE_EXHAUSTED,
-        f"raftkv: the response needs at least {size} bytes of memory, but this member allows "
-        f"{load.max_response_bytes}: read the keys in pages with a limit, delete smaller ranges with prev_kv, or "
-        "raise the member's memory limit. The request has had no effect",
-    )
-
-
-def check_response_may_wait(load: ServerLoad, size: int, stream: Stream) -> None:
-    """Raise UNAVAILABLE if a response is not small and would have to wait for its client. Call it at the limit.
-
-    Otherwise the connection might be closed, which would end its other calls too.
-    """
-    if size > UNREAD_STREAM_BYTES and size > stream.available_window():
+    memory = load.memory
+    if size - memory.reserve_bytes * 3 // 4 > memory.free_bytes and memory.client_bytes > memory.max_bytes >> 3:
         raise no_room(load)
 
 
@@ -89,16 +116,6 @@ def no_room(load: ServerLoad) -> StatusError:
     """Count a refused response, and return its status. It is not `Overloaded`, because the handler has run."""
     load.refused_calls += 1
     return StatusError(Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
-
-
-def inflight_bytes_exceeded() -> StatusError:
-    """Return the status for a call that is refused at the limit on bytes in flight."""
-    return Overloaded("bytes of requests and responses are in flight")
-
-
-def too_many_streams() -> StatusError:
-    """Return the status for a call that is refused at the limit on open streams."""
-    return Overloaded("streams are open")
 
 
 def body_deadline() -> float:

@@ -14,7 +14,6 @@ from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import (
     COPIED_BYTES,
     PREFIX_BYTES,
-    ChunkedMessage,
     FramedMessages,
     FramedResponse,
     Response,
@@ -132,7 +131,7 @@ class Method:
     max_receive_bytes: int = 0
     """Maximum size of a request message of a stream; 0: the limit of the application."""
     limited: bool = True
-    """Whether calls count towards the limits on open streams and on bytes in flight. False for streams between members,
+    """Whether calls ask for their memory. False for streams between members,
     whose handlers immediately refuse any caller that is not a member."""
 
     def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
@@ -161,7 +160,7 @@ class Method:
                 check_response_fits(load, len(body))
         else:
             body = frame_response(response, max_bytes)
-            if load is not None and isinstance(body, ChunkedMessage):
+            if load is not None and len(body) > COPIED_BYTES:
                 check_response_fits(load, len(body))
         size = len(body)
         calls = self.calls

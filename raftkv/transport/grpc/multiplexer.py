@@ -10,7 +10,7 @@ from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
 class Multiplexer:
     """An ASGI application that passes gRPC calls to `grpc`, and all other requests to `http`.
 
-    The limit of `grpc` on open streams applies to both.
+    `grpc` counts the memory of both.
     """
 
     def __init__(self, grpc: App, http: ASGIApp) -> None:

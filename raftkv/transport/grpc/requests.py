@@ -11,6 +11,7 @@ from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, in_time
 from raftkv.transport.grpc.waiter import Waiter
+from raftkv.transport.http.account import SMALL_BYTES, Account
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.limits import FairScheduler, ServerLoad
 from raftkv.transport.http.stream import Stream
@@ -57,7 +58,7 @@ class Requests:
     """Called when the client disconnects."""
     _calls: MethodCounters
     _direct: Stream | None = None
-    _reservation: ByteReservation = field(default_factory=lambda: ByteReservation(ServerLoad()))
+    _reservation: ByteReservation = field(default_factory=lambda: ByteReservation(ServerLoad(), Account()))
     """Counts the waiting messages as bytes in flight."""
     _scheduler: FairScheduler = field(default_factory=FairScheduler)
     _admitted: int = 0
@@ -78,6 +79,8 @@ class Requests:
 
     def start(self) -> None:
         """Begin to receive messages. Call `close` in the end."""
+        # A refusal would end the whole stream, with all its watchers or renewals.
+        self._reservation.small_bytes = READ_AHEAD_BYTES + SMALL_BYTES
         direct = self._direct
         if direct is not None and not self._deframer.inflates and direct.unread_bytes <= UNCOUNTED_BYTES:
             direct.on_body(self._take_small)
@@ -114,15 +117,7 @@ class Requests:
         event: MutableMapping[str, Any] = {"type": "http.request", "body": first, "more_body": True}
         try:
             while event["type"] != "http.disconnect":
-                for message in self._deframer.feed(event.get("body", b"")):
-                    self._message_deadline = 0.0
-                    self._take(message)
-                    if self._waiting_bytes > UNCOUNTED_BYTES:
-                        self._update_reservation()
-                    while self._waiting_bytes >= READ_AHEAD_BYTES or len(self._waiting) >= READ_AHEAD_MESSAGES:
-                        await self._taken.wait()
-                if self._reservation.bytes or self._waiting or self._deframer.waiting_bytes:
-                    self._update_reservation()
+                await self._take_chunk(event.pop("body", b""))
                 if not self._ended and not event.get("more_body", False):
                     self._end()
                 elif self._callback is not None and self._direct is not None:
@@ -135,6 +130,33 @@ class Requests:
             self._cancel(Disconnected())
         finally:
             self._reservation.resize(0)
+
+    async def _take_chunk(self, data: bytes) -> None:
+        """Count a chunk as a buffer while it is split. A burst of small messages must not count as a large request."""
+        account = self._reservation.account
+        account.count_buffered(len(data))
+        try:
+            await self._split(data)
+        finally:
+            account.count_buffered(-len(data))
+
+    async def _split(self, data: bytes) -> None:
+        """Split a chunk into messages as fast as the handler takes them. Tiny ones need many times their size."""
+        end = 0
+        while end < len(data):
+            start = end
+            end += DIRECT_BYTES + max(0, self._deframer.expected_bytes - self._deframer.waiting_bytes)
+            for message in self._deframer.feed(data[start:end]):
+                self._message_deadline = 0.0
+                self._take(message)
+                if self._waiting_bytes > UNCOUNTED_BYTES or self._is_ahead():
+                    await self._reservation.acquire(self._held_bytes(), self._held_bytes())
+                while self._is_ahead():
+                    await self._taken.wait()
+        await self._reservation.acquire(self._held_bytes(), self._held_bytes())
+
+    def _is_ahead(self) -> bool:
+        return self._waiting_bytes >= READ_AHEAD_BYTES or len(self._waiting) >= READ_AHEAD_MESSAGES
 
     def _next_event(self) -> Awaitable[MutableMapping[str, Any]]:
         """Wait for the next ASGI event, with a deadline if a message has started."""
@@ -171,8 +193,11 @@ class Requests:
         self._waiting_bytes += len(message)
         self._arrived.wake()
 
+    def _held_bytes(self) -> int:
+        return self._waiting_bytes + self._deframer.waiting_bytes
+
     def _update_reservation(self) -> None:
-        self._reservation.resize(self._waiting_bytes + self._deframer.waiting_bytes)
+        self._reservation.resize(self._held_bytes())
 
     def _end(self) -> None:
         self._deframer.finish()

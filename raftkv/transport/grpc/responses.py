@@ -10,6 +10,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import ChunkedMessage, FramedMessages, FramedResponse, percent_encode
 from raftkv.transport.http.asgi import SHARED_REST, Send
 from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.stream import MAX_UNSENT_BYTES
 
 logger = logging.getLogger(__name__)
 
@@ -90,6 +91,10 @@ async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) 
     try:
         chunks = body.chunks()
         chunk = next(chunks)
+        # The connection counts the chunks that it queues, which must not count twice.
+        queued = min(size, len(chunk) + MAX_UNSENT_BYTES)
+        load.memory.release(queued)
+        size -= queued
         for following in chunks:
             async with asyncio.timeout(READ_SECONDS):
                 await send({"type": "http.response.body", "body": chunk, "more_body": True})

@@ -12,9 +12,10 @@ from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected
 from raftkv.transport.grpc.framing import FramedResponse, Response
-from raftkv.transport.grpc.inflight import check_response_may_wait
+from raftkv.transport.grpc.inflight import CALL_BYTES
 from raftkv.transport.grpc.method import Context, Method
 from raftkv.transport.grpc.responses import HEADERS, OK, send_response, send_status, to_status
+from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import Send
 from raftkv.transport.http.frames import header_block
 from raftkv.transport.http.limits import ServerLoad
@@ -59,6 +60,7 @@ class UnaryCall(CancelScope):
     """Runs the handler, enforces the deadline, counts the call and responds."""
 
     __slots__ = (
+        "_account",
         "_context",
         "_create",
         "_deadline",
@@ -72,17 +74,21 @@ class UnaryCall(CancelScope):
         "_unsent",
     )
 
-    def __init__(self, method: Method, stream: Stream | None, max_send_bytes: int, load: ServerLoad) -> None:
+    def __init__(
+        self, method: Method, stream: Stream | None, max_send_bytes: int, load: ServerLoad, account: Account
+    ) -> None:
         """Prepare a call, which `start` or `serve` then runs.
 
         Args:
             method: the method that is called.
             stream: the request's stream; None unless raftkv's HTTP/2 server received it.
             max_send_bytes: the maximum size of the response message.
-            load: counts the call's bytes in flight.
+            load: counts the memory of the response.
+            account: counts the memory of the request.
         """
         super().__init__()
         self._load = load
+        self._account = account
         self._context: Context | None = None
         self._request_bytes = 0
         self._deadline: float | None = None
@@ -120,8 +126,8 @@ class UnaryCall(CancelScope):
             self._wait(future)
 
     def _wait(self, future: "asyncio.Future[Any]") -> None:
-        self._reserved = self._request_bytes + self._load.call_bytes
-        self._load.memory.reserve(self._reserved)
+        self._reserved = self._request_bytes + CALL_BYTES
+        self._account.count(self._reserved)
         if self._deadline is not None and self._deadlines is not None:
             self._deadlines.add(self._deadline, self)
         if self._stream is not None and self._unsent is None:
@@ -150,7 +156,8 @@ class UnaryCall(CancelScope):
 
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self.close()
-        self._load.memory.release(self._reserved)
+        if self._reserved:
+            self._account.count(-self._reserved)
         if future.cancelled():
             # Either its deadline has passed, or the client disconnected.
             self._fail(self._reason or Disconnected())
@@ -167,8 +174,6 @@ class UnaryCall(CancelScope):
             # A write has taken effect by now, so its response is sent even above the limit.
             load = None if self._context is not None and self._context.writes else self._load
             response = self._method.encode_response(result, self._max_send_bytes, load)
-            if load is not None and load.memory.used_bytes >= load.memory.max_bytes and self._stream is not None:
-                check_response_may_wait(load, len(response), self._stream)
         except Exception as error:
             self._fail(error)
             return
@@ -179,12 +184,13 @@ class UnaryCall(CancelScope):
         if isinstance(response, SharedMessage):
             self._respond_shared(response)
             return
-        self._end(Code.OK, response)
         # Count the response as in flight until the next iteration, when the task that sends it takes over.
         # Otherwise several responses could pass the limit's check against the same free bytes.
         self._reserved = len(response)
         self._load.memory.reserve(self._reserved)
         asyncio.get_running_loop().call_soon(self._release)
+        # The task must run after that release, or the response would count twice.
+        self._end(Code.OK, response)
 
     def _release(self) -> None:
         self._load.memory.release(self._reserved)

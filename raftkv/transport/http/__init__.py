@@ -10,7 +10,8 @@ In reading order:
     http2                     frame processing and flow control, shared by servers and clients
     connection, stream        the server side of an HTTP/2 connection, and one request on it
     limits, unread_responses  protection from clients that send too much or read too little
-    congestion                closes connections that read nothing, when memory is short
+    account                   the memory of one connection
+    connection_budget         which connections are kept when descriptors or memory run out
     pacer                     protection from thousands of clients that act at once
     http1, websocket          the other two protocols
     tls, self_signed          TLS contexts and certificates

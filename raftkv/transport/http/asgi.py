@@ -26,7 +26,10 @@ TRY_SEND = "raftkv.try_send"
 and returns True, or returns False if the chunk must go through `send`."""
 
 COUNTED_STREAM = "raftkv.counted_stream"
-"""Key in a scope: set if the request already counts towards the limit on open streams."""
+"""Key in a scope: set if the request already counts as an open stream."""
+
+ACCOUNT = "raftkv.account"
+"""Key in a scope: the `raftkv.transport.http.account.Account` of the request's connection."""
 
 CERTIFICATE_USER = "raftkv.certificate_user"
 """Key in a scope: the user named by the client's certificate, or an empty string."""

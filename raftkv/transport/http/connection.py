@@ -14,14 +14,15 @@ from functools import partial
 
 from raftkv.system.slices import end_in_slices
 from raftkv.transport.http import frames, limits
+from raftkv.transport.http.account import SMALL_BYTES, Account, Priority, Role
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.transport.http.limits import BATCH_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
 from raftkv.transport.http.pacer import STREAM_SECONDS, Pacer
-from raftkv.transport.http.requests import SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
+from raftkv.transport.http.requests import HEADER_COPIES, SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
 from raftkv.transport.http.stream import Stream, StreamOwner
-from raftkv.transport.http.unread_responses import UnreadResponses
+from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES, UnreadResponses
 
 logger = logging.getLogger(__name__)
 
@@ -41,7 +42,7 @@ TASK_WORK = 3
 MAX_PACED_REQUESTS = 8
 """Maximum streaming requests of a connection that wait for the pacer. More start at once, within the work budget."""
 MAX_PACED_BYTES = 4 << 10
-"""Maximum body of a request that waits for the pacer. Until a request starts, its body does not count as in flight."""
+"""Maximum body of a request that waits for the pacer."""
 GRPC_GO_BDP_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
 BDP_PING_SECONDS = 0.05
@@ -82,6 +83,7 @@ class Connection(StreamOwner):
         user: str = "",
         load: ServerLoad | None = None,
         ping_seconds: float = 0.0,
+        account: Account | None = None,
     ) -> None:
         """Take over an accepted connection, and send the server's SETTINGS.
 
@@ -93,8 +95,9 @@ class Connection(StreamOwner):
             user: the name in the client's certificate.
             load: the limits and counters that all connections of the server share.
             ping_seconds: the minimum time between the client's pings; 0: no limit.
+            account: counts the connection's memory.
         """
-        super().__init__(load or ServerLoad())
+        super().__init__(load or ServerLoad(), account)
         self._transport = transport
         self._app = app
         self._try_inline: Callable[[Stream], bool] | None = getattr(app, "try_inline", None)
@@ -119,7 +122,7 @@ class Connection(StreamOwner):
         """Whether a BDP ping waits for `BDP_SAMPLE_BYTES`."""
         self._pacers: list[Pacer] = []
         """The pacers that have a job to start `new_requests`."""
-        self._header_reader = HeaderReader(connection_scope(transport, user))
+        self._header_reader = HeaderReader(connection_scope(transport, user, self.account))
         self._last_started = 0
         """Last stream that the application may have seen, for GOAWAY."""
         self.last_request_time = 0.0
@@ -160,6 +163,7 @@ class Connection(StreamOwner):
             # Reading pauses only if more data arrives, which saves most connections two system calls.
             self._deferred = True
             pacer.run(self._process_new)
+        self._count_input()
 
     def eof_received(self) -> None:
         """Let the transport close: a client that closes its half has disconnected."""
@@ -168,7 +172,10 @@ class Connection(StreamOwner):
         """Cancel the requests. If thousands of clients disconnect at once, that happens in a later iteration."""
         self.closed = True
         self._received = b""
-        if self._streams:
+        self._block.clear()
+        evicted = self.account.closed
+        self.account.close()
+        if self._streams and not evicted:
             self.load.stream_pacer.run(self._release)
         else:
             self._release()
@@ -212,6 +219,7 @@ class Connection(StreamOwner):
             self._start_or_pace()
         self._corked = False
         self._write_output()
+        self._count_input()
         used = budget - self._budget
         if self._deferred or self._budget <= 0:
             self._update_deferred()
@@ -219,13 +227,24 @@ class Connection(StreamOwner):
 
     def _process_new(self) -> float:
         """Process data with the connection's own budget. The scheduler counts the cost, so this job returns none."""
-        if not self.closed:
+        if not self.closed and not self.account.closed:
             self.load.scheduler.worked(self._process(ITERATION_WORK if self._preface_received else FIRST_READ_WORK))
         return 0.0
 
+    def _count_input(self) -> None:
+        account = self.account
+        if not account.closed:
+            unread = CONNECTION_WINDOW_BYTES - self._receive_window - self._unacknowledged
+            account.set_input(unread + len(self._received) + len(self._block))
+        if account.closed:
+            # Free the input now, because many more connections may be read before this one is reported as lost.
+            self.closed, self._received = True, b""
+            self._block.clear()
+            self._cancel_all()
+
     def _process_batch(self) -> int:
         """Process more received data when the scheduler allows it. Return the work units used."""
-        if self.closed:
+        if self.closed or self.account.closed:
             return 0
         assert self._transport is not None
         if peer_closed(self._transport):
@@ -296,12 +315,20 @@ class Connection(StreamOwner):
             self.reset(stream, ErrorCode.FLOW_CONTROL_ERROR, size)
         elif remaining is not None and (remaining < 0 or (remaining and flags & frames.END_STREAM)):
             self.reset(stream, ErrorCode.PROTOCOL_ERROR, size)
+        elif stream.unread_bytes > SMALL_BYTES and stream.untouched and not self._may_buffer():
+            self.load.refused_calls += 1
+            self.reset(stream, ErrorCode.REFUSED_STREAM, size)
         else:
             if len(data) < size:
                 self.consume(stream, size - len(data))
             stream.receive_data(data)
             if flags & frames.END_STREAM:
                 stream.end_request()
+
+    def _may_buffer(self) -> bool:
+        """Return whether a large request may keep arriving. Refusing it spares the connection's other calls."""
+        memory = self.account.ledger.memory
+        return self.account.role is Role.MEMBER or memory.free_bytes > -memory.reserve_bytes // 2
 
     def _receive_block(self, flags: int, stream_id: int, block: bytes) -> None:
         self._budget -= 1 + len(block) // 64
@@ -316,22 +343,24 @@ class Connection(StreamOwner):
         if self.shutting_down:
             # Our GOAWAY told the client that this request is not processed; it retries on another connection.
             return
-        # Large headers count twice as bytes in flight, because a call keeps two copies: as they arrived, and as its
-        # metadata.
-        counted = 2 * request.header_bytes if request.header_bytes > SMALL_HEADER_BYTES else 0
-        above_limit = self.load.memory.used_bytes >= self.load.memory.max_bytes
+        self.account.identify(request.scope)
+        counted = HEADER_COPIES * request.header_bytes if request.header_bytes > SMALL_HEADER_BYTES else 0
         if (
             len(self._streams) + len(self._running) >= 2 * self._max_streams
             or len(self._streams) >= self._max_streams
-            or (counted and above_limit)
+            or (
+                counted
+                and not self.account.has_room(counted, Priority.SMALL if counted <= SMALL_BYTES else Priority.BULK)
+            )
         ):
             self.load.refused_calls += 1
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.REFUSED_STREAM))
             return
         self._last_started = stream_id
         stream = Stream(self, stream_id, STREAM_WINDOW_BYTES, request)
-        stream.counted_bytes, stream.above_limit = counted, above_limit
-        self.load.memory.reserve(counted)
+        if counted:
+            stream.header_bytes = counted
+            self.account.count(counted)
         self._streams[stream_id] = stream
         self.new_requests.append(stream)
         if flags & frames.END_STREAM:
@@ -464,6 +493,8 @@ class Connection(StreamOwner):
     def _acknowledge(self, size: int) -> None:
         """Give `size` bytes back to the connection's receive window. Updates are sent once half of it is due."""
         self._unacknowledged += size
+        if self.account.input_bytes:
+            self.account.set_input(max(0, self.account.input_bytes - size))
         if self._unacknowledged >= CONNECTION_WINDOW_BYTES // 2:
             self._receive_window += self._unacknowledged
             self.write_frames(frames.number_frame(frames.WINDOW_UPDATE, 0, self._unacknowledged))
@@ -479,17 +510,11 @@ class Connection(StreamOwner):
             self._write_output()
 
     def expect_progress(self, stream: Stream) -> None:
-        """Let a complete response wait for the client, or close the connection if too many already wait.
-
-        gRPC clients report a closed connection as UNAVAILABLE. A reset of the stream would give an error that they
-        treat as final, except for REFUSED_STREAM, which would wrongly tell them that the request has had no effect.
-        """
+        """Let a complete response wait for the client, as long as that keeps reading."""
         if self._unread is None:
-            self._unread = UnreadResponses(self._loop, self.load, self.reset)
-        if not self._unread.try_add(stream):
-            # Close this stream first, or `_fail` would cancel the task that is sending its response.
-            self._close_stream(stream)
-            self._fail(ProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too many responses are unread"))
+            self._unread = UnreadResponses(self._loop, self.reset)
+        self._unread.add(stream)
+        stream.count_overhead(UNREAD_STREAM_BYTES)
 
     def reset(self, stream: Stream, code: ErrorCode, discarded: int = 0) -> None:
         """Reset a stream and cancel its request; `discarded` is the size of data received for it but not kept."""
@@ -511,11 +536,8 @@ class Connection(StreamOwner):
         self._streams.pop(stream.id, None)
         if stream.unread_bytes:
             self._acknowledge(stream.unread_bytes)
-        self.load.memory.release(stream.counted_bytes + (stream.unsent_bytes if stream.counts_unsent else 0))
-        if stream.counted_bytes:
-            stream.counted_bytes = 0
-            if self._unread is not None:
-                self._unread.discard(stream)
+        if self._unread is not None:
+            self._unread.discard(stream)
         stream.close()
         if self.shutting_down:
             self._loop.call_soon(self.close_if_finished)

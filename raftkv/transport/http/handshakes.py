@@ -7,7 +7,7 @@ in thousands after a member has failed, and they must not displace each other. S
 2. It waits for one of `MAX_HANDSHAKES` slots. Meanwhile the listener leaves new connections in the kernel's backlog.
 3. It has a slot, and a `Pacer` runs each of its steps.
 
-A handshake is dropped only if its client is silent. The time that a client waits for the server does not count.
+A handshake loses its slot only if its client is silent. The time that a client waits for the server does not count.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from typing import cast
 
-from raftkv.system import resources
+from raftkv.transport.http.account import Account
 from raftkv.transport.http.limits import is_logged, peer_closed
 from raftkv.transport.http.pacer import Pacer
 from raftkv.transport.http.tls import ListenerTls, untrusted
@@ -27,8 +27,8 @@ logger = logging.getLogger(__name__)
 
 MAX_HANDSHAKES = 1024
 """Maximum handshakes of a listener that have TLS state."""
-MAX_INCOMPLETE = 8192
-"""Maximum handshakes of a listener in all stages. It is lowered to a quarter of the limit on open files."""
+TLS_BYTES = 32 << 10
+"""Memory of a connection's TLS state, without what the client has sent in the handshake."""
 SILENT_SECONDS = 4.0
 """Time for which a client must have kept the server waiting before its handshake is dropped in favour of another."""
 MAX_WAITING_BYTES = 2 * RECORD_BYTES
@@ -61,7 +61,6 @@ class Handshakes:
         self.pacer = pacer
         self._address = address
         self._timeout_seconds = timeout_seconds
-        self._max_incomplete = min(MAX_INCOMPLETE, resources.file_limit() // 4)
         self._all: set[Handshake] = set()
         self._ready: dict[Handshake, None] = {}
         self._slots: set[Handshake] = set()
@@ -74,15 +73,9 @@ class Handshakes:
     def __len__(self) -> int:
         return len(self._all)
 
-    def make_room(self, at_connection_limit: bool) -> bool:
-        """Return whether a connection may be accepted. If necessary and possible, drop a silent handshake for it."""
-        if self.has_room() and not at_connection_limit:
-            return True
-        return not self._ready and self._drop_first(self._silent)
-
     def has_room(self) -> bool:
-        """Return whether another handshake may begin without any being dropped."""
-        return not self._ready and len(self._all) < self._max_incomplete
+        """Return whether another handshake may begin, because none waits for a slot."""
+        return not self._ready
 
     def drop_all(self) -> None:
         """Close the connections of all handshakes."""
@@ -186,9 +179,10 @@ def _first_silent_for(seconds: float, silent: "dict[Handshake, float]") -> "Hand
 class Handshake(asyncio.Protocol):
     """The protocol of a socket until its handshake is complete."""
 
-    def __init__(self, handshakes: Handshakes, protocol: asyncio.Protocol) -> None:
+    def __init__(self, handshakes: Handshakes, protocol: asyncio.Protocol, account: Account) -> None:
         """`protocol` gets the connection after the handshake. If that fails, only its `connection_lost` is called."""
         self._handshakes = handshakes
+        self._account = account
         self._protocol: asyncio.Protocol | None = protocol
         self._socket: asyncio.Transport | None = None
         self._tls: TlsTransport | None = None
@@ -206,6 +200,10 @@ class Handshake(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Schedule the next step. Reading continues, so a step sees all that the client has sent by then."""
         assert self._socket is not None
+        # OpenSSL keeps the certificates, and its input buffer never shrinks.
+        self._account.count_fixed(2 * len(data))
+        if self._account.closed:
+            return
         self._received += data
         if len(self._received) > MAX_WAITING_BYTES:
             if self._tls is None:
@@ -220,6 +218,8 @@ class Handshake(asyncio.Protocol):
         """Process the received data, and return how many seconds that took."""
         began = time.perf_counter()
         self.scheduled = False
+        if self._tls is None:
+            self._account.count_fixed(TLS_BYTES)
         if self._socket is None or self._protocol is None or self._socket.is_closing():
             self.abort()
         elif self._tls is None and peer_closed(self._socket):

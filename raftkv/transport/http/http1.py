@@ -10,11 +10,17 @@ from urllib.parse import urlsplit
 import h11
 import wsproto.utilities
 
+from raftkv.transport.http.account import SMALL_BYTES, Account
 from raftkv.transport.http.asgi import BODY_COMPLETE, TRY_SEND, ASGIApp, Scope
-from raftkv.transport.http.congestion import Congestion
-from raftkv.transport.http.connection import STREAM_WINDOW_BYTES
+from raftkv.transport.http.hpack import ENTRY_BYTES
 from raftkv.transport.http.limits import LingeringClose
-from raftkv.transport.http.requests import MAX_HEADER_BYTES, connection_scope, request_scope
+from raftkv.transport.http.requests import (
+    HEADER_COPIES,
+    MAX_HEADER_BYTES,
+    SMALL_HEADER_BYTES,
+    connection_scope,
+    request_scope,
+)
 from raftkv.transport.http.stream import BODILESS, DISCONNECT
 from raftkv.transport.http.websocket import WebSocket
 
@@ -31,7 +37,7 @@ _PHRASES = {status.value: status.phrase.encode() for status in HTTPStatus}
 class Http1(asyncio.Protocol):
     """The server side of an HTTP/1.1 connection.
 
-    It handles one request at a time; the next one is read after the response.
+    It handles one request at a time; the next one is read after the socket has taken the response.
     """
 
     def __init__(
@@ -41,7 +47,7 @@ class Http1(asyncio.Protocol):
         on_upgrade: Callable[[WebSocket], None],
         on_close: Callable[[Any], None],
         user: str = "",
-        congestion: Congestion | None = None,
+        account: Account | None = None,
     ) -> None:
         """Take over an accepted connection.
 
@@ -52,10 +58,10 @@ class Http1(asyncio.Protocol):
             on_close: called with this connection when it is closed or replaced, and with its WebSocket when that
                 closes.
             user: the name in the client's certificate.
-            congestion: records when the write buffer is full.
+            account: counts the connection's memory.
         """
-        self._congestion = congestion or Congestion()
-        self._connection = connection_scope(transport, user)
+        self._account = account or Account()
+        self._connection = connection_scope(transport, user, self._account)
         self._on_upgrade = on_upgrade
         self._loop = asyncio.get_running_loop()
         self._app = app
@@ -71,6 +77,9 @@ class Http1(asyncio.Protocol):
         self._closed = self._lost = False
         # The current request
         self._task: asyncio.Task[None] | None = None
+        self._header_bytes = 0
+        self._answered = False
+        """Whether the response is complete, and waits in the socket's write buffer."""
         self._bodiless = False
         """Whether the response has no body."""
         self._head = b""
@@ -82,7 +91,9 @@ class Http1(asyncio.Protocol):
         self._start_head_timer()
 
     def data_received(self, data: bytes) -> None:
-        if not self._closed:
+        if not self._closed and len(data) > SMALL_BYTES:
+            self._account.set_input(self._account.input_bytes + len(data))
+        if not self._closed and not self._account.closed:
             self._h11.receive_data(data)
             if not self._deferred:
                 self._process()
@@ -93,6 +104,8 @@ class Http1(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._closed = self._lost = True
+        self._account.close()
+        self._body.clear()
         self._writable.set()
         self._stop_head_timer()
         if self._lingering_close is not None:
@@ -102,17 +115,20 @@ class Http1(asyncio.Protocol):
         self._cancel()
 
     def pause_writing(self) -> None:
-        self._congestion.paused(self._transport)
         self._writable.clear()
 
     def resume_writing(self) -> None:
+        self._account.set_socket(0)
         self._writable.set()
+        if self._answered:
+            self._answered = False
+            self._loop.call_soon(self._next_request)
 
     def _process(self) -> None:
         self._deferred = False
         try:
             for _ in range(_ITERATION_EVENTS):
-                if self._closed or not self._handle(self._h11.next_event()):
+                if self._closed or self._account.closed or not self._handle(self._h11.next_event()):
                     break
             else:
                 self._deferred = True
@@ -136,7 +152,7 @@ class Http1(asyncio.Protocol):
             self._body_ended = True
             self._received.set()
         else:
-            if self._task is None and self._h11.trailing_data[0]:
+            if self._h11.their_state is h11.IDLE and self._h11.trailing_data[0]:
                 self._start_head_timer()
             return False
         return True
@@ -155,7 +171,12 @@ class Http1(asyncio.Protocol):
         self._bodiless = request.method == b"HEAD"
         scheme = "http" if self._transport.get_extra_info("ssl_object") is None else "https"
         version, target, headers = request.http_version.decode("ascii"), _origin_form(request.target), request.headers
+        size = len(target) + sum(len(name) + len(value) + ENTRY_BYTES for name, value in headers)
+        if size > MAX_HEADER_BYTES:
+            raise h11.RemoteProtocolError(f"the headers are larger than {MAX_HEADER_BYTES} bytes", 431)
+        self._header_bytes = HEADER_COPIES * size if size > SMALL_HEADER_BYTES else 0
         scope = request_scope(version, request.method, scheme, target, list(headers), self._connection)
+        self._account.identify(scope)
         if (b"upgrade", b"websocket") in [(name, value.lower()) for name, value in headers]:
             self._upgrade({**scope, "scheme": "ws"})
             return
@@ -165,7 +186,7 @@ class Http1(asyncio.Protocol):
 
     def _upgrade(self, scope: Scope) -> None:
         try:
-            socket = WebSocket(self._app, self._transport, scope, self._on_close, self._congestion)
+            socket = WebSocket(self._app, self._transport, scope, self._on_close, self._account)
         except (wsproto.utilities.RemoteProtocolError, h11.LocalProtocolError) as error:
             raise h11.RemoteProtocolError(str(error)) from error
         except UnicodeError as error:
@@ -175,6 +196,8 @@ class Http1(asyncio.Protocol):
         self._on_upgrade(socket)
         self._on_close(self)
         self._transport.set_protocol(socket)
+        self._account.set_input(0)
+        self._account.count_fixed(self._header_bytes)
         if data:
             socket.data_received(data)
 
@@ -182,7 +205,7 @@ class Http1(asyncio.Protocol):
         # Break the reference cycle of connection, task and traceback, which would wait for the garbage collector.
         self._task = None
         error = None if task.cancelled() else task.exception()
-        if error is not None and not (self._closed and isinstance(error, OSError)):
+        if error is not None and not ((self._closed or self._account.closed) and isinstance(error, OSError)):
             logger.error("the application failed to handle a request", exc_info=error)
         if self._lost:
             self._on_close(self)
@@ -190,23 +213,27 @@ class Http1(asyncio.Protocol):
             self._refuse(500, "internal error")
         elif self._h11.our_state is not h11.DONE or self._h11.their_state is not h11.DONE or self._shutting_down:
             self._close()
+        elif self._writable.is_set():
+            self._next_request()
         else:
-            self._h11.start_next_cycle()
-            self._body.clear()
-            self._body_ended = self._body_delivered = self._bodiless = False
-            self._process_more()
+            self._answered = True
+
+    def _next_request(self) -> None:
+        self._h11.start_next_cycle()
+        self._body.clear()
+        self._header_bytes = 0
+        self._body_ended = self._body_delivered = self._bodiless = False
+        self._process_more()
 
     def _refuse(self, status: int, text: str) -> None:
         """Send an error response if none has started, and close the connection."""
-        if self._closed:
+        if self._closed or self._account.closed:
             return
         if self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             body = f"{text}\n".encode()
             headers = [("content-length", str(len(body))), ("connection", "close")]
-            self._write(h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b"")))
-            if not self._bodiless:
-                self._write(h11.Data(data=body))
-            self._write(h11.EndOfMessage())
+            head = h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b""))
+            self._write(head, *([] if self._bodiless else [h11.Data(data=body)]), h11.EndOfMessage())
         self._close()
         self._cancel()
 
@@ -230,8 +257,12 @@ class Http1(asyncio.Protocol):
         """
         if self._closed or self._transport.is_closing():
             return
-        pipelined = self._task is not None and len(self._h11.trailing_data[0]) > MAX_HEADER_BYTES
-        if self._deferred or pipelined or len(self._body) > STREAM_WINDOW_BYTES:
+        unparsed = len(self._h11.trailing_data[0])
+        self._account.set_input(unparsed + self._header_bytes + len(self._body))
+        if self._account.closed:
+            return
+        pipelined = self._h11.their_state is not h11.IDLE and unparsed > MAX_HEADER_BYTES
+        if self._deferred or pipelined or (len(self._body) > SMALL_BYTES and not self._body_ended):
             self._transport.pause_reading()
         else:
             self._transport.resume_reading()
@@ -291,6 +322,8 @@ class Http1(asyncio.Protocol):
         head, self._head = self._head, b""
         if data := b"".join([head, *(self._h11.send(event) or b"" for event in events)]):
             self._transport.write(data)
+            if not self._writable.is_set():
+                self._account.set_socket(self._transport.get_write_buffer_size())
 
     @property
     def awaits_request(self) -> bool:

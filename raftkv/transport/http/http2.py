@@ -5,6 +5,7 @@ from collections import deque
 from typing import Generic, TypeVar
 
 from raftkv.transport.http import frames
+from raftkv.transport.http.account import Account, Ledger
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.limits import ServerLoad
 
@@ -55,10 +56,11 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
        streams wait only for the connection's window or for the socket.
     """
 
-    def __init__(self, load: ServerLoad) -> None:
-        """Start with the default windows of HTTP/2; `load` counts the bytes that wait for the peer."""
+    def __init__(self, load: ServerLoad, account: Account | None = None) -> None:
+        """Start with the default windows of HTTP/2; `account` counts the bytes that wait for the peer."""
         self._loop = asyncio.get_running_loop()
         self.load = load
+        self.account = account or Account(Ledger(load.memory))
         self._transport: asyncio.Transport | None = None
         self.closed = False
         """Whether nothing is sent or processed any more."""
@@ -93,11 +95,10 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
 
     def pause_writing(self) -> None:
         self._writing_paused = True
-        if self._transport is not None:
-            self.load.congestion.paused(self._transport)
 
     def resume_writing(self) -> None:
         self._writing_paused = False
+        self.account.set_socket(0)
         if self._output_full:
             self._output_full = False
             self._update_reading()
@@ -281,6 +282,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         ):
             return False
         self._window -= size
+        self.account.stalled_since = 0.0
         stream.window_offset -= size
         return True
 
@@ -312,7 +314,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         stream.unsent.append(memoryview(data))
         stream.unsent_bytes += size
         if stream.counts_unsent:
-            self.load.memory.reserve(size)
+            self.account.count_output(size)
         self._enqueue(stream)
         self._send_ready()
 
@@ -342,10 +344,11 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         else:
             stream.unsent[0] = data[size:]
         self._window -= size
+        self.account.stalled_since = 0.0
         stream.window_offset -= size
         stream.unsent_bytes -= size
         if stream.counts_unsent:
-            self.load.memory.release(size)
+            self.account.count_output(-size)
         flags = 0 if stream.unsent else stream.last_flags
         start, full = 0, frames.FRAME_HEADER.pack(0, frames.FRAME_BYTES, frames.DATA, 0, stream.id)
         for end in range(frames.FRAME_BYTES, size, frames.FRAME_BYTES):
@@ -373,7 +376,11 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
             data = b"".join(self._output)
             self._output.clear()
             self._output_bytes = 0
+            if self.account.closed:
+                return
             self._transport.write(data)
+            if self._writing_paused:
+                self.account.set_socket(self._transport.get_write_buffer_size())
             self._output_written()
 
 

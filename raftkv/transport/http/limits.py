@@ -6,16 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from raftkv.protocol.shared import SharedBody
-from raftkv.system import resources, sockets
+from raftkv.system import sockets
 from raftkv.system.budget import MemoryBudget
-from raftkv.system.resources import UNLIMITED
-from raftkv.transport.http.congestion import Congestion
+from raftkv.transport.http.account import Account, Ledger, Role
+from raftkv.transport.http.asgi import ACCOUNT, Scope
 from raftkv.transport.http.pacer import Pacer
 
-RESERVED_FILES = 128
-STORE_FILES = 2048
-"""Lower and upper bound of the file descriptors that are reserved for the log, the store and connections between
-members. Within them, a quarter of the process's limit is reserved. A large store has several hundred files."""
 BATCH_WORK = 32
 """Work units of one batch, as `Connection` counts them; about a millisecond."""
 MAX_BATCH_WORK = 16 * BATCH_WORK
@@ -146,29 +142,25 @@ class IterationBudget:
 
 @dataclass(slots=True)
 class ServerLoad:
-    """The current load and its limits, shared by the servers and applications of a process.
+    """What the servers and applications of one port share.
 
-    `memory` counts request messages that are arriving or being processed, large headers of open HTTP/2 streams, and
-    responses that are being assembled or wait for their client. A shared body counts once for all its responses.
-    `streams` counts streaming calls, and requests of any kind that were incomplete when they started.
+    `memory` counts large responses until they are sent, and a shared body once for all its responses. All else is
+    counted through the `Account` of a connection. `streams` counts streaming calls, and requests of any kind that were
+    incomplete when they started.
     """
 
     memory: MemoryBudget = field(default_factory=MemoryBudget)
-    max_connections: int = UNLIMITED
-    max_streams: int = UNLIMITED
+    role: Role = Role.CLIENT
+    """The role that a client certificate or other credentials prove at this port."""
+    has_credentials: Callable[[Scope], bool] | None = None
+    """Returns whether a request proves that role; None: every request does."""
     paced_paths: frozenset[str] = frozenset()
     """Unary methods that arrive in storms, and whose calls therefore wait for `stream_pacer` like new streams."""
     urgent_paths: frozenset[str] = frozenset()
     """Methods whose streams use `urgent_pacer`, such as lease renewals."""
-    max_response_bytes: int = UNLIMITED
-    """Memory above which a response is refused even if nothing else is in flight."""
-    call_bytes: int = 0
-    """Bytes in flight of a unary call that waits, in addition to its request."""
     connections: int = 0
     streams: int = 0
     refused_calls: int = 0
-    refused_connections: int = 0
-    congestion: Congestion = field(default_factory=Congestion)
     scheduler: FairScheduler = field(default_factory=FairScheduler)
     connection_pacer: Pacer = field(default_factory=Pacer)
     """Paces accepts and TLS handshakes."""
@@ -177,6 +169,11 @@ class ServerLoad:
     urgent_pacer: Pacer = field(default_factory=Pacer)
     """Paces those of `urgent_paths`. Unlike a priority, a second pacer cannot starve the other streams."""
     _senders: dict[SharedBody, int] = field(default_factory=dict)
+
+    def account_of(self, scope: Scope) -> Account:
+        """Return the account of a request's connection, or a new one if its server keeps none."""
+        account: Account | None = scope.get(ACCOUNT)
+        return account or Account(Ledger(self.memory))
 
     def pacer_for(self, path: str) -> Pacer:
         """Return the pacer that starts and ends the streams of a method."""
@@ -281,9 +278,3 @@ def peer_closed(transport: asyncio.BaseTransport) -> bool:
 def is_logged(count: int) -> bool:
     """Return True for the 1st, 2nd, 3rd, 5th, 9th, … event, so that a flood of them does not flood the log."""
     return not count & (count - 1)
-
-
-def connections_allowed() -> int:
-    """Return how many client connections the process's limit on open files allows."""
-    limit = resources.file_limit()
-    return max(limit - max(RESERVED_FILES, min(limit // 4, STORE_FILES)), 16)

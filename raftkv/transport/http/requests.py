@@ -7,7 +7,8 @@ from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from raftkv.transport.http.asgi import CERTIFICATE_USER, Headers, Scope
+from raftkv.transport.http.account import Account
+from raftkv.transport.http.asgi import ACCOUNT, CERTIFICATE_USER, Headers, Scope
 from raftkv.transport.http.hpack import ENTRY_BYTES, Decoder
 
 MAX_HEADER_BYTES = 256 << 10
@@ -15,9 +16,12 @@ MAX_HEADER_BYTES = 256 << 10
 SMALL_HEADER_BYTES = 2 << 10
 """Maximum size of headers that do not count as bytes in flight. Those of ordinary calls fit, including a token."""
 
-_CACHED_BLOCKS = 256
-_CACHED_LISTS = 16
-_CACHED_LIST_BYTES = 4096
+HEADER_COPIES = 3
+"""Memory of decoded headers, as a multiple of their size. A call has them as a list and as its metadata."""
+MAX_CACHE_BYTES = 64 << 10
+"""Memory of a connection's decoded headers, at which they are forgotten."""
+
+_SCOPE_BYTES = 1 << 10
 _CACHED_BLOCK_BYTES = 512
 _FORBIDDEN = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
 _PSEUDO = frozenset((b":method", b":scheme", b":path", b":authority"))
@@ -51,6 +55,9 @@ class HeaderReader:
         self._decoder = Decoder(MAX_HEADER_BYTES)
         self._cache: dict[bytes, Request] = {}
         self._without_timeout: dict[Headers, Request] = {}
+        self._cached_bytes = 0
+        self._counted_bytes = 0
+        """Highest `_cached_bytes` so far."""
 
     def request(self, block: bytes) -> Request | None:
         """Decode the header block of a request. Return None if it is malformed (RFC 9113, section 8.1.1)."""
@@ -58,8 +65,8 @@ class HeaderReader:
         if found is None:
             version = self._decoder.version
             found = self._parse(self._headers(block))
-            small = len(block) < _CACHED_BLOCK_BYTES and len(self._cache) < _CACHED_BLOCKS
-            if found is not None and small and self._decoder.version == version:
+            small = len(block) < _CACHED_BLOCK_BYTES
+            if found is not None and small and self._decoder.version == version and self._make_room(found):
                 self._cache[block] = found
         return found
 
@@ -79,12 +86,26 @@ class HeaderReader:
             found = _request(others, self._connection)
             if found is None:
                 return None
-            if len(self._without_timeout) >= _CACHED_LISTS:
-                self._without_timeout.clear()
-            if found.header_bytes < _CACHED_LIST_BYTES:
+            if self._make_room(found):
                 self._without_timeout[others] = found
         scope = {**found.scope, "headers": [*found.scope["headers"], headers[at]]}
         return Request(scope, found.content_length, found.header_bytes + _size(headers[at][0], headers[at][1]))
+
+    def _make_room(self, request: Request) -> bool:
+        """Count a request that is about to be cached. Return False if it is too large for that."""
+        if request.header_bytes > SMALL_HEADER_BYTES:
+            return False
+        size = _memory(request)
+        if self._cached_bytes + size > MAX_CACHE_BYTES:
+            self._cache.clear()
+            self._without_timeout.clear()
+            self._cached_bytes = 0
+        self._cached_bytes += size
+        account: Account | None = self._connection.get(ACCOUNT)
+        if account is not None and self._cached_bytes > self._counted_bytes:
+            account.count_fixed(self._cached_bytes - self._counted_bytes)
+            self._counted_bytes = self._cached_bytes
+        return True
 
     def trailers(self, block: bytes) -> bool:
         """Decode the trailers of a request, and return whether they are valid."""
@@ -94,7 +115,8 @@ class HeaderReader:
     def _headers(self, block: bytes) -> list[tuple[bytes, bytes]]:
         version = self._decoder.version
         headers = self._decoder.decode(block)
-        if self._decoder.version != version:
+        if self._decoder.version != version and self._cache:
+            self._cached_bytes -= sum(map(_memory, self._cache.values()))
             self._cache.clear()
         return headers
 
@@ -127,6 +149,10 @@ def _request(headers: Iterable[tuple[bytes, bytes]], connection: Scope) -> Reque
     return Request(scope, int(lengths.pop()) if lengths else None, size)
 
 
+def _memory(request: Request) -> int:
+    return _SCOPE_BYTES + HEADER_COPIES * request.header_bytes
+
+
 def _size(name: bytes, value: bytes) -> int:
     return len(name) + len(value) + ENTRY_BYTES
 
@@ -142,10 +168,10 @@ def _is_name(name: bytes) -> bool:
     return name not in _FORBIDDEN and _NAME.fullmatch(name) is not None
 
 
-def connection_scope(transport: asyncio.BaseTransport, user: str) -> Scope:
+def connection_scope(transport: asyncio.BaseTransport, user: str, account: Account) -> Scope:
     """Return the entries of an ASGI scope that are the same for all requests of a connection."""
     client, server = address_of(transport, "peername"), address_of(transport, "sockname")
-    return {"client": client, "server": server, CERTIFICATE_USER: user}
+    return {"client": client, "server": server, CERTIFICATE_USER: user, ACCOUNT: account}
 
 
 def address_of(transport: asyncio.BaseTransport, which: str) -> tuple[str, int] | None:

@@ -12,12 +12,14 @@ from typing import Any, TypeAlias, cast
 
 from raftkv.system import files, sockets
 from raftkv.system.timeouts import MAX_HAND_OVER_SECONDS
-from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.http.account import Account
+from raftkv.transport.http.asgi import ASGIApp, Scope
 from raftkv.transport.http.connection import MAX_STREAMS, Connection
+from raftkv.transport.http.connection_budget import ConnectionBudget
 from raftkv.transport.http.frames import PREFACE
 from raftkv.transport.http.handshakes import Handshake, Handshakes
 from raftkv.transport.http.http1 import Http1
-from raftkv.transport.http.limits import ServerLoad, is_logged
+from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.requests import address_of
 from raftkv.transport.http.tls import CertificateRefused, ListenerTls, Tls
 from raftkv.transport.http.websocket import WebSocket
@@ -34,8 +36,9 @@ HAND_OVER_PER_SECOND = 400
 """Clients that `hand_over` sends away each second: about as many as one other server can take over."""
 _MIN_PAUSE_SECONDS = 0.01
 _FULL_SECONDS = 0.02
-"""Pause of accepts while incomplete handshakes leave no room."""
-_WRITE_BUFFER_BYTES = 256 << 10
+"""Pause of accepts while there is no room for another connection."""
+_WRITE_BUFFER_BYTES = 8 << 10
+"""Output that the kernel has not taken, above which writing pauses and the buffer is counted."""
 _DEAD_PEER_SECONDS = 60
 _BACKLOG = 65_535
 """Maximum connections that wait to be accepted. The kernel lowers it to net.core.somaxconn, which Go uses too."""
@@ -62,6 +65,7 @@ class HttpServer:
         grace_seconds: float = 3.0,
         tls: Tls | ListenerTls | None = None,
         load: ServerLoad | None = None,
+        budget: ConnectionBudget | None = None,
         ping_seconds: float = 0.0,
     ) -> None:
         """Take ownership of a bound socket.
@@ -74,6 +78,7 @@ class HttpServer:
             tls: the TLS settings, if any. A `ListenerTls` has already loaded its files, and can be passed from one
                 server to the next.
             load: the limits and counters, which can be shared with other servers.
+            budget: the descriptors and the memory that all servers of a member share.
             ping_seconds: the minimum time between a client's pings; 0: no limit.
 
         Raises:
@@ -88,6 +93,7 @@ class HttpServer:
         self._max_streams = max_concurrent_streams
         self._grace_seconds = grace_seconds
         self.load = load or ServerLoad()
+        self.budget = budget or ConnectionBudget(self.load.memory)
         self._ping_seconds = ping_seconds
         self._tls = ListenerTls(tls) if isinstance(tls, Tls) else tls
         self._started = self._stopping = False
@@ -183,39 +189,30 @@ class HttpServer:
         # The first connection needs no room, because a flood at another listener may use it up in every iteration.
         if load.connection_pacer.has_jobs():
             return
-        # Drop a handshake only for the first connection, because it is not known whether another one is waiting.
-        if handshakes and not handshakes.make_room(self._at_limit()):
-            self._pause(_FULL_SECONDS)
-            return
-        while self._accept_one():
-            load.connection_pacer.spend(ACCEPT_SECONDS)
-            if self._at_limit() or not load.connection_pacer.has_room() or (handshakes and not handshakes.has_room()):
+        while (handshakes is None or handshakes.has_room()) and self.budget.may_accept(self.address):
+            if not self._accept_one():
                 return
-
-    def _at_limit(self) -> bool:
-        return self.load.connections >= self.load.max_connections
+            load.connection_pacer.spend(ACCEPT_SECONDS)
+            if not load.connection_pacer.has_room():
+                return
+        self._pause(_FULL_SECONDS)
 
     def _accept_one(self) -> bool:
-        """Accept or refuse a connection. Return False if there was none."""
+        """Accept a connection. Return False if there was none."""
         try:
-            accepted, _ = self._listener.accept()
+            accepted, address = self._listener.accept()
         except (BlockingIOError, InterruptedError, ConnectionError):
             return False
         except OSError as error:
             logger.error("cannot accept connections: %s; retrying in %.0f s", error, RETRY_SECONDS)
             self._pause(RETRY_SECONDS)
             return False
-        if self._at_limit():
-            if is_logged(self.load.refused_connections):
-                logger.warning("refusing connections: the limit of %d is reached", self.load.max_connections)
-            self.load.refused_connections += 1
-            accepted.close()
-            return True
         accepted.setblocking(False)
-        connection = _NewConnection(self)
+        connection = _NewConnection(self, address[0] if isinstance(address, tuple) else "this machine")
         self.add(connection)
-        protocol = connection if self._handshakes is None else Handshake(self._handshakes, connection)
-        task = asyncio.get_running_loop().create_task(_connect(accepted, protocol))
+        if self._handshakes is not None:
+            connection.handshake = Handshake(self._handshakes, connection, connection.account)
+        task = asyncio.get_running_loop().create_task(_connect(accepted, connection.handshake or connection))
         self._connecting.add(task)
         task.add_done_callback(self._connecting.discard)
         return True
@@ -227,19 +224,38 @@ class HttpServer:
             if isinstance(connection, _NewConnection) or (isinstance(connection, Http1) and connection.awaits_request):
                 connection.abort()
 
-    def authenticate(self, transport: asyncio.Transport) -> str | None:
+    def authenticate(self, transport: asyncio.Transport, account: Account) -> str | None:
         """Return the user named by the client's certificate, or an empty string; None to reject the connection."""
+        account.on_request = partial(self._identify, account)
         if self._tls is None:
             return ""
         try:
-            return self._tls.authenticate(transport.get_extra_info("ssl_object"))
+            user = self._tls.authenticate(transport.get_extra_info("ssl_object"))
         except CertificateRefused as error:
             client = address_of(transport, "peername")
             logger.warning("rejected connection from %s at %s: %s", client, self.address, error)
             return None
+        if self._tls.requires_certificate:
+            self.budget.promote(account, self.load.role)
+        return user
 
-    def detect_protocol(self, data: bytes, transport: asyncio.Transport, user: str) -> Connection | Http1 | None:
-        """Return the protocol that a connection's first bytes belong to; None if there are too few to tell."""
+    def _identify(self, account: Account, scope: Scope) -> None:
+        has_credentials = self.load.has_credentials
+        certified = self._tls is not None and self._tls.requires_certificate
+        if certified or has_credentials is None or has_credentials(scope):
+            self.budget.promote(account, self.load.role)
+
+    def detect_protocol(
+        self, data: bytes, transport: asyncio.Transport, user: str, account: Account
+    ) -> Connection | Http1 | None:
+        """Return the protocol that a connection's first bytes belong to; None if there are too few to tell.
+
+        Args:
+            data: all that the client has sent.
+            transport: the socket, after any TLS handshake.
+            user: the name in the client's certificate.
+            account: counts the connection's memory.
+        """
         tls = transport.get_extra_info("ssl_object")
         # After ALPN has selected HTTP/2, anything but its preface is a connection error (RFC 9113, section 3.4).
         if data.startswith(PREFACE[:16]) or (tls is not None and tls.selected_alpn_protocol() == "h2"):
@@ -251,10 +267,11 @@ class HttpServer:
                 user,
                 self.load,
                 self._ping_seconds,
+                account=account,
             )
         if PREFACE.startswith(data):
             return None
-        return Http1(self._app, transport, self.add, self.remove, user, self.load.congestion)
+        return Http1(self._app, transport, self.add, self.remove, user, account)
 
     def add(self, connection: ServerConnection) -> None:
         """Track and count a connection. Shut it down if the server is stopping."""
@@ -284,20 +301,32 @@ async def _connect(accepted: socket.socket, protocol: asyncio.Protocol) -> None:
 class _NewConnection(asyncio.Protocol):
     """A connection whose protocol is not known yet."""
 
-    def __init__(self, server: HttpServer) -> None:
+    def __init__(self, server: HttpServer, host: str) -> None:
         self._server = server
         self._transport: asyncio.Transport | None = None
         self._received = b""
         self._user = ""
         self._timer: asyncio.TimerHandle | None = None
+        self.handshake: Handshake | None = None
+        self.account = server.budget.open((server.address, host), self._evict)
+
+    def _evict(self) -> None:
+        """Close the socket, also after it has been passed to its protocol."""
+        if self.handshake is not None:
+            self.handshake.abort()
+        elif self._timer is not None:
+            self.abort()
+        elif self._transport is not None:
+            self._transport.abort()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Authenticate the client, then wait for the first bytes."""
         # Not every event loop's transports inherit from asyncio's.
         self._transport = cast(asyncio.Transport, transport)
-        user = self._server.authenticate(self._transport)
+        self.handshake = None
+        user = None if self.account.closed else self._server.authenticate(self._transport, self.account)
         if user is None:
-            self._transport.abort()
+            self.abort()
             return
         self._user = user
         self._transport.set_write_buffer_limits(high=_WRITE_BUFFER_BYTES)
@@ -308,18 +337,24 @@ class _NewConnection(asyncio.Protocol):
         if self._transport is None or self._transport.is_closing():
             return
         self._received += data
-        protocol = self._server.detect_protocol(self._received, self._transport, self._user)
+        protocol = self._server.detect_protocol(self._received, self._transport, self._user, self.account)
         if protocol is None:
             return
         received, self._received = self._received, b""
-        self.connection_lost(None)
+        self._leave()
         self._transport.set_protocol(protocol)
         self._server.add(protocol)
         protocol.data_received(received)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.handshake = None
+        self.account.close()
+        self._leave()
+
+    def _leave(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
         self._server.remove(self)
 
     def abort(self) -> None:

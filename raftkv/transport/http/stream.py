@@ -28,6 +28,8 @@ MAX_UNSENT_BYTES = 256 << 10
 ITERATION_BYTES = 512 << 10
 """Response bytes after which an application that never had to wait yields to the event loop; about 0.5 ms of work."""
 
+_JOINED_BYTES = 1 << 10
+"""Size below which chunks of a body are joined, because each object has an overhead that is not counted."""
 _INTERNAL_ERROR = ((b":status", b"500"), (b"content-length", b"0"))
 BODILESS = frozenset((204, 304))
 """Statuses whose responses have no body."""
@@ -62,10 +64,12 @@ class Stream(SendQueue):
         self.task: asyncio.Future[Any] | None = None
         """The task or future that handles the request. It is cancelled when the client disconnects."""
         self.closed = False
-        self.counted_bytes = 0
-        """Bytes in flight that the connection has counted for large headers, and for a response that waits."""
-        self.above_limit = False
-        """Whether the limit on bytes in flight was reached when the request arrived."""
+        self.account = connection.account
+        self.header_bytes = 0
+        """Memory that the connection has counted for large headers."""
+        self._overhead_bytes = 0
+        self.untouched = True
+        """Whether the application has read nothing of the body, so that the request has had no effect."""
         # Request
         self.receive_window = receive_window
         """Bytes that the client may still send."""
@@ -101,7 +105,10 @@ class Stream(SendQueue):
             self._connection.consume(self, len(data))
             self._body_callback(data, False)
         elif data:
-            self._body.append(data)
+            if self._body and len(self._body[-1]) < _JOINED_BYTES:
+                self._body[-1] += data
+            else:
+                self._body.append(data)
             self.unread_bytes += len(data)
             if self._receive_waiter is not None:
                 _wake(self._receive_waiter)
@@ -119,7 +126,7 @@ class Stream(SendQueue):
 
         Afterwards `receive` only waits for the client to disconnect.
         """
-        self._body_callback = callback
+        self._body_callback, self.untouched = callback, False
         if self._body or (self.request_ended and not self._body_delivered):
             callback(self._read_body(), self._body_delivered)
         if self._body_callback is not None:
@@ -176,6 +183,7 @@ class Stream(SendQueue):
         data, self._body = b"".join(self._body), []
         self._body_delivered = self.request_ended
         if data:
+            self.untouched = False
             self.unread_bytes -= len(data)
             self._connection.consume(self, len(data))
         return data
@@ -308,8 +316,12 @@ class Stream(SendQueue):
         load = self._connection.load
         self.counts_unsent, self._shared = False, body
         load.reserve_shared(body)
-        self.counted_bytes += overhead_bytes
-        load.memory.reserve(overhead_bytes)
+        self.count_overhead(overhead_bytes)
+
+    def count_overhead(self, size: int) -> None:
+        """Count `size` bytes for a response that waits, until the stream closes."""
+        self._overhead_bytes += size
+        self.account.count_output(size)
 
     def respond_shared(self, headers: bytes, message: SharedMessage, trailers: bytes) -> None:
         """Send a complete response, with blocks as for `try_respond`. What must wait is queued without a copy."""
@@ -334,6 +346,10 @@ class Stream(SendQueue):
     def close(self) -> None:
         """Discard received and unsent data, and tell a waiting application that the client disconnected."""
         self.closed = True
+        if self.header_bytes or self._overhead_bytes or self.unsent_bytes:
+            self.account.count(-self.header_bytes)
+            self.account.count_output(-self._overhead_bytes - (self.unsent_bytes if self.counts_unsent else 0))
+            self.header_bytes = self._overhead_bytes = 0
         self._body = []
         self.unread_bytes = 0
         self.unsent.clear()

@@ -233,6 +233,11 @@ class ListenerTls:
                 logger.info("reloaded the TLS files %s", ", ".join(map(str, self._files)))
         return self._current
 
+    @property
+    def requires_certificate(self) -> bool:
+        """Whether clients must present a certificate."""
+        return self._tls.requires_certificate
+
     def authenticate(self, connection: ssl.SSLObject) -> str:
         """Return the user named by the client's certificate, or an empty string. Call it after the handshake.
 

@@ -71,7 +71,9 @@ class TlsTransport(asyncio.Protocol):
 
     def _flush(self) -> None:
         if self._outgoing.pending:
-            self._socket.write(self._outgoing.read())
+            data = self._outgoing.read()
+            if not self._socket.is_closing():
+                self._socket.write(data)
 
     def _fail(self, reason: str) -> None:
         logger.debug("closing a TLS connection: %s", reason)
@@ -84,18 +86,12 @@ class TlsTransport(asyncio.Protocol):
         """Decrypt the complete records, and pass them on together."""
         if self._closing:
             return
-        incoming = self._incoming
-        incoming.write(data)
         records: list[bytes] = []
         ended = False
         try:
-            # OpenSSL takes one record at a time. Asking for another one in vain would cost an exception.
-            while incoming.pending and not ended:
-                record = self._tls.read(RECORD_BYTES)
-                records.append(record)
-                ended = not record
-        except ssl.SSLWantReadError:
-            pass
+            # The buffer never shrinks, so it gets a large read in parts.
+            for start in range(0, len(data) or 1, RECORD_BYTES):
+                ended = ended or self._decrypt(data[start : start + RECORD_BYTES], records)
         except ssl.SSLError as error:
             self._fail(str(error))
             return
@@ -111,6 +107,20 @@ class TlsTransport(asyncio.Protocol):
         if ended:
             self._send_close_notify()
             self._socket.close()
+
+    def _decrypt(self, data: bytes, records: list[bytes]) -> bool:
+        """Append the records that `data` completes. Return whether the client has sent close_notify."""
+        self._incoming.write(data)
+        try:
+            # OpenSSL takes one record at a time. Asking for another one in vain would cost an exception.
+            while self._incoming.pending:
+                record = self._tls.read(RECORD_BYTES)
+                if not record:
+                    return True
+                records.append(record)
+        except ssl.SSLWantReadError:
+            pass
+        return False
 
     def eof_received(self) -> None:
         """Let the socket close: a client that closes its half has disconnected."""

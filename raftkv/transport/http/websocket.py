@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import sys
 from collections import deque
 from collections.abc import Callable, MutableMapping
 from typing import Any
@@ -9,16 +10,16 @@ from typing import Any
 from wsproto import ConnectionType, WSConnection, events
 from wsproto.utilities import RemoteProtocolError
 
+from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import ASGIApp, Scope
-from raftkv.transport.http.congestion import Congestion
 
 logger = logging.getLogger(__name__)
 
 MAX_MESSAGE_BYTES = 16 << 20
 """Maximum size of a message; a larger one closes the connection."""
 _READ_AHEAD_BYTES = 1 << 20
-_FRAGMENT_OVERHEAD = 64
-"""Memory overhead of a fragment in bytes, which counts towards the size of its message."""
+_FRAGMENT_OVERHEAD = 256
+"""Memory overhead of a fragment and its event in bytes, which counts towards the size of its message."""
 _NORMAL, _GOING_AWAY, _TOO_BIG, _LOST = 1000, 1001, 1009, 1006
 
 
@@ -31,7 +32,7 @@ class WebSocket(asyncio.Protocol):
         transport: asyncio.Transport,
         scope: Scope,
         on_close: Callable[["WebSocket"], None],
-        congestion: Congestion,
+        account: Account,
     ) -> None:
         """Take over a connection after its upgrade request, and start the application.
 
@@ -40,9 +41,9 @@ class WebSocket(asyncio.Protocol):
             transport: the socket of the HTTP/1.1 connection.
             scope: the ASGI scope of the upgrade request.
             on_close: called after the connection is closed.
-            congestion: records when the write buffer is full.
+            account: counts the connection's memory.
         """
-        self._congestion = congestion
+        self._account = account
         self._on_close = on_close
         self._ws = WSConnection(ConnectionType.SERVER)
         self._ws.initiate_upgrade_connection(scope["headers"], scope["raw_path"])
@@ -67,21 +68,27 @@ class WebSocket(asyncio.Protocol):
         try:
             self._ws.receive_data(data)
             for event in self._ws.events():
+                if self._account.closed:
+                    self._fragments.clear()
+                    self._unread.clear()
+                    return
                 self._handle(event)
         except RemoteProtocolError as error:
             self._end(_LOST, error.event_hint)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._account.close()
+        self._fragments.clear()
         self._writable.set()
         self._end(_LOST)
         self._on_close(self)
 
     def pause_writing(self) -> None:
-        self._congestion.paused(self._transport)
         self._writable.clear()
         self._update_reading()
 
     def resume_writing(self) -> None:
+        self._account.set_socket(0)
         self._writable.set()
         self._update_reading()
 
@@ -94,11 +101,16 @@ class WebSocket(asyncio.Protocol):
         else:
             self._transport.pause_reading()
 
+    def _count_input(self) -> None:
+        if not self._account.closed:
+            self._account.set_input(self._message_bytes + self._unread_bytes)
+
     def _handle(self, event: events.Event) -> None:
         if isinstance(event, events.Message):
             if event.data or not self._fragments:
                 self._fragments.append(event.data if isinstance(event.data, str) else bytes(event.data))
-                self._message_bytes += len(event.data) + _FRAGMENT_OVERHEAD
+                self._message_bytes += sys.getsizeof(event.data) + _FRAGMENT_OVERHEAD
+                self._count_input()
             if self._message_bytes > MAX_MESSAGE_BYTES:
                 self._end(_TOO_BIG, events.CloseConnection(_TOO_BIG))
             elif event.message_finished:
@@ -130,6 +142,7 @@ class WebSocket(asyncio.Protocol):
             await self._received.wait()
         event, size = self._unread.popleft()
         self._unread_bytes -= size
+        self._count_input()
         self._update_reading()
         return event
 
@@ -154,6 +167,8 @@ class WebSocket(asyncio.Protocol):
     def _write(self, event: events.Event) -> None:
         if not self._transport.is_closing():
             self._transport.write(self._ws.send(event))
+            if not self._writable.is_set():
+                self._account.set_socket(self._transport.get_write_buffer_size())
 
     def _close(self, code: int) -> None:
         accepted = self._ws.connection is not None

@@ -9,6 +9,7 @@ import socket
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -25,11 +26,20 @@ from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.paths import DESCRIBE
 from raftkv.transport.peer.unary import ConnectionPool
 from tests.integration.cluster.audit_log import await_line, lines, of
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
+from tests.integration.cluster.raw_requests import GRPC, HANDSHAKE, connect, unfinished
+from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports
 from tests.support.promises import SECURITY
-from tests.support.users import call, client_of
+from tests.support.users import CHEAP, call, client_of, set_up
 
 CHANNEL = [("grpc.max_send_message_length", -1)]
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    with cluster(tmp_path_factory.mktemp("limits"), 1, *CHEAP) as running:
+        with client_of(running) as client:
+            set_up(client)
+        yield running.members[0]
 
 
 def gauge(member: Process, name: str) -> float:
@@ -38,8 +48,8 @@ def gauge(member: Process, name: str) -> float:
     return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
 
-def test_flags_limit_open_streams_and_the_memory_of_watchers(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1, "--max-streams", "8", "--memory-limit-bytes", "4000000") as running:
+def test_renewals_work_while_watchers_use_up_the_budget(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "--memory-limit-bytes", "4000000") as running:
         [member] = running.members
         with contextlib.ExitStack() as opened:
             channel = opened.enter_context(grpc.insecure_channel(member.endpoint))
@@ -54,22 +64,12 @@ def test_flags_limit_open_streams_and_the_memory_of_watchers(tmp_path: Path) -> 
                 requests.put(create)
                 reasons.append(pb.WatchResponse.FromString(next(watches[0])).cancel_reason)
             # The budget is half of the limit, and a key is counted twice.
-            assert len(reasons) in (7, 8)
+            assert len(reasons) in (7, 8, 9)
             assert "ResourceExhausted" in reasons[-1]
             assert 1_800_000 <= gauge(member, "raftkv_watch_bytes") < 2_300_000
             # Another stream is not to blame, so it ends with a code after which clients resume it.
             code, text = call(member.endpoint, "/etcdserverpb.Watch/Watch", "", create)
-            assert (code, "too many watchers" in text) == (grpc.StatusCode.UNAVAILABLE, True)
-            # Streams without requests.
-            idle: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
-            while gauge(member, "raftkv_client_streams") < 8:
-                watches.append(watch(iter(idle.get, None), timeout=120))
-                opened.callback(idle.put, None)
-                time.sleep(0.05)
-            with pytest.raises(grpc.RpcError) as error:
-                next(watch(iter([create]), timeout=60))
-            assert error.value.code() is grpc.StatusCode.UNAVAILABLE  # type: ignore[attr-defined]
-            # Some streams for renewals are allowed above the limit, and unary calls are served.
+            assert (code, "too many " in text) == (grpc.StatusCode.UNAVAILABLE, True)
             with Client(member.endpoint) as client:
                 lease = client.lease(1000).id
             assert next(renew(iter([pb.LeaseKeepAliveRequest(ID=lease).SerializeToString()]), timeout=60))
@@ -104,7 +104,7 @@ def test_calls_that_cannot_respond_any_more_do_not_count_as_open(tmp_path: Path)
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo": [b""],
         "/etcdserverpb.Maintenance/Snapshot": [b""],
     }
-    with cluster(tmp_path, 1, "--max-streams", "4") as running, contextlib.ExitStack() as opened:
+    with cluster(tmp_path, 1) as running, contextlib.ExitStack() as opened:
         [member] = running.members
         channel = opened.enter_context(grpc.insecure_channel(member.endpoint))
         left_open = []
@@ -134,7 +134,7 @@ def test_locks_work_and_clients_get_an_error_while_watchers_use_all_their_memory
             assert caught.value.code is Code.RESOURCE_EXHAUSTED
             assert gauge(member, "raftkv_refused_calls_total") == 1
             await_line(audit, of("Watch", stage="message", code="ResourceExhausted"))
-            assert len([line for line in lines(audit) if of("Watch", stage="message", code="OK")(line)]) == 1
+            assert len([line for line in lines(audit) if of("Watch", stage="message", code="OK")(line)]) == 2
             lock = channel.unary_unary("/v3lockpb.Lock/Lock", v3lock_pb2.LockRequest.SerializeToString)
             keys = []
             waiting = []
@@ -213,27 +213,6 @@ def test_ghsa_6vch_q96h_7gc3_the_size_of_a_body_on_the_peer_port_is_limited(name
         root.put("a", "x")
 
 
-GRPC = {"content-type": "application/grpc", "te": "trailers"}
-HANDSHAKE = frames.PREFACE + frames.settings([]) + frames.number_frame(frames.WINDOW_UPDATE, 0, 1 << 30)
-
-
-def connect(address: str, opened: contextlib.ExitStack) -> socket.socket:
-    host, _, port = address.removeprefix("http://").rpartition(":")
-    return opened.enter_context(socket.create_connection((host, int(port)), timeout=60))
-
-
-def unfinished(path: str, fields: dict[str, str], count: int = 1, body: bytes = b"") -> bytes:
-    """Return the output of a new connection with requests whose bodies do not end."""
-    fields = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "x"} | fields
-    block = frames.header_block(tuple((name.encode(), value.encode()) for name, value in fields.items()))
-    chunks = [body[start : start + frames.FRAME_BYTES] for start in range(0, len(body), frames.FRAME_BYTES)]
-    output = [HANDSHAKE]
-    for stream in range(1, 2 * count, 2):
-        output.append(frames.header_frames(block, stream, 0))
-        output += [frames.frame(frames.DATA, 0, stream, chunk) for chunk in chunks]
-    return b"".join(output)
-
-
 def first_stream_with(kind: int, connection: socket.socket, from_stream: int = 0) -> int:
     """Read up to the first frame of a kind, and return its stream. Frames of lower streams are skipped."""
     with connection.makefile("rb") as received:
@@ -247,7 +226,7 @@ def first_stream_with(kind: int, connection: socket.socket, from_stream: int = 0
 def hold_open(address: str, path: str, fields: dict[str, str], opened: contextlib.ExitStack) -> int:
     """Open unfinished requests until further ones are rejected. Return how many were accepted."""
     connection = connect(address, opened)
-    connection.sendall(unfinished(path, fields, 6000))
+    connection.sendall(unfinished(path, fields, 1100))
     return first_stream_with(frames.RST_STREAM, connection) // 2
 
 
@@ -255,8 +234,8 @@ def test_flags_limit_the_streams_of_a_connection_and_large_headers(tmp_path: Pat
     flags = ("--max-concurrent-streams", "20", "--memory-limit-bytes", "2000000")
     with cluster(tmp_path, 1, *flags) as running, contextlib.ExitStack() as opened:
         [member] = running.members
-        # Headers count twice.
-        for fields, accepted in (({}, 20), ({"x": "y" * 100_000}, 5)):
+        # Headers count three times.
+        for fields, accepted in (({}, 20), ({"x": "y" * 80_000}, 2)):
             connection = connect(member.endpoint, opened)
             connection.sendall(unfinished("/health", fields, accepted + 1))
             assert first_stream_with(frames.RST_STREAM, connection) // 2 == accepted
@@ -273,45 +252,21 @@ def test_a_flag_limits_the_operations_of_a_transaction(tmp_path: Path) -> None:
         assert client.txn(then=puts[:3]).succeeded
 
 
-def test_the_metrics_port_accepts_the_documented_size_of_large_headers(tmp_path: Path) -> None:
-    metrics, size = f"http://127.0.0.1:{free_ports(1)[0]}", 100_000
-    with cluster(tmp_path, 1, "--listen-metrics-urls", metrics), contextlib.ExitStack() as opened:
-        connection = connect(metrics, opened)
-        connection.sendall(unfinished("/metrics", {"x": "y" * size}, 350))
-        accepted = first_stream_with(frames.RST_STREAM, connection) // 2
-        # Headers count twice.
-        assert f"requests, {2 * accepted * size / 2**20:.0f} MiB of large headers" in SECURITY
-
-
-def test_the_peer_port_accepts_the_documented_number_of_incomplete_requests(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1) as running, contextlib.ExitStack() as opened:
-        accepted = hold_open(running.members[0].peer_url, DESCRIBE, GRPC, opened)
-        assert f" {accepted:,} incomplete requests" in SECURITY.partition("on peer ports:")[2].partition(" - ")[0]
-
-
-def test_the_limits_apply_to_the_metrics_port_and_to_a_member_that_waits_for_the_others(tmp_path: Path) -> None:
+def test_strangers_are_capped_on_all_ports_of_a_member_that_waits_for_the_others(tmp_path: Path) -> None:
     metrics = f"http://127.0.0.1:{free_ports(1)[0]}"
-    flags = ("--auto-rejoin", "--listen-metrics-urls", metrics, "--max-streams", "7", "--max-connections", "2")
+    flags = ("--auto-rejoin", "--listen-metrics-urls", metrics)
     with Cluster(tmp_path, 3, *flags) as waiting, contextlib.ExitStack() as opened:
         member = waiting.members[0]
         member.start()
 
         def connected() -> socket.socket | None:
             with contextlib.suppress(ConnectionRefusedError):
-                return connect(member.endpoint, opened)
+                return connect(metrics, opened)
             return None
 
-        first = until(connected, "the port is open", START_SECONDS)
-        first.sendall(unfinished("/health", {}, 10))
-        assert first_stream_with(frames.RST_STREAM, first) // 2 == 7
-        second = connect(member.endpoint, opened)
-        second.sendall(unfinished("/health", {}))
-        assert first_stream_with(frames.RST_STREAM, second) == 1
-        connect(member.endpoint, opened)
-        wait_log(member, "refusing connections: the limit of 2 is reached")
-
-        accepted = hold_open(metrics, "/metrics", {}, opened)
-        assert f"on metrics ports: {accepted:,} incomplete requests" in SECURITY
+        until(connected, "the port is open", START_SECONDS)
+        for address in (member.endpoint, member.peer_url, metrics):
+            assert 800 < hold_open(address, "/health", {}, opened) < 1024
         with urllib.request.urlopen(f"{metrics}/metrics", timeout=60) as answer:
             assert answer.status == 200
 
@@ -372,10 +327,7 @@ def status_of_stream(member: Process, name: str) -> grpc.StatusCode:
 
 
 def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) -> None:
-    """One hundred unfinished bodies from as many connections would need 400 MiB, before any caller is identified.
-
-    The limit is a multiple of the size of one body, and they fill it to the last byte.
-    """
+    """One hundred unfinished bodies from as many connections would need 400 MiB, before any caller is identified."""
     output = unfinished(DESCRIBE, GRPC, body=b"\0" + (4 << 20).to_bytes(4, "big") + bytes((4 << 20) - 5))
 
     async def ask(url: str) -> bytes:
@@ -385,18 +337,15 @@ def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) ->
         finally:
             pool.close()
 
-    with cluster(tmp_path, 2) as running, contextlib.ExitStack() as opened:
+    with cluster(tmp_path, 2, "--memory-limit-bytes", str(512 << 20)) as running, contextlib.ExitStack() as opened:
         first, second = running.members
         before = first.peak_resident_bytes()
         for _ in range(100):
             connection = connect(first.peer_url, opened)
             with contextlib.suppress(ConnectionError):
                 connection.sendall(output)
-        hold_open(first.peer_url, DESCRIBE, GRPC, opened)
         for name in ("Messages", "Snapshot"):
-            assert status_of_stream(first, name) is grpc.StatusCode.FAILED_PRECONDITION, (
-                "the caller is checked before the number of open streams"
-            )
+            assert status_of_stream(first, name) is grpc.StatusCode.FAILED_PRECONDITION, "the caller is checked first"
         assert peer_pb2.Description.FromString(asyncio.run(ask(first.peer_url))).identity.cluster_id
         # Members of the cluster can still connect, and their messages are accepted.
         second.kill()

@@ -336,7 +336,7 @@ def test_watchers_that_never_read_their_sockets_at_256_mib(tmp_path: Path) -> No
             client.sendall(b"".join(opening))
         until(lambda: metric(member, "etcd_debugging_mvcc_watcher_total") == 800, "all watchers exist")
         fill(member, 20, 100_000, b"large/")
-        wait_log(member, "connections whose clients do not read")
+        wait_log(member, "it does not read")
         assert listed(member, limit=1000) == 1000
 
 

@@ -205,10 +205,9 @@ def test_only_a_valid_token_of_the_same_user_counts() -> None:
         (World(known).authenticator, "prefix.1"),
         (World(signed).authenticator, signed.sign("ann", 7)),
     ):
-        assert authenticator.has_token_of({"token": token}, "ann")
-        assert not authenticator.has_token_of({"token": token}, "bob")
-        assert not authenticator.has_token_of({"token": "x" + token}, "ann")
-        assert not authenticator.has_token_of({}, "ann")
+        assert authenticator.token_user({"token": token}) == "ann"
+        assert authenticator.token_user({"token": "x" + token}) is None
+        assert authenticator.token_user({}) is None
 
 
 @in_virtual_time

@@ -1,4 +1,4 @@
-"""The limit on open streams also applies to requests that are not gRPC calls: JSON, pages and errors. Over sockets."""
+"""The memory budget also applies to requests that are not gRPC calls: JSON, pages and errors. Over sockets."""
 
 import asyncio
 import contextlib
@@ -9,6 +9,7 @@ from h2.settings import SettingCodes
 
 from raftkv.server.gateway import Gateway
 from raftkv.server.gateway.router import PageResponse, Router
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import Multiplexer
 from raftkv.transport.http import HttpServer, ServerLoad, listen
 from tests.support.waiting import until
@@ -24,9 +25,9 @@ RANGE = b'{"key":"YQ=="}'
 
 
 @contextlib.asynccontextmanager
-async def serving(max_streams: int, **settings: int) -> AsyncIterator[tuple[ServerLoad, str, Wire]]:
+async def serving(reserve_bytes: int = 0, **settings: int) -> AsyncIterator[tuple[ServerLoad, str, Wire]]:
     """Run a server with everything that the client port serves. Yield its load, its address and a connection."""
-    load = ServerLoad(max_streams=max_streams)
+    load = ServerLoad(MemoryBudget(1 << 20, reserve_bytes))
     _, app = Service().gateway(load)
     gateway = Gateway(app, max_receive_bytes=LIMIT, load=load)
 
@@ -69,16 +70,16 @@ def run(scenario: Callable[[], Awaitable[None]]) -> None:
 def test_requests_with_endless_bodies_count_as_streams(method: str, path: str) -> None:
     async def scenario() -> None:
         # Errors are also sent without a flow-control window.
-        async with serving(10, INITIAL_WINDOW_SIZE=0) as (load, _, wire):
-            streams = [await begin(wire, method, path) for _ in range(30)]
+        async with serving(INITIAL_WINDOW_SIZE=0) as (load, _, wire):
+            streams = [await begin(wire, method, path) for _ in range(50)]
             await wire.until(lambda: sum(wire.answers[stream].ended for stream in streams) >= 20)
             answers = [wire.answers[stream] for stream in streams]
-            assert [answer.headers.get(":status") for answer in answers] == [None] * 10 + ["503"] * 20
-            assert (load.streams, load.refused_calls) == (10, 20)
+            assert [answer.headers.get(":status") for answer in answers] == [None] * 30 + ["503"] * 20
+            assert (load.streams, load.refused_calls) == (30, 20)
             await wire.reset(streams[0])
-            await until(lambda: load.streams == 9)
+            await until(lambda: load.streams == 29)
             await begin(wire, method, path)
-            await until(lambda: load.streams == 10)
+            await until(lambda: load.streams == 30)
 
     run(scenario)
 
@@ -88,7 +89,7 @@ def test_requests_with_endless_bodies_time_out(method: str, path: str, monkeypat
     monkeypatch.setattr("raftkv.transport.grpc.inflight.BODY_SECONDS", 0.05)
 
     async def scenario() -> None:
-        async with serving(10) as (load, _, wire):
+        async with serving() as (load, _, wire):
             stream = await begin(wire, method, path)
             # Receiving a few bytes does not extend the timeout.
             await wire.data(stream, b" ")
@@ -108,7 +109,7 @@ def test_requests_with_endless_bodies_time_out(method: str, path: str, monkeypat
 
 def test_a_json_stream_counts_once_and_complete_requests_are_served() -> None:
     async def scenario() -> None:
-        async with serving(2) as (load, _, wire):
+        async with serving() as (load, _, wire):
             streams = [await begin(wire, "POST", "/v3/watch") for _ in range(2)]
             for stream in streams:
                 await wire.data(stream, b'{"create_request":{}}')
@@ -116,12 +117,6 @@ def test_a_json_stream_counts_once_and_complete_requests_are_served() -> None:
             assert load.streams == 2
             assert (await send_whole(wire, "/v3/kv/range", RANGE)).headers[":status"] == "200"
             assert (await send_whole(wire, "/page", b"")).headers[":status"] == "405"
-            for refused in (
-                await send_whole(wire, "/v3/watch", b'{"create_request":{}}'),
-                await wire.end_of(await begin(wire, "POST", "/v3/watch")),
-            ):
-                assert refused.headers[":status"] == "503"
-            assert load.streams == 2
             for stream in streams:
                 await wire.reset(stream)
 
@@ -129,11 +124,15 @@ def test_a_json_stream_counts_once_and_complete_requests_are_served() -> None:
 
 
 @pytest.mark.parametrize("separately", [False, True])
-def test_http1_requests_are_served_at_the_limit_except_watches(separately: bool) -> None:
+def test_http1_requests_are_served_at_the_limit_except_watches(
+    separately: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Also when headers and body arrive separately, as many HTTP/1.1 clients send them."""
+    monkeypatch.setattr("raftkv.transport.grpc.inflight.WAIT_SECONDS", 0.01)
 
     async def scenario() -> None:
-        async with serving(1) as (load, address, wire):
+        async with serving(1 << 20) as (load, address, wire):
+            load.memory.reserve(1 << 20)
             await begin(wire, "POST", "/v3/watch")
             await until(lambda: load.streams == 1)
             for path, body, status in (
@@ -153,13 +152,14 @@ def test_http1_requests_are_served_at_the_limit_except_watches(separately: bool)
                 writer.close()
                 await writer.wait_closed()
                 await until(lambda: load.streams == 1)
+            load.memory.release(1 << 20)
 
     run(scenario)
 
 
 def test_a_request_for_a_page_does_not_count_itself() -> None:
     async def scenario() -> None:
-        async with serving(1) as (_, address, wire):
+        async with serving() as (_, address, wire):
             stream = await wire.open("/page", method="GET", content_type=None, te=None, end=True)
             assert (await wire.end_of(stream)).body == b"0 open"
             host, _, port = address.rpartition(":")

@@ -7,6 +7,8 @@ from pathlib import Path
 
 from raftkv.server.config import Config
 from raftkv.server.member.listeners import Listeners
+from raftkv.system.budget import MemoryBudget
+from raftkv.transport.http.connection_budget import ConnectionBudget
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, tell_user
 
@@ -21,7 +23,7 @@ def test_the_next_server_keeps_a_certificate_whose_files_cannot_be_read(
 
     async def scenario() -> None:
         async with contextlib.AsyncExitStack() as closing, asyncio.timeout(WAIT_SECONDS):
-            listeners = Listeners(config, "listen-client-urls", "client", closing)
+            listeners = Listeners(config, "listen-client-urls", "client", ConnectionBudget(MemoryBudget()), closing)
             closing.push_async_callback(listeners.stop)
             await listeners.serve(tell_user)
             await listeners.stop()

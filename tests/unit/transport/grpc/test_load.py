@@ -16,9 +16,10 @@ from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, FramedMessages, Method, responses
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Deframer
-from raftkv.transport.grpc.inflight import BODY_SECONDS, check_response_fits
+from raftkv.transport.grpc.inflight import BODY_SECONDS, STREAM_BYTES, check_response_fits
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.http import HttpServer, ServerLoad, listen
+from raftkv.transport.http.account import Ledger
 from tests.support import virtual
 from tests.support.waiting import until
 from tests.unit.transport.grpc.service import Service
@@ -31,8 +32,9 @@ MANY = "/test.Service/Many"
 LATER = "/test.Service/Later"
 FIRST = "/test.Service/First"
 TRUSTED = "/test.Service/Trusted"
+TOTAL = "/test.Service/Total"
+RESERVE = 1 << 20
 SOMETHING = bytes(range(256)) * 4
-TOO_MANY = (Code.UNAVAILABLE, "raftkv: too many streams are open")
 TOO_MUCH = (Code.UNAVAILABLE, "raftkv: too many bytes of requests and responses are in flight")
 NO_ROOM = (Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
 
@@ -41,7 +43,8 @@ class World:
     """A server whose load the test controls."""
 
     def __init__(self, max_bytes: int) -> None:
-        self.load = ServerLoad(MemoryBudget(max_bytes))
+        self.load = ServerLoad(MemoryBudget(max_bytes, RESERVE))
+        self.ledger = Ledger(self.load.memory)
         self.release = asyncio.Event()
         self.all: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Future that all calls of `later` wait for."""
@@ -96,6 +99,7 @@ class World:
 async def serving(max_bytes: int, **settings: int) -> AsyncIterator[tuple[World, Wire]]:
     world = World(max_bytes)
     server = HttpServer(world.app, listen("127.0.0.1", 0), grace_seconds=1.0, load=world.load)
+    world.ledger = server.budget.ledger
     await server.start()
     try:
         async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
@@ -122,11 +126,11 @@ def test_the_response_to_a_write_is_sent_above_the_limit(size: int) -> None:
             body = message(b"%d" % size)
             read, write = [await wire.open(LATER, extra, body=body, end=True) for extra in ([], [("writes", "1")])]
             await until(lambda: world.running == 2)
-            world.load.memory.reserve(100_000)
+            world.load.memory.reserve(100_000 + RESERVE)
             world.all.set_result(None)
             assert (await wire.end_of(read)).status == NO_ROOM
             assert (await wire.end_of(write)).messages == [b"x" * size]
-            world.load.memory.release(100_000)
+            world.load.memory.release(100_000 + RESERVE)
 
     run(scenario)
 
@@ -137,113 +141,64 @@ def test_responses_that_cannot_wait_at_the_limit_end_with_a_status_instead_of_a_
             streams = [await wire.open(LATER, body=message(b"50000"), end=True) for _ in range(20)]
             await until(lambda: world.running == len(streams))
             world.all.set_result(None)
-            assert (await wire.end_of(streams[-1])).status == NO_ROOM
+            await wire.until(lambda: any(answer.ended for answer in wire.answers.values()))
+            assert {answer.status for answer in wire.answers.values() if answer.ended} == {NO_ROOM}
 
     run(scenario)
 
 
-def test_calls_are_refused_while_too_many_bytes_are_in_flight() -> None:
+def test_streams_and_large_requests_wait_for_memory_while_small_calls_use_the_reserve() -> None:
     async def scenario() -> None:
-        async with serving(1000) as (world, wire):
-            slow = [await wire.open(SLOW) for _ in range(2)]
-            for stream in slow:
-                await wire.data(stream, message(b"x" * 600), end=True)
-            await until(lambda: world.running == 2)
-            refused = await wire.call(SLOW, message(b"x"))
-            assert refused.status == TOO_MUCH
-            assert (await at_once(wire, SLOW, message(b"x"))).status == TOO_MUCH
-            assert world.running == 2, "a refused call was started"
-            assert (await at_once(wire, URGENT, message(b"x"))).status == (0, "")
-            assert (await wire.call(URGENT, message(b"x"))).status == (0, ""), "urgent calls are accepted"
-            assert world.load.refused_calls == 2
+        async with serving(1 << 20) as (world, wire):
+            world.load.memory.reserve(1 << 20)
             world.release.set()
-            for stream in slow:
-                assert (await wire.end_of(stream)).messages == [b"done"]
-            assert (await wire.call(SLOW, message(b"x" * 600))).messages == [b"done"]
+            stream, large = await wire.open(TOTAL, body=message(b"123"), end=True), await wire.open(SLOW)
+            await wire.data(large, message(bytes(100_000)), end=True)
+            await until(lambda: world.ledger.waiting_calls == 2)
+            assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
+            assert (await wire.call(TRUSTED, message(b"12345"))).messages == [b"5"]
+            world.load.memory.release(1 << 20)
+            assert (await wire.end_of(stream)).messages == [b"3"]
+            assert (await wire.end_of(large)).messages == [b"done"]
+            assert not world.load.refused_calls
 
     run(scenario)
 
 
-@pytest.mark.parametrize(("most", "above"), [(16, 2), (4, 1)])
-def test_open_streams_are_limited_with_a_reserve_for_urgent_calls(most: int, above: int) -> None:
-    """An idle stream or an incomplete request uses memory before the caller is authenticated."""
+def test_urgent_calls_are_served_after_all_others_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.transport.grpc.inflight.WAIT_SECONDS", 0.01)
 
-    async def scenario() -> None:
-        async with serving(1 << 30) as (world, wire):
-            world.load.max_streams = most
-            total = "/test.Service/Total"
-            idle = [await wire.open(total if number % 2 else SLOW) for number in range(most)]
-            await until(lambda: world.load.streams == most)
-            assert (await wire.call(total, message(b"x"))).status == TOO_MANY
-            assert (await at_once(wire, BLOB, message(b"1"))).status == (0, ""), (
-                "a call that has arrived completely is served"
-            )
-            packed = gzip.compress(b"1")
-            packed = b"\1" + len(packed).to_bytes(4, "big") + packed
-            assert (await at_once(wire, BLOB, packed, ("grpc-encoding", "gzip"))).messages == [b"x"], (
-                "whether compressed or not"
-            )
-            urgent = [await wire.open(URGENT) for _ in range(above)]
-            await until(lambda: world.load.streams == most + above)
-            assert (await wire.end_of(await wire.open(URGENT))).status == TOO_MANY
-            assert world.load.refused_calls == 2
-            for stream in (*idle, *urgent):
-                await wire.reset(stream)
-            await until(lambda: world.load.streams == 0)
-            assert (await wire.call(total, message(b"x"))).status == (0, "")
-
-    run(scenario)
-
-
-def test_an_incomplete_request_counts_as_in_flight() -> None:
     async def scenario() -> None:
         async with serving(100_000) as (world, wire):
-            whole = message(b"x" * 90_000)
-            for path in (SLOW, "/test.Service/Total"):
-                half = await wire.open(path)
-                await wire.data(half, whole[:80_000])
-                await until(lambda: world.load.memory.used_bytes == 80_000)
-                other = await wire.open(path)
-                await wire.data(other, whole[:40_000])
-                assert (await wire.end_of(other)).status == TOO_MUCH
-                await wire.reset(half)
-                await until(lambda: world.load.memory.used_bytes == 0)
+            await wire.ping()
+            calls = [await wire.open(SLOW, body=message(bytes(10_000)), end=True) for _ in range(100)]
+            assert (await wire.end_of(calls[-1])).status == TOO_MUCH
+            await until(lambda: world.running + world.load.refused_calls == len(calls))
+            assert (await at_once(wire, URGENT, message(bytes(10_000)))).status == (0, "")
 
     run(scenario)
 
 
-def test_the_limit_does_not_delay_members() -> None:
-    """Requests of a method that only reads messages from members do not count."""
-
+def test_the_streams_of_one_connection_get_half_of_the_budget() -> None:
     async def scenario() -> None:
-        async with serving(1000) as (world, wire):
-            stream = await wire.open(TRUSTED)
-            await wire.data(stream, message(b"x" * 5000)[:4000])
-            await wire.until(lambda: wire.available_window(stream) > 0)
-            slow = await wire.open(SLOW)
-            await wire.data(slow, message(b"x" * 900), end=True)
-            await until(lambda: world.running == 1)
-            assert world.load.memory.used_bytes == 900
-            await wire.data(stream, message(b"x" * 5000)[4000:], end=True)
-            assert (await wire.end_of(stream)).status == (0, "")
-            world.release.set()
-            await wire.end_of(slow)
+        async with serving(4 << 20) as (world, wire):
+            streams = [await wire.open(TOTAL) for _ in range(200)]
+            assert (await wire.end_of(streams[-1])).status == TOO_MUCH
+            assert world.load.memory.used_bytes == pytest.approx(2 << 20, abs=STREAM_BYTES)
+            assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
 
     run(scenario)
 
 
-def test_the_limit_on_open_streams_does_not_apply_to_members() -> None:
+@pytest.mark.parametrize("path", [SLOW, TOTAL])
+def test_an_incomplete_request_counts_as_in_flight(path: str) -> None:
     async def scenario() -> None:
-        async with serving(1000) as (world, wire):
-            world.load.max_streams = 8
-            held = [await wire.open(URGENT) for _ in range(9)]
-            await until(lambda: world.load.streams == 9)
-            assert (await wire.end_of(await wire.open(URGENT))).status == TOO_MANY
-            stream = await wire.open(TRUSTED)
-            await wire.data(stream, message(b"12345"), end=True)
-            assert (await wire.end_of(stream)).messages == [b"5"]
-            for one in held:
-                await wire.reset(one)
+        async with serving(1 << 20) as (world, wire):
+            half = await wire.open(path)
+            await wire.data(half, message(bytes(300_000))[:200_000])
+            await until(lambda: world.load.memory.used_bytes > 200_000 and not world.ledger.buffered_bytes)
+            await wire.reset(half)
+            await until(lambda: world.load.memory.used_bytes < 30_000)
 
     run(scenario)
 
@@ -253,14 +208,14 @@ def test_waiting_requests_of_a_complete_stream_count_as_in_flight() -> None:
         async with serving(1 << 20) as (world, wire):
             plain = [await wire.open(FIRST, body=message(b"x" * 1500) * 10, end=True) for _ in range(2)]
             await until(lambda: world.running == 2)
-            assert world.load.memory.used_bytes == 2 * 9 * 1500
+            assert world.load.memory.used_bytes > 2 * 9 * 1500 + 3 * STREAM_BYTES
             body = b"".join(message(gzip.compress(bytes(30_000)), 1) for _ in range(10))
             small = await wire.open(FIRST, [("grpc-encoding", "gzip")], body=body, end=True)
             await until(lambda: world.load.memory.used_bytes >= 2 * 9 * 1500 + 9 * 30_000)
             world.release.set()
             for stream in (*plain, small):
                 assert (await wire.end_of(stream)).messages == [b"done"]
-            assert world.load.memory.used_bytes == 0
+            assert world.load.memory.used_bytes < 30_000
 
     run(scenario)
 
@@ -308,11 +263,11 @@ def test_an_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_unread_large_responses_are_limited_and_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
-        async with serving(3 << 20, INITIAL_WINDOW_SIZE=0) as (world, wire):
+        async with serving(2 << 20, INITIAL_WINDOW_SIZE=0) as (world, wire):
             taken = [await wire.open(BLOB) for _ in range(4)]
             for stream in taken[:2]:
                 await wire.data(stream, message(b"1000000"), end=True)
-            await until(lambda: world.load.memory.used_bytes > 2_000_000)
+            await until(lambda: world.load.memory.used_bytes > 1_900_000)
             await wire.data(taken[2], message(b"1000000"), end=True)
             assert (await wire.end_of(taken[2])).status == NO_ROOM
             wire.h2.increment_flow_control_window(2_000_000, taken[0])
@@ -333,7 +288,7 @@ def test_responses_that_become_ready_together_are_limited_together() -> None:
     """One round of heartbeats may confirm several reads, which are answered in the same iteration. Each must count."""
 
     async def scenario() -> None:
-        async with serving(3 << 20, INITIAL_WINDOW_SIZE=0) as (world, wire):
+        async with serving(2 << 20, INITIAL_WINDOW_SIZE=0) as (world, wire):
             streams = [await wire.open(LATER) for _ in range(20)]
             for stream in streams:
                 await wire.data(stream, message(b"1000000"), end=True)
@@ -364,7 +319,7 @@ def test_a_large_response_is_not_copied_for_a_slow_client() -> None:
                 tracemalloc.stop()
             assert peak < 5_000_000, "only some chunks are copied"
             await wire.reset(stream)
-            await until(lambda: not world.load.memory.used_bytes)
+            await until(lambda: world.load.memory.used_bytes < 30_000)
 
     run(scenario)
 

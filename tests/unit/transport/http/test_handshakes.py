@@ -8,6 +8,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 from raftkv.transport.http import Tls
+from raftkv.transport.http.account import Account
 from raftkv.transport.http.handshakes import MAX_WAITING_BYTES, Handshake, Handshakes
 from raftkv.transport.http.pacer import Job
 from raftkv.transport.http.tls import ListenerTls
@@ -27,7 +28,7 @@ class Dial(asyncio.Protocol):
         self.jobs: deque[Job] = deque()
         pacer = Mock(run=self.jobs.append)
         handshakes = Handshakes(ListenerTls(Tls(certificate=certificate, key=key)), pacer, "", lambda: TIMEOUT_SECONDS)
-        self.socket, self.handshake, self.connected = Transport(), Handshake(handshakes, self), False
+        self.socket, self.handshake, self.connected = Transport(), Handshake(handshakes, self, Account()), False
         self.socket.set_protocol(self.handshake)
         self.handshake.connection_made(self.socket)
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()

@@ -18,6 +18,7 @@ import pytest
 
 from raftkv.transport.http import HttpServer, ServerLoad, Tls, frames, handshakes, listen
 from raftkv.transport.http import server as module
+from raftkv.transport.http.connection_budget import ConnectionBudget
 from tests.support.certificates import Authority, trusting
 from tests.support.paths import ROOT
 from tests.unit.transport.http.attacks import ATTACKS, FLOODS
@@ -197,43 +198,6 @@ async def counted(load: ServerLoad, connections: int) -> None:
             await asyncio.sleep(0.001)
 
 
-def test_the_number_of_handshakes_is_limited(
-    tls: Tls, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The longest silent handshake is dropped, so an attacker that occupies all places cannot keep others out."""
-    monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
-    monkeypatch.setattr(handshakes, "MAX_INCOMPLETE", 20)
-    monkeypatch.setattr(handshakes, "SILENT_SECONDS", 0.1)
-
-    async def scenario() -> None:
-        context = secure(tls)
-        async with contextlib.AsyncExitStack() as stack:
-            halves = []
-            async with serving(App(), tls) as server:
-                for number in range(30):
-                    halves.append(await stack.enter_async_context(connect(server)))
-                    await send_all(halves[-1], b"\x16\x03\x01\x02\x00"[: number % 6])
-                    await counted(server.load, min(number + 1, 20))
-                async with asyncio.timeout(WAIT_SECONDS):
-                    await asyncio.gather(*[read_to_end(half) for half in halves[:10]])
-                    assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
-                    await read_to_end(halves[10])
-                waiting = [asyncio.create_task(read_to_end(half)) for half in halves[11:]]
-                await counted(server.load, 19)
-                assert not any(half.done() for half in waiting)
-                # Connections that end or send garbage free their slots.
-                halves[11].shutdown(socket.SHUT_WR)
-                await send_all(halves[12], b"x" * 100)
-                await counted(server.load, 17)
-            async with asyncio.timeout(WAIT_SECONDS):
-                await asyncio.gather(*waiting)
-        assert server.load.connections == 0
-
-    run(scenario)
-    told = [record for record in caplog.records if "dropping a silent" in record.message]
-    assert len(told) == 5, "of 11, the 1st, 2nd, 3rd, 5th and 9th are logged"
-
-
 def client_hello(context: ssl.SSLContext) -> bytes:
     outgoing = ssl.MemoryBIO()
     with contextlib.suppress(ssl.SSLWantReadError):
@@ -259,11 +223,10 @@ def test_clients_that_fall_silent_in_their_slots_cannot_keep_others_out(
     run(scenario)
 
 
-@pytest.mark.parametrize("limit", ["MAX_HANDSHAKES", "MAX_INCOMPLETE"])
-def test_real_clients_wait_and_never_displace_each_other(tls: Tls, monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+def test_real_clients_wait_and_never_displace_each_other(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
     monkeypatch.setattr(handshakes, "SILENT_SECONDS", 3600.0)
-    monkeypatch.setattr(handshakes, limit, 2)
+    monkeypatch.setattr(handshakes, "MAX_HANDSHAKES", 2)
 
     async def scenario() -> None:
         context = secure(tls)
@@ -297,11 +260,18 @@ def test_handshakes_that_arrive_together_are_spread_over_iterations(tls: Tls, mo
 
 def test_handshakes_count_as_connections(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise, they would use up the file descriptors that the member needs itself."""
-    monkeypatch.setattr(handshakes, "SILENT_SECONDS", 0.1)
+    monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
 
     async def scenario() -> None:
-        context, load = secure(tls), ServerLoad(max_connections=3)
-        server = HttpServer(App(wait), listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls, load=load)
+        context, load = secure(tls), ServerLoad()
+        server = HttpServer(
+            App(wait),
+            listen("127.0.0.1", 0),
+            grace_seconds=1.0,
+            tls=tls,
+            load=load,
+            budget=ConnectionBudget(load.memory, 3),
+        )
         await server.start()
         address = server.address.split(":")
         async with connect(server) as oldest, connect(server):
@@ -310,11 +280,6 @@ def test_handshakes_count_as_connections(tls: Tls, monkeypatch: pytest.MonkeyPat
             async with asyncio.timeout(WAIT_SECONDS):
                 await read_to_end(oldest)
             await counted(load, 3)
-            # Connections are not dropped after their handshake.
-            async with connect(server) as late:
-                assert await read_to_end(late) == b""
-            assert load.refused_connections == 1
-            assert load.connections == 3
             for _, writer in talks:
                 writer.close()
             await counted(load, 0)

@@ -10,11 +10,14 @@ from raftkv.server.config import Config
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen, unread_responses
 from raftkv.transport.http import limits as http_limits
+from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import Receive, Scope, Send
+from raftkv.transport.http.http1 import Http1
 from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES
 from raftkv.transport.http.limits import BATCH_WORK
+from raftkv.transport.http.requests import MAX_CACHE_BYTES
 from tests.support import virtual
-from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations, wait
+from tests.unit.transport.http.memory import GET, App, Client, Transport, all_processed, plain, run_iterations, wait
 from tests.unit.transport.http.sockets import (
     HANDSHAKE,
     WAIT_SECONDS,
@@ -94,25 +97,30 @@ def test_a_busy_connection_does_not_time_out(monkeypatch: pytest.MonkeyPatch) ->
     run(scenario)
 
 
+def held(client: Client) -> int:
+    """Return the bytes that the budget counts for the streams of the only client."""
+    return client.connection.load.memory.used_bytes - client.connection.account.fixed_bytes
+
+
 def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         load = ServerLoad()
         client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
         client.send(client.headers(1, GET), client.headers(3, GET))
         await run_iterations()
-        assert load.memory.used_bytes == 2 * (1000 + UNREAD)
+        assert held(client) == 2 * (1000 + UNREAD)
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
         client.connection._unread._check_progress()
         await run_iterations()
         assert client.resets() == [(1, frames.ErrorCode.CANCEL)]
-        assert load.memory.used_bytes == 990 + UNREAD
+        assert held(client) == 990 + UNREAD
         for _ in range(5):
             client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
             client.connection._unread._check_progress()
         await run_iterations()
         assert client.resets() == []
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 1000))
-        assert load.memory.used_bytes == 0
+        assert held(client) == 0
         assert not client.connection._streams
         client.connection._unread._check_progress()
         assert client.connection._unread._timer is None
@@ -144,9 +152,9 @@ def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) 
             closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
             await send_all(wild, closed + requests(1000, GET))
             async with asyncio.timeout(WAIT_SECONDS):
-                while load.memory.used_bytes < 1000:
+                while server.budget.ledger.buffered_bytes < 1000:
                     await asyncio.sleep(0)
-                while load.memory.used_bytes:
+                while server.budget.ledger.buffered_bytes:
                     await asyncio.sleep(0.01)
             assert (await get(server)).startswith(b"HTTP/1.1 200")
         await server.stop()
@@ -162,50 +170,9 @@ def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
         client.send(client.headers(1, GET), client.headers(3, GET))
         await run_iterations()
         client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
-        assert load.memory.used_bytes == 1000 + UNREAD
+        assert held(client) == 1000 + UNREAD
         client.connection.connection_lost(None)
         assert load.memory.used_bytes == 0
-
-    run(scenario)
-
-
-def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None:
-    """Pages and urgent calls are served above the limit. They reach every client that reads, also with a delay."""
-
-    async def scenario() -> None:
-        load, allowed = ServerLoad(MemoryBudget(2 * UNREAD)), unread_responses.MAX_UNREAD_ABOVE_LIMIT
-        closed, app = [(frames.INITIAL_WINDOW_SIZE, 0)], App(plain(b"x"))
-        idle, slow, prompt = (Client(app, settings=settings, load=load) for settings in (closed, closed, []))
-        streams = range(1, 41, 2)
-        for stream in streams:
-            for client in (idle, prompt) if stream in streams[: 2 + allowed] else (prompt,):
-                client.send(client.headers(stream, GET))
-                await run_iterations()
-        for stream in streams:
-            slow.send(slow.headers(stream, GET))
-            await run_iterations()
-            slow.send(frames.number_frame(frames.WINDOW_UPDATE, stream, 1))
-        await run_iterations()
-        assert idle.goaway() is slow.goaway() is prompt.goaway() is None
-        assert load.memory.used_bytes == (2 + allowed) * (1 + UNREAD)
-        idle.send(idle.headers(41, GET))
-        await run_iterations()
-        assert idle.goaway() == (41, CALM), "a reset of the stream would be a final error for gRPC clients"
-        assert load.memory.used_bytes == 0
-
-    run(scenario)
-
-
-@pytest.mark.parametrize(("size", "kept"), [(UNREAD, 20), (UNREAD + 1, 0)])
-def test_requests_that_arrived_below_the_limit_cannot_leave_many_large_responses(size: int, kept: int) -> None:
-    async def scenario() -> None:
-        load = ServerLoad(MemoryBudget(UNREAD))
-        client = Client(App(plain(b"x" * size)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
-        await all_processed(client)
-        client.send(*(client.headers(stream, GET) for stream in range(1, 41, 2)))
-        await all_processed(client)
-        await run_iterations()
-        assert (client.connection.closed, load.memory.used_bytes) == (not kept, kept * (size + UNREAD))
 
     run(scenario)
 
@@ -213,56 +180,21 @@ def test_requests_that_arrived_below_the_limit_cannot_leave_many_large_responses
 @pytest.mark.parametrize("name", ["x", "grpc-timeout"])
 def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
     async def scenario() -> None:
-        load, large = ServerLoad(MemoryBudget(30_000)), [*GET, (name, "1" * 10_000)]
+        load, large = ServerLoad(MemoryBudget(150_000)), [*GET, (name, "1" * 10_000)]
         client = Client(App(wait), load=load)
         for stream, headers in ((1, large), (3, large), (5, large), (7, GET)):
             client.send(client.headers(stream, headers))
             await all_processed(client)
         await run_iterations()
         assert client.resets() == [(5, frames.ErrorCode.REFUSED_STREAM)]
-        assert 40_000 < load.memory.used_bytes < 42_000
+        assert 60_000 < held(client) < 63_000
         assert load.refused_calls == 1
         client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
-        assert 20_000 < load.memory.used_bytes < 21_000
+        assert 30_000 < held(client) < 32_000
         client.connection.connection_lost(None)
         assert load.memory.used_bytes == 0
 
     run(scenario)
-
-
-def test_connections_over_the_limit_are_refused(caplog: pytest.LogCaptureFixture) -> None:
-    async def scenario() -> None:
-        load = ServerLoad(max_connections=3)
-        servers = [HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load) for _ in range(2)]
-        for server in servers:
-            await server.start()
-        async with connect(servers[0]) as first, connect(servers[1]) as second:
-            for dial in (first, second):
-                await send_all(dial, HANDSHAKE)
-            async with asyncio.timeout(WAIT_SECONDS):
-                while load.connections < 2:
-                    await asyncio.sleep(0)
-            async with connect(servers[0]) as third:
-                await send_all(third, HANDSHAKE)
-                async with asyncio.timeout(WAIT_SECONDS):
-                    while load.connections < 3:
-                        await asyncio.sleep(0)
-                    for server in servers * 5:
-                        async with connect(server) as late:
-                            assert await read_to_end(late) == b""
-                assert load.refused_connections == 10
-            async with asyncio.timeout(WAIT_SECONDS):
-                while load.connections > 2:
-                    await asyncio.sleep(0)
-            assert (await get(servers[0])).endswith(b"ok\r\n0\r\n\r\n"), (
-                "the number of connections is below the limit again"
-            )
-        for server in servers:
-            await server.stop()
-        assert load.connections == 0
-
-    run(scenario)
-    assert len(caplog.records) == 5, "of 10, the 1st, 2nd, 3rd, 5th and 9th are logged"
 
 
 @pytest.mark.parametrize(
@@ -436,5 +368,33 @@ def test_a_ping_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> No
                 assert b"too_many_pings" in await reading
             assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
         await server.stop()
+
+    run(scenario)
+
+
+def test_a_pipelined_request_waits_until_the_socket_has_taken_the_previous_response() -> None:
+    async def scenario() -> None:
+        transport, account = Transport(), Account()
+        transport.stuck = True
+        transport.protocol = Http1(App(plain(bytes(300_000))), transport, lambda _: None, lambda _: None, "", account)
+        transport.protocol.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 2)
+        await run_iterations()
+        assert transport.written.count(b"200 OK") == 1
+        assert account.buffered_bytes > 300_000
+        transport.read()
+        await run_iterations()
+        assert (transport.written.count(b"200 OK"), account.total_bytes) == (2, 0)
+
+    run(scenario)
+
+
+def test_the_cache_of_headers_is_limited_by_their_decoded_size() -> None:
+    async def scenario() -> None:
+        client = Client(App())
+        for number in range(100):
+            client.send(client.headers(2 * number + 1, GET + [("x", "y")] * number))
+            await all_processed(client)
+        cached = client.connection._header_reader._cache.values()
+        assert 0 < sum(one.header_bytes for one in cached) < client.connection.account.fixed_bytes <= MAX_CACHE_BYTES
 
     run(scenario)

@@ -1,0 +1,189 @@
+"""The memory of one connection, as a part of the member's budget.
+
+A connection holds two kinds of memory. Its calls ask for theirs (`Account.has_room`), so they can wait or be refused.
+Its buffers fill without asking, because the client sends too much or reads too little. Only closing the connection
+empties them, and `connection_budget` decides when.
+"""
+
+import asyncio
+from collections.abc import Callable
+from enum import Enum
+from typing import Final
+
+from raftkv.system.budget import MemoryBudget
+from raftkv.transport.http.asgi import Scope
+
+SMALL_BYTES: Final = 64 << 10
+"""Size up to which a request may use the budget's reserve."""
+MAX_STRANGERS_BYTES: Final = 256 << 20
+"""Memory of all strangers in a large budget. It lets a few thousand clients log in at the same time."""
+MAX_STRANGER_BYTES: Final = 16 << 20
+"""Memory of one stranger in a large budget. The largest request fits, so that its expired token is reported."""
+
+
+class Role(Enum):
+    """What a connection has proved. Each begins as a stranger."""
+
+    STRANGER = "stranger"
+    CLIENT = "client"
+    MEMBER = "member"
+
+
+class Priority(Enum):
+    """How much of the budget's reserve a call may use."""
+
+    BULK = "bulk"
+    """None of it: streams of requests, and large requests."""
+    SMALL = "small"
+    """Three quarters."""
+    URGENT = "urgent"
+    """All of it: renewals, deletions, compaction and health checks."""
+
+
+class Ledger:
+    """The sums and the caps of all accounts of a member."""
+
+    def __init__(self, memory: MemoryBudget, on_excess: "Callable[[Account], None] | None" = None) -> None:
+        """`on_excess` is called with an account that has grown beyond a cap."""
+        self.memory = memory
+        self.on_excess = on_excess
+        self.total_bytes = 0
+        self.buffered_bytes = 0
+        self.strangers_bytes = 0
+        self.waiting_bytes = 0
+        """Memory of the calls that wait for more."""
+        self.waiting_calls = 0
+        self.released = asyncio.Event()
+        """Wakes those calls."""
+        self.min_strangers_bytes = memory.reserve_bytes // 4
+        """Memory that strangers can use on a full member, because probes and new clients are among them."""
+        self._max_strangers_bytes = max(min(memory.max_bytes // 4, MAX_STRANGERS_BYTES), self.min_strangers_bytes)
+        self.max_stranger_bytes = min(self._max_strangers_bytes // 2, MAX_STRANGER_BYTES)
+        self.max_client_bytes = max(memory.max_bytes // 2, memory.reserve_bytes)
+
+    def strangers_cap(self) -> int:
+        """Return the bytes that all strangers together may hold now."""
+        available = self.strangers_bytes + self.memory.free_bytes
+        return max(self.min_strangers_bytes, min(self._max_strangers_bytes, available))
+
+    def excess_buffered_bytes(self) -> int:
+        """Return by how much buffers exceed both the whole budget and half of its reserve; 0 or less: they do not."""
+        memory = self.memory
+        return min(-memory.free_bytes - memory.reserve_bytes, self.buffered_bytes - memory.reserve_bytes // 2)
+
+
+class Account:
+    """Counts the memory of one connection. Whenever it grows, this or another connection may be evicted."""
+
+    def __init__(self, ledger: Ledger | None = None, role: Role = Role.CLIENT) -> None:
+        self.ledger = ledger or Ledger(MemoryBudget())
+        self.role = role
+        self.total_bytes = 0
+        self.buffered_bytes = 0
+        """The part of `total_bytes` that is in buffers."""
+        self.fixed_bytes = 0
+        """The part of `total_bytes` that stays until `close`."""
+        self.input_bytes = 0
+        self.output_bytes = 0
+        self._socket_bytes = 0
+        self.stalled_since = 0.0
+        """Loop time at which a shortage found its output waiting; 0 after the client has read something."""
+        self.closed = False
+        """Whether the connection is lost or evicted. Its socket must not be used then."""
+        self.on_request: Callable[[Scope], None] | None = None
+        """Looks for credentials in a stranger's request."""
+        self.on_close: Callable[[Account], None] | None = None
+
+    def identify(self, scope: Scope) -> None:
+        """Give a stranger the role that the credentials of a request prove."""
+        if self.on_request is not None:
+            self.on_request(scope)
+
+    def promote(self, role: Role) -> None:
+        """Turn a stranger into a client or a member."""
+        self.ledger.strangers_bytes -= self.total_bytes
+        self.role, self.on_request = role, None
+
+    def has_room(self, size: int, priority: Priority) -> bool:
+        """Return whether a call may take `size` more bytes."""
+        ledger = self.ledger
+        memory = ledger.memory
+        if self.role is Role.MEMBER:
+            return True
+        if self.role is Role.STRANGER:
+            # Leave room for buffers, so that the call is refused before its connection is evicted.
+            if self.total_bytes + size > min(ledger.max_stranger_bytes, ledger.strangers_cap()) * 7 // 8:
+                return False
+            return priority is not Priority.BULK or memory.has_room(size)
+        if priority is Priority.BULK:
+            return self.total_bytes + size <= ledger.max_client_bytes and memory.has_room(size)
+        extra = memory.reserve_bytes if priority is Priority.URGENT else memory.reserve_bytes * 3 // 4
+        if self.total_bytes + size > ledger.max_client_bytes + extra:
+            return False
+        if memory.has_room(size, essential=True) and size - extra <= memory.free_bytes:
+            return True
+        # The response to a write can exceed the budget. It must not take the reserve from other connections.
+        return ledger.total_bytes + size <= extra
+
+    def count(self, change: int) -> None:
+        """Count memory (bytes) that a call takes, or returns if `change` is negative."""
+        ledger = self.ledger
+        self.total_bytes += change
+        ledger.total_bytes += change
+        if change < 0:
+            ledger.memory.release(-change)
+        else:
+            ledger.memory.reserve(change)
+        if self.role is Role.STRANGER:
+            ledger.strangers_bytes += change
+            too_large = self.total_bytes > ledger.max_stranger_bytes
+            if change > 0 and (too_large or ledger.strangers_bytes > ledger.strangers_cap()):
+                self._report_excess()
+
+    def count_fixed(self, size: int) -> None:
+        """Count `size` bytes until `close`."""
+        if not self.closed:
+            self.fixed_bytes += size
+            self.count(size)
+
+    def count_buffered(self, change: int) -> None:
+        """Count bytes that enter a buffer, or leave it if `change` is negative."""
+        if not change:
+            return
+        self.buffered_bytes += change
+        self.ledger.buffered_bytes += change
+        self.count(change)
+        if change > 0 and self.role is Role.CLIENT and self.ledger.excess_buffered_bytes() > 0:
+            self._report_excess()
+
+    def count_output(self, change: int) -> None:
+        """Like `count_buffered`, for data that waits for the client to read it."""
+        self.output_bytes += change
+        if change < 0:
+            self.stalled_since = 0.0
+        self.count_buffered(change)
+
+    def set_input(self, size: int) -> None:
+        """Set the size (bytes) of all received data that no call has read."""
+        change, self.input_bytes = size - self.input_bytes, size
+        self.count_buffered(change)
+
+    def set_socket(self, size: int) -> None:
+        """Set the size (bytes) of the socket's write buffer."""
+        change, self._socket_bytes = size - self._socket_bytes, size
+        self.count_output(change)
+
+    def _report_excess(self) -> None:
+        if self.ledger.on_excess is not None and not self.closed:
+            self.ledger.on_excess(self)
+
+    def close(self) -> None:
+        """Release what a lost connection has held itself. Its calls release their own memory. Safe to call twice."""
+        self.closed = True
+        self.set_input(0)
+        self.set_socket(0)
+        self.count(-self.fixed_bytes)
+        self.fixed_bytes = 0
+        if self.on_close is not None:
+            self.on_close(self)
+        self.on_close = self.on_request = None

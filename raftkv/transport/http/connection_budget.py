@@ -1,0 +1,220 @@
+"""Decides which connections a member keeps, on all of its ports, when descriptors or memory run out.
+
+Nobody knows who a new connection is, so refusing it would keep out members and probes too. Instead, every connection is
+accepted as a stranger, and strangers make room for each other. Clients cannot take the strangers' last places.
+
+A client is evicted only for its buffers, and a member never. gRPC reports an eviction as UNAVAILABLE.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import NamedTuple
+
+from raftkv.system import resources
+from raftkv.system.budget import MemoryBudget
+from raftkv.transport.http.account import SMALL_BYTES, Account, Ledger, Role
+from raftkv.transport.http.limits import is_logged
+
+logger = logging.getLogger(__name__)
+
+MIN_RESERVED_FILES = 128
+MAX_RESERVED_FILES = 2048
+"""Bounds of the file descriptors that no listener gets: those of the log, the store and calls to other members. Within
+them, a quarter of the process's limit is reserved. A large store has several hundred files."""
+SPARE_CONNECTIONS = 256
+"""Connections that clients leave to members and strangers; at most a quarter of all."""
+CONNECTION_BYTES = 16 << 10
+"""Memory of a connection without TLS, including a write buffer that is too small to be counted."""
+REPLACED_PER_SECOND = 500
+"""Rate at which new connections replace strangers. It gives each one time to present its credentials."""
+MAX_GRACE_SECONDS = 4.0
+"""Upper bound of that time."""
+STALLED_SECONDS = 3.0
+"""Time for which a client must read nothing during a shortage, before it is evicted in favour of waiting calls."""
+_SWEEP_SECONDS = 0.5
+"""Minimum time between two searches through all connections, unless a cap is exceeded."""
+_IDLE_BYTES = 4 << 10
+"""Memory beyond its fixed part, below which a connection has no call and no buffer worth freeing."""
+_LARGE_BYTES = 1 << 20
+"""Memory from which a stranger gives way to new connections before those of the largest crowd do."""
+_CANDIDATES = 64
+"""Number of the oldest strangers among which an idle one is looked for."""
+
+Origin = tuple[str, str]
+"""The address of a listener, and the host that has connected to it."""
+
+
+class _Entry(NamedTuple):
+    origin: Origin
+    accepted_at: float
+    abort: Callable[[], None]
+
+
+def connections_allowed() -> int:
+    """Return how many accepted connections the process's limit on open files allows."""
+    limit = resources.file_limit()
+    return max(limit - max(MIN_RESERVED_FILES, min(limit // 4, MAX_RESERVED_FILES)), 16)
+
+
+class ConnectionBudget:
+    """The accepted connections of all listeners of a member."""
+
+    def __init__(self, memory: MemoryBudget, max_connections: int = 0) -> None:
+        """Become an evictor of `memory`. By default, `max_connections` follows from the limit on open files."""
+        self.ledger = Ledger(memory, self._end_excess)
+        self._max_connections = max_connections or connections_allowed()
+        self._max_clients = self._max_connections - min(SPARE_CONNECTIONS, self._max_connections // 4)
+        self._open: dict[Account, _Entry] = {}
+        self._strangers: dict[Origin, dict[Account, None]] = {}
+        """Oldest first."""
+        self._clients: dict[Account, None] = {}
+        self._in_reserve: set[Account] = set()
+        """Clients that have arrived since memory has run short."""
+        self._evicted: set[Account] = set()
+        """Connections that are about to release their memory."""
+        self._swept_at = float("-inf")
+        self.evictions = 0
+        memory.evictors.append(self._relieve)
+
+    def may_accept(self, listener: str) -> bool:
+        """Return whether the listener with this address may accept a connection. If not, that waits in the backlog."""
+        if not self._is_full():
+            return True
+        if not self._strangers:
+            return len(self._open) < self._max_connections
+        crowd = self._largest_crowd()
+        oldest = self._open[next(iter(crowd))]
+        grace_seconds = min((len(self._open) - len(self._clients)) / REPLACED_PER_SECOND, MAX_GRACE_SECONDS)
+        return oldest.origin[0] != listener or _now() - oldest.accepted_at >= grace_seconds
+
+    def open(self, origin: Origin, abort: Callable[[], None]) -> Account:
+        """Return the account of a new connection, which `abort` closes. Evict a stranger for it if necessary."""
+        if self._is_full() and self._may_sweep():
+            self._shrink_strangers(self.ledger.strangers_cap() // 2, _LARGE_BYTES)
+        if self._is_full() and self._strangers:
+            oldest = list(islice(self._largest_crowd(), _CANDIDATES))
+            # The newer half may not have had the time to make a call.
+            idle = (one for one in oldest[: len(oldest) // 2] if one.total_bytes - one.fixed_bytes < _IDLE_BYTES)
+            self._evict(next(idle, oldest[0]), "a new connection needs its place")
+        account = Account(self.ledger, Role.STRANGER)
+        account.count_fixed(CONNECTION_BYTES)
+        account.on_close = self._forget
+        self._open[account] = _Entry(origin, _now(), abort)
+        self._strangers.setdefault(origin, {})[account] = None
+        return account
+
+    def promote(self, account: Account, role: Role) -> None:
+        """Give a stranger the role that it has proved. A client for which there is no room is served as a stranger."""
+        if account.closed or role is Role.STRANGER:
+            return
+        if role is Role.CLIENT:
+            if len(self._clients) >= self._max_clients or not self._find_memory(account):
+                return
+            self._clients[account] = None
+        self._remove_stranger(account)
+        account.promote(role)
+
+    def _find_memory(self, account: Account) -> bool:
+        memory = self.ledger.memory
+        if memory.has_room(account.fixed_bytes):
+            self._in_reserve.clear()
+        elif len(self._in_reserve) * account.fixed_bytes < memory.reserve_bytes // 8:
+            self._in_reserve.add(account)
+        else:
+            return False
+        return True
+
+    def _is_full(self) -> bool:
+        # The last quarter is for the requests of the strangers that are already connected.
+        short = self.ledger.strangers_bytes > self.ledger.strangers_cap() * 3 // 4
+        return short or len(self._open) >= self._max_connections
+
+    def _largest_crowd(self) -> dict[Account, None]:
+        """Return the strangers of the origin that has the most, so that a flood only replaces its own connections."""
+        return max(self._strangers.values(), key=len)
+
+    def _remove_stranger(self, account: Account) -> None:
+        origin = self._open[account].origin
+        del self._strangers[origin][account]
+        if not self._strangers[origin]:
+            del self._strangers[origin]
+
+    def _forget(self, account: Account) -> None:
+        if account in self._open and account.role is Role.STRANGER:
+            self._remove_stranger(account)
+        self._open.pop(account, None)
+        self._clients.pop(account, None)
+        self._in_reserve.discard(account)
+        self._evicted.discard(account)
+
+    # Memory
+
+    def _end_excess(self, grown: Account) -> None:
+        """Evict the largest holders. This cannot wait: in one iteration, thousands of connections may each grow."""
+        ledger = self.ledger
+        if grown.role is Role.STRANGER and grown.total_bytes > ledger.max_stranger_bytes:
+            self._evict(grown, "it holds too much memory")
+        elif self._evicted:
+            # Room has been made, but is not free yet.
+            if grown.buffered_bytes > SMALL_BYTES:
+                self._evict(grown, "memory is short, and its buffers grow")
+        elif grown.role is Role.STRANGER:
+            self._shrink_strangers(ledger.strangers_cap() // 2)
+        else:
+            self._shrink_strangers(ledger.min_strangers_bytes)
+            if not self._evicted:
+                self._free_buffers(self._clients, ledger.excess_buffered_bytes() + ledger.memory.reserve_bytes // 4)
+
+    def _relieve(self, size: int) -> None:
+        """Free up to `size` bytes for calls that wait: those of strangers, or else of clients that do not read."""
+        if not self._open or not self._may_sweep():
+            return
+        now = _now()
+        self._shrink_strangers(max(self.ledger.min_strangers_bytes, self.ledger.strangers_bytes - size))
+        holders = [one for one in self._clients if one.output_bytes >= _IDLE_BYTES]
+        for account in holders:
+            account.stalled_since = account.stalled_since or now
+        if not self._evicted:
+            self._free_buffers([one for one in holders if now - one.stalled_since >= STALLED_SECONDS], size)
+
+    def _may_sweep(self) -> bool:
+        if _now() - self._swept_at < _SWEEP_SECONDS:
+            return False
+        self._swept_at = _now()
+        return True
+
+    def _shrink_strangers(self, target_bytes: int, min_bytes: int = 0) -> None:
+        strangers = [one for crowd in self._strangers.values() for one in crowd]
+        excess = sum(one.total_bytes for one in strangers) - target_bytes
+        for account in sorted(strangers, key=lambda one: -one.total_bytes):
+            if excess <= 0 or account.total_bytes < min_bytes:
+                return
+            excess -= account.total_bytes
+            self._evict(account, "strangers hold too much memory")
+
+    def _free_buffers(self, clients: Iterable[Account], size: int) -> None:
+        for account in sorted(clients, key=lambda one: -one.buffered_bytes):
+            if size <= 0 or account.buffered_bytes < _IDLE_BYTES:
+                return
+            size -= account.buffered_bytes
+            self._evict(account, "memory is short, and it does not read or sends too much")
+
+    def _evict(self, account: Account, reason: str) -> None:
+        (listener, host), _, abort = self._open[account]
+        if is_logged(self.evictions):
+            logger.warning(
+                "closing the connection of a %s from %s to %s: %s (%d of %d connections are open). If that affects "
+                "your clients, raise the memory limit or the limit on open files",
+                *(account.role.value, host, listener, reason, len(self._open), self._max_connections),
+            )
+        self.evictions += 1
+        self._forget(account)
+        self._evicted.add(account)
+        account.closed = True
+        abort()
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

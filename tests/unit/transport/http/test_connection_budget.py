@@ -1,0 +1,93 @@
+"""Which connections are evicted when descriptors or memory run out."""
+
+import asyncio
+
+from raftkv.system.budget import MemoryBudget
+from raftkv.transport.http.account import Account, Priority, Role
+from raftkv.transport.http.connection_budget import MAX_GRACE_SECONDS, STALLED_SECONDS, ConnectionBudget
+from tests.support import virtual
+
+MIB = 1 << 20
+
+
+def new_budget(connections: int = 100) -> ConnectionBudget:
+    return ConnectionBudget(MemoryBudget(96 * MIB, 16 * MIB), connections)
+
+
+def connect(budget: ConnectionBudget, role: Role = Role.STRANGER, port: str = "port", host: str = "host") -> Account:
+    account = budget.open((port, host), lambda: None)
+    budget.promote(account, role)
+    return account
+
+
+def test_a_flood_replaces_only_its_own_connections() -> None:
+    async def scenario() -> None:
+        budget = new_budget()
+        others = [connect(budget, Role.CLIENT), connect(budget, port="other"), connect(budget, host="other")]
+        flood = [connect(budget) for _ in range(200)]
+        assert not any(one.closed for one in others)
+        assert [one.closed for one in flood] == [True] * 103 + [False] * 97
+        assert (budget.may_accept("port"), budget.may_accept("other")) == (False, True)
+        await asyncio.sleep(MAX_GRACE_SECONDS)
+        assert budget.may_accept("port")
+
+    virtual.run(scenario())
+
+
+def test_clients_leave_places_to_members_and_probes() -> None:
+    async def scenario() -> None:
+        budget = new_budget()
+        clients = [connect(budget, Role.CLIENT) for _ in range(100)]
+        assert [one.role for one in clients] == [Role.CLIENT] * 75 + [Role.STRANGER] * 25
+        assert connect(budget, Role.MEMBER).role is Role.MEMBER
+        assert [one for one in clients if one.closed] == [clients[75]]
+
+    virtual.run(scenario())
+
+
+def test_strangers_are_capped_alone_and_together() -> None:
+    async def scenario() -> None:
+        budget = new_budget()
+        probe, greedy, *crowd = [connect(budget) for _ in range(7)]
+        assert not greedy.has_room(12 * MIB, Priority.URGENT)
+        greedy.set_input(12 * MIB)
+        assert greedy.closed
+        greedy.close()
+        for one in crowd:
+            one.set_socket(5 * MIB)
+        assert (probe.closed, sum(one.closed for one in crowd)) == (False, 3)
+        for one in (probe, *crowd):
+            one.close()
+        assert budget.ledger.strangers_bytes == budget.ledger.memory.used_bytes == 0
+
+    virtual.run(scenario())
+
+
+def test_waiting_calls_evict_only_clients_that_read_nothing() -> None:
+    async def scenario() -> None:
+        budget = new_budget()
+        stalled, slow, member = (connect(budget, role) for role in (Role.CLIENT, Role.CLIENT, Role.MEMBER))
+        for one in (stalled, slow, member):
+            one.count_output(32 * MIB)
+        waiting = connect(budget, Role.CLIENT)
+        waiting.set_input(MIB)
+        for _ in range(2):
+            assert not stalled.closed
+            await asyncio.sleep(STALLED_SECONDS + 1)
+            slow.count_output(-1)
+            budget.ledger.memory.evict(96 * MIB)
+        assert (stalled.closed, slow.closed, member.closed, waiting.closed) == (True, False, False, False)
+
+    virtual.run(scenario())
+
+
+def test_buffers_beyond_the_reserve_evict_the_largest_at_once() -> None:
+    async def scenario() -> None:
+        budget = new_budget()
+        large, small = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
+        large.set_socket(110 * MIB)
+        assert not large.closed
+        small.set_socket(3 * MIB)
+        assert (large.closed, small.closed) == (True, False)
+
+    virtual.run(scenario())
