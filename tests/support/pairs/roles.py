@@ -63,6 +63,16 @@ def revoked_permissions(world: World, permissions: int, watchers: int) -> None:
     expect(world.watchers(), watchers)
 
 
+def shared_role(world: World, permissions: int, users: int) -> None:
+    _enable_auth(world)
+    _add_users(world, users)
+    grants = (pb.AuthUserGrantRoleRequest(user=str(number), role="user") for number in range(users))
+    world.client.call_each("UserGrantRole", grants)
+    with world.measured():
+        world.client.call_each("RoleGrantPermission", (_grant(b"/other/%d/" % number) for number in range(permissions)))
+        world.client.call("RoleDelete", pb.AuthRoleDeleteRequest(role="user"))
+
+
 def deleted_roles(world: World, roles: int, users: int) -> None:
     _enable_auth(world)
     _add_roles(world, roles)
@@ -104,6 +114,7 @@ def leased_puts(world: World, puts: int, keys: int) -> None:
 PAIRS = (
     Pair(added_roles, 100, 50_000, "{:,} roles are added at once beside {:,} watchers; three members", members=3),
     Pair(revoked_permissions, 100, 20_000, "a user loses {:,} permissions that its {:,} watchers do not need"),
+    Pair(shared_role, 100, 500, "a role gains {:,} permissions for its {:,} users, and is deleted"),
     Pair(deleted_roles, 100, 1000, "{:,} roles are deleted beside {:,} users"),
     Pair(deleted_users, 200, 2000, "{:,} users are deleted beside {:,} tokens"),
     Pair(checked_puts, 200, 500, "{:,} puts, each after a new role, by a user with {:,} permissions"),

@@ -35,6 +35,38 @@ def scattered_resume(world: World, watchers: int, versions: int) -> None:
             expect_events(world.client, call, [key(0)])
 
 
+def busy_resume(world: World, watchers: int, versions: int) -> None:
+    keys = [key(number % watchers) for number in range(versions)]
+    for start in range(0, versions, watchers):
+        world.fill(keys[start : start + watchers], bytes(500))
+    with world.measured():
+        call = world.client.start("Watch", *(watch_request(key=key(n), start_revision=2) for n in range(watchers)))
+        expect_events(world.client, call, keys)
+
+
+def compacted_resume(world: World, streams: int, watchers: int) -> None:
+    world.client.call("Compact", pb.CompactionRequest(revision=world.fill([key(0)])))
+    requests = [watch_request(key=key(number), start_revision=1) for number in range(watchers // streams)]
+    with world.measured():
+        for call in [world.client.start("Watch", *requests) for _ in range(streams)]:
+            expect(sum(world.client.response(call).canceled for _ in 2 * requests), len(requests))
+
+
+def overlapping_ranges(world: World, keys: int, watchers: int) -> None:
+    world.fill(map(key, range(keys)))
+    call = watch(world.client, (watch_request(key=key(0), range_end=key(keys + n)) for n in range(watchers)))
+    with world.measured():
+        world.delete(**ALL_KEYS)
+        for _ in range(watchers):
+            expect(len(world.client.response(call).events), keys)
+
+
+def unread_watchers(world: World, puts: int, watchers: int) -> None:
+    watch(world.connect(), [watch_request(**ALL_KEYS)] * watchers)
+    with world.measured():
+        world.put_each(map(key, range(puts)))
+
+
 def _put_watched(world: World, call: Call, keys: list[bytes]) -> None:
     with world.measured():
         world.put_each(keys)
@@ -88,6 +120,10 @@ def watched_compactions(world: World, times: int, watchers: int) -> None:
 PAIRS = (
     Pair(quiet_resume, 1000, 60_000, "{:,} watchers of quiet prefixes resume behind {:,} values of 2 KB", target=0.5),
     Pair(scattered_resume, 1000, 50_000, "{:,} streams resume at different points of {:,} other changes"),
+    Pair(busy_resume, 1000, 60_000, "{:,} watchers of one key each resume behind {:,} changes of these keys"),
+    Pair(compacted_resume, 100, 50_000, "{:,} streams resume {:,} watchers at a compacted revision"),
+    Pair(overlapping_ranges, 2000, 500, "one deletion of {:,} keys in {:,} overlapping watched ranges"),
+    Pair(unread_watchers, 2000, 10_000, "{:,} puts for {:,} watchers whose client does not read"),
     Pair(watched_ranges, 2000, 20_000, "{:,} puts among {:,} watched ranges"),
     Pair(prefix_lengths, 2000, 1000, "{:,} puts beside watched prefixes of {:,} lengths"),
     Pair(watched_deletion, 50_000, 20_000, "one deletion of {:,} keys, of which {:,} have a watcher"),
