@@ -3,7 +3,9 @@
 The candidates lead one at a time, in the order of their campaigns.
 """
 
+import asyncio
 from collections.abc import AsyncIterator
+from weakref import WeakValueDictionary
 
 from raftkv import errors
 from raftkv.pb import kv_pb2
@@ -20,12 +22,38 @@ NOT_LEADER = "election: not leader"
 NO_KEY = '"leader" field must be provided'
 
 
+class _Observed:
+    """An election with observers. They share the search for its leader, which visits all candidates."""
+
+    def __init__(self, replica: ReplicaApi, prefix: bytes) -> None:
+        self._replica = replica
+        self._prefix = prefix
+        self._leader: kv_pb2.KeyValue | None = None
+        self._searched: asyncio.Event | None = None
+
+    async def leader(self) -> tuple[kv_pb2.KeyValue | None, int]:
+        """Return the leader, if there is one, and the revision at which it was read."""
+        if self._searched is not None:
+            await self._searched.wait()
+        if self._leader is not None:
+            current = lock_queue.read_key(self._replica, self._leader.key)
+            if current is not None and current.mod_revision == self._leader.mod_revision:
+                return self._leader, self._replica.state.store.revision
+        searched = self._searched = asyncio.Event()
+        try:
+            self._leader, revision = await lock_queue.oldest_key(self._replica, self._prefix)
+        finally:
+            searched.set()
+        return self._leader, revision
+
+
 class ElectionService:
     """Campaign, Proclaim, Leader, Observe and Resign."""
 
     def __init__(self, replica: ReplicaApi, limits: RequestLimits) -> None:
         self._replica = replica
         self._limits = limits
+        self._observed: WeakValueDictionary[bytes, _Observed] = WeakValueDictionary()
 
     async def campaign(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
         """Wait until the caller is elected. The call fails if its lease ends before that."""
@@ -86,9 +114,10 @@ class ElectionService:
         await replica.consensus.linearizable()
         with lock_queue.without_codes():
             await lock_queue.check_read(replica, prefix, context)
+        election = self._observed.setdefault(prefix, _Observed(replica, prefix))
         sent = (b"", 0)
         while True:
-            leader, revision = await lock_queue.oldest_key(replica, prefix)
+            leader, revision = await election.leader()
             if leader is None:
                 with lock_queue.KeyEvents(replica, prefix, prefix_end(prefix), after=revision) as events:
                     await events.next()
