@@ -120,6 +120,8 @@ class IterationBudget:
         self._amount = amount
         self.left = amount
         """Work that may still be done in this iteration; negative if work was borrowed from later iterations."""
+        self._renewals: list[asyncio.Event] = []
+        """The next renewals, as far as callers of `reserve` wait for them."""
 
     def spend(self, work: int) -> None:
         """Count work that was done."""
@@ -131,10 +133,14 @@ class IterationBudget:
         """Count work, and wait for the iteration in which it may be done. Earlier callers are served first."""
         iterations = (self._amount - self.left) // self._amount
         self.spend(work)
-        for _ in range(iterations):
-            await asyncio.sleep(0)
+        if iterations:
+            while len(self._renewals) < iterations:
+                self._renewals.append(asyncio.Event())
+            await self._renewals[iterations - 1].wait()
 
     def _renew(self) -> None:
+        if self._renewals:
+            self._renewals.pop(0).set()
         self.left = min(self.left + self._amount, self._amount)
         if self.left < self._amount:
             asyncio.get_running_loop().call_soon(self._renew)
