@@ -52,7 +52,8 @@ def compacted_resume(world: World, streams: int, watchers: int) -> None:
             expect(sum(world.client.response(call).canceled for _ in 2 * requests), len(requests))
 
 
-def overlapping_ranges(world: World, keys: int, watchers: int) -> None:
+def overlapping_ranges(world: World, watchers: int, events: int) -> None:
+    keys = events // watchers
     world.fill(map(key, range(keys)))
     call = watch(world.client, (watch_request(key=key(0), range_end=key(keys + n)) for n in range(watchers)))
     with world.measured():
@@ -122,7 +123,7 @@ PAIRS = (
     Pair(scattered_resume, 1000, 50_000, "{:,} streams resume at different points of {:,} other changes"),
     Pair(busy_resume, 1000, 60_000, "{:,} watchers of one key each resume behind {:,} changes of these keys"),
     Pair(compacted_resume, 100, 50_000, "{:,} streams resume {:,} watchers at a compacted revision"),
-    Pair(overlapping_ranges, 2000, 500, "one deletion of {:,} keys in {:,} overlapping watched ranges"),
+    Pair(overlapping_ranges, 500, 1_000_000, "one deletion gives {:,} overlapping ranges {:,} events"),
     Pair(unread_watchers, 2000, 10_000, "{:,} puts for {:,} watchers whose client does not read"),
     Pair(watched_ranges, 2000, 20_000, "{:,} puts among {:,} watched ranges"),
     Pair(prefix_lengths, 2000, 1000, "{:,} puts beside watched prefixes of {:,} lengths"),
