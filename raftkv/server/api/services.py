@@ -51,7 +51,9 @@ def client_methods(
     limits = RequestLimits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
     services = {
         "etcdserverpb.KV": KVService(replica, limits),
-        "etcdserverpb.Watch": WatchService(replica, progress_seconds=config.watch_progress_notify_interval_seconds),
+        "etcdserverpb.Watch": WatchService(
+            replica, progress_seconds=config.watch_progress_notify_interval_seconds, drain=drain
+        ),
         "etcdserverpb.Lease": LeaseService(replica),
         "v3lockpb.Lock": LockService(replica, limits),
         "v3electionpb.Election": ElectionService(replica, limits),

@@ -15,6 +15,7 @@ from raftkv.protocol.status import Code
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.runtime.read_memory import WAIT_SECONDS
 from raftkv.server.api.access import authenticate
+from raftkv.server.api.drain import WATCH, ClientDrain
 from raftkv.server.api.messages import decode
 from raftkv.server.api.watch_access import WatchAccess
 from raftkv.server.api.watch_progress import ProgressTimers
@@ -30,8 +31,9 @@ MEMORY_WAIT_SECONDS = 1.0
 class WatchService:
     """The handler of Watch."""
 
-    def __init__(self, replica: ReplicaApi, *, progress_seconds: float) -> None:
-        """`progress_seconds` is the interval of progress notifications."""
+    def __init__(self, replica: ReplicaApi, *, progress_seconds: float, drain: ClientDrain | None = None) -> None:
+        """`progress_seconds` is the interval of progress notifications. `drain` may end streams."""
+        self._drain = drain
         self._replica = replica
         self._progress = ProgressTimers(progress_seconds)
         self._sender = WatchSender()
@@ -48,6 +50,10 @@ class WatchService:
         try:
             while (responses := await stream.responses()) is not None:
                 yield responses
+        except asyncio.CancelledError:
+            if self._drain is not None and self._drain.ends_stream(WATCH, context):
+                stream.prepare_resumption()
+            raise
         finally:
             del self._streams[stream]
             if not self._streams:
@@ -143,6 +149,15 @@ class _Stream:
         if self._context.cancel_scope is not None:
             self._context.cancel_scope(error)
             self.close()
+
+    def prepare_resumption(self) -> None:
+        """Send a progress notification if the store has ever been compacted.
+
+        Otherwise the client would resume a quiet watcher at its last event, which may be compacted by now.
+        """
+        if self._replica.state.store.compacted_revision > 0:
+            self._watches.request_progress()
+            self.outlet.send()
 
     def close(self) -> None:
         """Cancel the watchers and stop reading requests."""
