@@ -55,6 +55,19 @@ def test_puts_wait_for_a_quorum_if_all_members_drain(endpoints: int) -> None:
         assert [error for began, error in puts.failures if began > since and "timed out" not in error] == []
 
 
+def test_puts_outlast_the_timeout_of_a_request_at_a_member_that_does_not_drain() -> None:
+    if reason := go_client.missing(STEADY):
+        pytest.skip(reason)
+    with Cluster(2) as cluster:
+        member = cluster.followers()[0]
+        urls = [f"http://{member.direct_endpoint}"]
+        with steady_puts(urls, 5, timeout=WAIT_TIMEOUT_SECONDS) as puts, cluster.isolate(member):
+            until(lambda: not member.status().leader_id, "the member has no leader")
+            since = time.time()
+            time.sleep(2 * DRAIN_SECONDS)
+        assert [error for began, error in puts.failures if began > since] == []
+
+
 def test_no_put_fails_because_a_member_is_repaired() -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)

@@ -15,7 +15,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
-from raftkv.server.api.drain import KEEP_ALIVE, WATCH, ClientDrain, requires_leader
+from raftkv.server.api.drain import KEEP_ALIVE, WATCH, ClientDrain, after_election, awaits_election, requires_leader
 from raftkv.server.api.local_calls import STATUS
 from raftkv.transport.grpc import Context, FramedMessages, Kind, Method, Response, respond_after
 
@@ -93,8 +93,11 @@ def with_call_checks(
             raise unavailable(reason)
         if status.learner:
             check_learner_support(path, request)
-        if not status.leader and requires_leader(context) and path != AUTHENTICATE:
-            raise errors.NoLeader
+        if not status.leader:
+            if requires_leader(context) and path != AUTHENTICATE:
+                raise errors.NoLeader
+            if awaits_election(path, request, context):
+                return after_election(replica.leadership, partial(unary, request, context))
         if auth.enabled and restricted:
             return call_authorized(replica, rule, handler, request, context)
         response: Awaitable[Response] = handler(request, context)

@@ -4,6 +4,7 @@ Only etcd's Go client and raftkv's client are known to do that. All others are l
 """
 
 import asyncio
+import contextlib
 import itertools
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -13,9 +14,10 @@ from typing import NoReturn
 from raftkv import errors
 from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.requests.availability import Outage
 from raftkv.server.api.local_calls import RANGE, RANGE_STREAM, STATUS, is_local
-from raftkv.transport.grpc import Context
+from raftkv.transport.grpc import Context, Response
 
 logger = logging.getLogger(__name__)
 
@@ -26,15 +28,14 @@ _NOT_REPEATED_BY_GO = (RANGE_STREAM, "/etcdserverpb.Maintenance/Snapshot", "/v3e
 
 MAX_RETURNS = 8
 """Refusals of one call after which its Go client evidently has no better member."""
-PAUSE_SECONDS = 0.025
-"""Delay of a refusal for each earlier refusal of the same call, up to `MAX_RETURNS`.
-
-The Go client makes 100 attempts. With these delays they last about 20 s, and etcd lets a call wait for 7 s.
-"""
-CROWD_SECONDS = 0.001
-"""Further delay for each refusal that is being delayed. It limits the repeated calls to about 1,000 a second."""
+FIRST_PAUSE_SECONDS = 0.004
+"""Delay of the second refusal of a call. It doubles with each further one, because the Go client stops after 100."""
+CUT_OFF_PAUSE_SECONDS = 7.0
+"""Longest delay at a member without a leader: the time for which etcd holds each attempt."""
 MAX_PAUSE_SECONDS = 1.0
-"""Longest delay of a refusal."""
+"""Longest delay for the other causes, with which the other members probably serve."""
+ELECTION_SECONDS = 2.0
+"""Time for which a Go call waits for a leader at a member that does not drain."""
 REMEMBERED_CALLS = 1 << 14
 """Number of calls whose refusals are counted."""
 
@@ -52,7 +53,7 @@ class ClientDrain:
         """Number of refusals, for metrics."""
         self._outage: Outage | None = None
         self._logged = False
-        self._delayed = 0
+        self._changed = asyncio.Event()
         self._returns = lru_cache(REMEMBERED_CALLS)(_new_counter)
 
     def begin(self, cause: Outage | str, *, quietly: bool = False) -> None:
@@ -61,6 +62,7 @@ class ClientDrain:
         With `quietly`, neither the beginning nor the end is logged.
         """
         self._outage, self.reason = (cause, cause.value) if isinstance(cause, Outage) else (None, cause)
+        self._end_pauses()
         if not quietly and not self._logged:
             logger.warning("draining clients to the other members, because %s", self.reason)
             self._logged = True
@@ -71,6 +73,11 @@ class ClientDrain:
             logger.info("serving all clients again")
         self.reason, self._logged = "", False
         self._returns.cache_clear()
+        self._end_pauses()
+
+    def _end_pauses(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
 
     def ends_stream(self, path: str, context: Context) -> bool:
         """Return whether an open stream should end, because its client will resume it on another member."""
@@ -103,27 +110,52 @@ class ClientDrain:
         return is_local(path, message)
 
     def _go_refusal(self, path: str, message: bytes, context: Context) -> Refusal | None:
-        returns = next(self._returns(hash((context.peer, path, message))))
+        # The attempts of a call share its deadline, which tells them from most other calls with the same message.
+        returns = next(self._returns(hash((context.peer, path, message, int(context.deadline or 0)))))
         if path in _RESUMED:
             # Serve a stream that keeps returning, as etcd would. The next stream of its connection is counted anew.
             returns %= MAX_RETURNS + 1
-            return None if returns == MAX_RETURNS else partial(self._refuse, self._advice, returns)
-        if returns >= MAX_RETURNS and self._outage is Outage.CUT_OFF and requires_leader(context):
+            if returns == MAX_RETURNS:
+                return None
+        elif returns >= MAX_RETURNS and self._outage is Outage.CUT_OFF and requires_leader(context):
             return partial(self._refuse, errors.NoLeader.TEXT, 0)
-        # A unary call never stays, because it may be a new one that only equals the earlier ones. The client repeats a
-        # Range after any UNAVAILABLE, so that error can give the reason.
-        return partial(self._refuse, self._advice if path == RANGE else GO_RETRY_MESSAGE, returns)
+        # The client repeats these after any UNAVAILABLE, so their error can give the reason.
+        text = self._advice if path in (RANGE, *_RESUMED) else GO_RETRY_MESSAGE
+        return partial(self._refuse, text, self._pause_seconds(returns, context) if returns else 0)
 
-    async def _refuse(self, text: str, returns: int) -> NoReturn:
+    def _pause_seconds(self, returns: int, context: Context) -> float:
+        longest = CUT_OFF_PAUSE_SECONDS if self._outage is Outage.CUT_OFF else MAX_PAUSE_SECONDS
+        if context.deadline is not None:
+            # Leave time for other members: this may be a new call that only equals the earlier ones.
+            longest = min(longest, (context.deadline - asyncio.get_running_loop().time()) / 10)
+        return min(FIRST_PAUSE_SECONDS * (1 << min(returns - 1, 16)), max(longest, FIRST_PAUSE_SECONDS))
+
+    async def _refuse(self, text: str, seconds: float) -> NoReturn:
         self.calls += 1
-        if returns:
-            seconds = min(returns, MAX_RETURNS) * PAUSE_SECONDS + self._delayed * CROWD_SECONDS
-            self._delayed += 1
-            try:
-                await asyncio.sleep(min(seconds, MAX_PAUSE_SECONDS))
-            finally:
-                self._delayed -= 1
+        if seconds:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self._changed.wait()
         raise StatusError(Code.UNAVAILABLE, text)
+
+
+def awaits_election(path: str, message: bytes, context: Context) -> bool:
+    """Return whether a unary call at a member without a leader should go through `after_election`."""
+    return _is_go_client(context) and not requires_leader(context) and not is_local(path, message)
+
+
+async def after_election(leadership: Leadership, start: Callable[[], Awaitable[Response]]) -> Response:
+    """Start a call once there is a leader. If it timed out in the queue of proposals, its client could not repeat it.
+
+    Raises:
+        StatusError: there is no leader in time. The Go client repeats the call.
+    """
+    try:
+        async with asyncio.timeout(ELECTION_SECONDS):
+            await leadership.wait()
+    except TimeoutError:
+        raise StatusError(Code.UNAVAILABLE, GO_RETRY_MESSAGE) from None
+    return await start()
 
 
 def requires_leader(context: Context) -> bool:

@@ -1,7 +1,7 @@
 """The calls that a member serves while it drains its clients."""
 
 import asyncio
-from unittest.mock import AsyncMock, patch
+from unittest.mock import patch
 
 import pytest
 from google.protobuf.message import Message
@@ -41,9 +41,9 @@ def refused_put(drain: ClientDrain, headers: dict[bytes, bytes], message: bytes 
         if refusal := drain.refusal(PUT_PATH, message, context(headers)):
             await refusal()
 
-    with patch("asyncio.sleep", AsyncMock()) as sleep, pytest.raises(StatusError) as caught:
+    with patch("asyncio.timeout", side_effect=TimeoutError) as pause, pytest.raises(StatusError) as caught:
         asyncio.run(put())
-    return caught.value.message, sum(call.args[0] for call in sleep.call_args_list)
+    return caught.value.message, sum(call.args[0] for call in pause.call_args_list)
 
 
 @pytest.mark.parametrize("cause", [*Outage, "this member is joining"])
@@ -61,11 +61,11 @@ def test_only_clients_that_resume_are_drained(cause: Outage | str) -> None:
 
 
 @pytest.mark.parametrize("members", [1, 3, 5])
-def test_the_attempts_of_the_go_client_last_twice_as_long_as_a_call_waits_in_etcd(members: int) -> None:
+def test_the_attempts_of_the_go_client_last_for_minutes(members: int) -> None:
     drains = [draining() for _ in range(members)]
     refusals = [refused_put(drains[attempt % members], GO) for attempt in range(100)]
     assert {text for text, _ in refusals} == {GO_RETRY_MESSAGE}
-    assert sum(seconds for _, seconds in refusals) > 14
+    assert sum(seconds for _, seconds in refusals) > 280
     assert refused_put(drains[0], GO, b"another call") == (GO_RETRY_MESSAGE, 0)
 
 
