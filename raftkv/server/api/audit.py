@@ -18,7 +18,7 @@ from raftkv.server.api.audit_fields import Fields, message_fields, request_field
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.store.mvcc.encoding import RESPONSE_HEADER
 from raftkv.store.mvcc.txn import SUCCEEDED
-from raftkv.transport.grpc import Context, FramedMessages, Incoming, Method, Response, close_stream
+from raftkv.transport.grpc import Context, FramedMessages, Method, Requests, Response, close_stream
 
 AUDITED = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.")
 """Path prefixes of the audited methods. Health checks and reflection do not access user data."""
@@ -93,7 +93,7 @@ def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], 
     def server_stream(request: bytes, context: Context) -> AsyncIterator[bytes]:
         return stream(request, context, request_fields(kind, request))
 
-    def bidi(requests: Incoming, context: Context) -> AsyncIterator[bytes | FramedMessages]:
+    def bidi(requests: Requests, context: Context) -> AsyncIterator[bytes | FramedMessages]:
         renewed: set[int] = set()
 
         def on_request(request: Message, code: Code) -> None:

@@ -20,7 +20,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import authenticate
 from raftkv.server.api.messages import decode
 from raftkv.store.cooperative import BATCH_ITEMS, finish
-from raftkv.transport.grpc import Context, FramedMessages, Incoming
+from raftkv.transport.grpc import Context, FramedMessages, Requests
 from raftkv.transport.grpc.framing import frame
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.waiter import Waiter
@@ -49,7 +49,7 @@ class _Renewal:
 class KeepAliveStream:
     """The renewals of one call. A lone renewal is started and answered inline, without waking the call's task."""
 
-    def __init__(self, replica: ReplicaApi, requests: Incoming, context: Context) -> None:
+    def __init__(self, replica: ReplicaApi, requests: Requests, context: Context) -> None:
         self._replica = replica
         self._requests = requests
         self._context = context

@@ -14,7 +14,7 @@ from raftkv.server.api.messages import decode
 from raftkv.store.cooperative import OPERATION_COST, Task, batches
 from raftkv.store.lease import MAX_TTL_SECONDS
 from raftkv.store.mvcc import validate
-from raftkv.transport.grpc import Context, Incoming
+from raftkv.transport.grpc import Context, Requests
 
 _LEASES_LEASES: Final = field_tag(rpc_pb2.LeaseLeasesResponse, "leases")
 _STATUS_ID: Final = field_tag(rpc_pb2.LeaseStatus, "ID")
@@ -46,7 +46,7 @@ class LeaseService:
         """Revoke a lease and delete its keys."""
         return await self._replica.consensus.propose("lease_revoke", request, context.caller)
 
-    def lease_keep_alive(self, requests: Incoming, context: Context) -> AsyncIterator[bytes]:
+    def lease_keep_alive(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Renew leases. After NoLeader, Timeout or Stopped, it is not known whether a lease was renewed."""
         return KeepAliveStream(self._replica, requests, context).responses()
 

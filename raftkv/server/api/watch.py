@@ -22,7 +22,7 @@ from raftkv.server.api.watch_progress import ProgressTimers
 from raftkv.server.api.watch_sender import Outlet, WatchSender
 from raftkv.store.watch import watched_interval
 from raftkv.store.watch.stream import cancel_reason
-from raftkv.transport.grpc import Context, FramedMessages, Incoming
+from raftkv.transport.grpc import Context, FramedMessages, Requests
 
 MEMORY_WAIT_SECONDS = 1.0
 """Shortest time between two attempts of a new watcher to get memory. Thousands may wait, and releases are frequent."""
@@ -41,7 +41,7 @@ class WatchService:
         self._streams: dict[_Stream, None] = {}
         self._evicting = False
 
-    async def watch(self, requests: Incoming, context: Context) -> AsyncIterator[FramedMessages]:
+    async def watch(self, requests: Requests, context: Context) -> AsyncIterator[FramedMessages]:
         """Create and cancel watchers as requested, and send their events."""
         stream = _Stream(self._replica, requests, context, self._sender, self._progress, self._access)
         if not self._streams:

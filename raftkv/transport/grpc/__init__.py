@@ -21,7 +21,7 @@ from raftkv.transport.grpc.counters import ClientVersionCounter
 from raftkv.transport.grpc.framing import ChunkedMessage, FramedMessages, Response
 from raftkv.transport.grpc.method import Context, Kind, Method
 from raftkv.transport.grpc.multiplexer import Multiplexer
-from raftkv.transport.grpc.requests import Incoming, Requests
+from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.responses import close_stream, respond_after
 from raftkv.transport.grpc.unary_call import Deferred
 
@@ -32,7 +32,6 @@ __all__ = [
     "Context",
     "Deferred",
     "FramedMessages",
-    "Incoming",
     "Kind",
     "Method",
     "Multiplexer",

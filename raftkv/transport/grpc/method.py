@@ -21,7 +21,7 @@ from raftkv.transport.grpc.framing import (
     frame_shared,
 )
 from raftkv.transport.grpc.inflight import check_response_fits
-from raftkv.transport.grpc.requests import Incoming, Requests
+from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.http.limits import ServerLoad
 
@@ -118,7 +118,7 @@ Unary = Callable[[bytes, Context], Awaitable[Response]]
 """The handler of a unary method. Like all handlers, it receives and returns encoded messages."""
 ServerStream = Callable[[bytes, Context], AsyncIterator[bytes | FramedMessages]]
 ClientStream = Callable[[Requests, Context], Awaitable[bytes]]
-Bidi = Callable[[Incoming, Context], AsyncIterator[bytes | FramedMessages]]
+Bidi = Callable[[Requests, Context], AsyncIterator[bytes | FramedMessages]]
 
 
 @dataclass(slots=True)

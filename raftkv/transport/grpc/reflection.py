@@ -9,14 +9,14 @@ from raftkv.pb.descriptors import POOL
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc.framing import decode
 from raftkv.transport.grpc.method import Context, Method
-from raftkv.transport.grpc.requests import Incoming
+from raftkv.transport.grpc.requests import Requests
 
 
 def methods(services: Iterable[str]) -> dict[str, Method]:
     """Return the methods of the service. `services` are full names, whose descriptors are in `POOL`."""
     names = sorted({*services, "grpc.reflection.v1alpha.ServerReflection"})
 
-    async def info(requests: Incoming, context: Context) -> AsyncIterator[bytes]:
+    async def info(requests: Requests, context: Context) -> AsyncIterator[bytes]:
         async for request in requests:
             yield _respond(decode(pb.ServerReflectionRequest, request), names).SerializeToString()
 

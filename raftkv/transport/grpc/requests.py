@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, MutableMapping
 from dataclasses import dataclass, field
-from typing import Any, NoReturn, Protocol, Self
+from typing import Any, NoReturn, Self
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Disconnected
@@ -27,17 +27,6 @@ DIRECT_BYTES = 4 << 10
 """Size of a chunk, or of the waiting messages, above which a stream needs a task."""
 DIRECT_MESSAGES = 64
 """Number of waiting messages from which a stream needs a task."""
-
-
-class Incoming(Protocol):
-    """An iterator over the request messages of a stream."""
-
-    def available(self) -> bool:
-        """Return whether the next message has arrived."""
-
-    def __aiter__(self) -> Self: ...
-
-    async def __anext__(self) -> bytes: ...
 
 
 @dataclass(eq=False)

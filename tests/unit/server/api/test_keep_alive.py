@@ -13,7 +13,7 @@ from raftkv.server.api.keep_alive import MAX_RENEWALS_IN_ORDER, ORDER_SECONDS
 from raftkv.server.api.lease import LeaseService
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.transport.grpc import App, Context, Incoming, Method
+from raftkv.transport.grpc import App, Context, Method, Requests
 from raftkv.transport.grpc.framing import Deframer, frame
 from raftkv.transport.http import frames
 from tests.support import virtual
@@ -72,7 +72,7 @@ def test_interceptors_see_the_error_and_nothing_is_renewed_after_it(
             future.set_exception(errors.NoLeader())
             return future
 
-        async def intercepted(requests: Incoming, context: Context) -> AsyncIterator[bytes]:
+        async def intercepted(requests: Requests, context: Context) -> AsyncIterator[bytes]:
             try:
                 async for response in LeaseService(replica.api).lease_keep_alive(requests, context):
                     yield response

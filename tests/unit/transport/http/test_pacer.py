@@ -9,7 +9,7 @@ from raftkv.protocol.status import Code
 from raftkv.system.budget import MemoryBudget
 from raftkv.system.slices import SLICE_CALLS
 from raftkv.transport.grpc import App as GrpcApp
-from raftkv.transport.grpc import Context, Incoming, Method
+from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.connection import MAX_PACED_BYTES
 from raftkv.transport.http.limits import WORK_SECONDS
@@ -66,7 +66,7 @@ def test_the_streams_of_one_lost_connection_end_in_slices() -> None:
 def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
     handled = []
 
-    async def handle(requests: Incoming, context: Context) -> bytes:
+    async def handle(requests: Requests, context: Context) -> bytes:
         while True:
             handled.append(await anext(requests))
 
@@ -109,7 +109,7 @@ def call(path: str) -> list[tuple[str, str]]:
     return [*POST[:2], (":path", path), *POST[3:], ("content-type", "application/grpc")]
 
 
-async def read_forever(requests: Incoming, context: Context) -> bytes:
+async def read_forever(requests: Requests, context: Context) -> bytes:
     async for _ in requests:
         pass
     return b""
