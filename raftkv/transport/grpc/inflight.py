@@ -75,6 +75,7 @@ class ByteReservation:
         ):
             raise self._refusal()
         ledger.waiting_calls += 1
+        self.account.waiting_calls += 1
         ledger.waiting_bytes += weight
         try:
             await within(WAIT_SECONDS, self._wait(size))
@@ -82,6 +83,7 @@ class ByteReservation:
             raise self._refusal() from None
         finally:
             ledger.waiting_calls -= 1
+            self.account.waiting_calls -= 1
             ledger.waiting_bytes -= weight
 
     async def _wait(self, size: int) -> None:

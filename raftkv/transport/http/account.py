@@ -85,9 +85,10 @@ class Account:
         """The part of `total_bytes` that stays until `close`."""
         self.input_bytes = 0
         self.output_bytes = 0
+        self.waiting_calls = 0
         self._socket_bytes = 0
         self.stalled_since = 0.0
-        """Loop time at which a shortage found its output waiting; 0 after the client has read something."""
+        """Loop time at which a shortage found its buffers in use; 0 after the client has read something."""
         self.closed = False
         """Whether the connection is lost or evicted. Its socket must not be used then."""
         self.on_request: Callable[[Scope], None] | None = None
@@ -153,7 +154,9 @@ class Account:
         self.buffered_bytes += change
         self.ledger.buffered_bytes += change
         self.count(change)
-        if change > 0 and self.role is Role.CLIENT and self.ledger.excess_buffered_bytes() > 0:
+        if not self.buffered_bytes:
+            self.stalled_since = 0.0
+        elif change > 0 and self.role is Role.CLIENT and self.ledger.excess_buffered_bytes() > 0:
             self._report_excess()
 
     def count_output(self, change: int) -> None:

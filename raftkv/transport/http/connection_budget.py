@@ -173,11 +173,17 @@ class ConnectionBudget:
             return
         now = _now()
         self._shrink_strangers(max(self.ledger.min_strangers_bytes, self.ledger.strangers_bytes - size))
-        holders = [one for one in self._clients if one.output_bytes >= _IDLE_BYTES]
+        holders = [one for one in self._clients if self._holds_back(one)]
         for account in holders:
             account.stalled_since = account.stalled_since or now
         if not self._evicted:
             self._free_buffers([one for one in holders if now - one.stalled_since >= STALLED_SECONDS], size)
+
+    def _holds_back(self, account: Account) -> bool:
+        """Return whether a client has unread output, or input in the reserve for which the member is not to blame."""
+        memory = self.ledger.memory
+        hoards_input = account.buffered_bytes > SMALL_BYTES and not account.waiting_calls
+        return account.output_bytes >= _IDLE_BYTES or (hoards_input and memory.free_bytes < -memory.reserve_bytes // 4)
 
     def _may_sweep(self) -> bool:
         if _now() - self._swept_at < _SWEEP_SECONDS:

@@ -91,3 +91,16 @@ def test_buffers_beyond_the_reserve_evict_the_largest_at_once() -> None:
         assert (large.closed, small.closed) == (True, False)
 
     virtual.run(scenario())
+
+
+def test_unfinished_input_cannot_keep_the_reserve() -> None:
+    async def scenario() -> None:
+        budget = new_budget()
+        hoarding = connect(budget, Role.CLIENT)
+        hoarding.set_input(110 * MIB)
+        for _ in range(2):
+            await asyncio.sleep(STALLED_SECONDS + 1)
+            budget.ledger.memory.evict(1)
+        assert hoarding.closed
+
+    virtual.run(scenario())
