@@ -22,7 +22,6 @@ from raftkv.server.api.messages import decode
 from raftkv.store.cooperative import BATCH_ITEMS, finish
 from raftkv.transport.grpc import Context, FramedMessages, Requests
 from raftkv.transport.grpc.framing import frame
-from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.waiter import Waiter
 
 _ID: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "ID")
@@ -72,8 +71,7 @@ class KeepAliveStream:
 
     async def responses(self) -> AsyncIterator[bytes]:
         """Serve the call. An invalid request ends it after the earlier responses, except those set aside."""
-        if isinstance(self._requests, Requests):
-            self._requests.offer(self._try_inline)
+        self._requests.offer(self._try_inline)
         try:
             while not self._ended or self._in_order or (self._aside and self._error is None):
                 if self._may_read():
@@ -89,8 +87,7 @@ class KeepAliveStream:
 
     def _close(self) -> None:
         # Break the reference cycles, so that the call is freed immediately.
-        if isinstance(self._requests, Requests):
-            self._requests.offer(lambda _: True)
+        self._requests.offer(lambda _: True)
         if self._reader is not None:
             self._reader.cancel()
         self._error = self._reader = None
@@ -224,6 +221,5 @@ class KeepAliveStream:
             self._fail_inline(error)
 
     def _fail_inline(self, error: Exception) -> None:
-        assert isinstance(self._requests, Requests)
         self._error, self._ended = error, True
         self._requests.stop()
