@@ -96,6 +96,9 @@ class MemoryBudget:
 
     def evict(self, free_bytes: int) -> bool:
         """Take memory back from clients until `free_bytes` are free. Return whether they are already."""
+        if 0 < free_bytes <= self.free_bytes and not self._process_has_room(free_bytes):
+            # The count is too low by an unknown amount, so proceed in steps.
+            free_bytes = self.free_bytes + self.reserve_bytes
         return self._relieve(self.evictors, self.max_bytes - free_bytes)
 
     def _process_has_room(self, size: int) -> bool:

@@ -130,7 +130,7 @@ class ReadMemory:
     def _may_exceed(self) -> bool:
         """Return whether an overdue response may exceed the budget, because no earlier one still does."""
         held = sum(other.bytes for other in self._waiting)
-        return self.budget.evict(sum(self._finished) - held - self.budget.reserve_bytes)
+        return sum(self._finished) - held - self.budget.reserve_bytes <= self.budget.free_bytes
 
     def _grant(self, reservation: Reservation) -> None:
         reservation.bytes += reservation.wanted

@@ -79,7 +79,9 @@ class WatchService:
         self._evicting, memory = False, self._replica.memory
         stalled = [stream for stream in self._streams if stream.outlet.stalled]
         for stream in sorted(stalled, key=lambda stream: stream.outlet.last_write):
-            if memory.used_bytes > target_bytes and self._queues_are_large():
+            # Free more than was asked for, or the next event would take it before the call that waits.
+            is_short = memory.used_bytes > target_bytes or self._replica.hub.memory.queues_full
+            if is_short and self._queues_are_large():
                 stream.end(Overloaded("events wait for clients that do not read them"))
         if self._watchers_take_the_reserve():
             for stream in sorted(self._streams, key=lambda stream: -stream.outlet.watches.watcher_bytes):

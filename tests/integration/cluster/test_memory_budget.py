@@ -64,10 +64,15 @@ def greedy_clients(member: Process) -> Iterator[None]:
     """Take all free memory with watchers, and then request pages that are never read."""
     with contextlib.ExitStack() as stack:
         streams = []
-        while metric(member, "raftkv_memory_budget_bytes") - metric(member, "raftkv_memory_used_bytes") > MIB:
-            streams.append(watch_many(stack.enter_context(connect(member)), 50, 10_000))
-            assert all(next(streams[-1]).created for _ in range(50))
-        for number in range(40):
+        # The measured memory may run out before the counted memory does.
+        with contextlib.suppress(grpc.RpcError):
+            while (
+                free := metric(member, "raftkv_memory_budget_bytes") - metric(member, "raftkv_memory_used_bytes")
+            ) > MIB:
+                count = int(min(free, 16 * MIB)) // 102_000
+                streams.append(watch_many(stack.enter_context(connect(member)), count, 50_000))
+                assert all(next(streams[-1]).created for _ in range(count))
+        for number in range(16):
             read = stack.enter_context(connect(member, reads=False)).unary_stream("/etcdserverpb.KV/Range")
             request = pb.RangeRequest(key=b"page/", range_end=b"page0", limit=1000 + number, serializable=True)
             streams.append(read(request.SerializeToString(), 5 * SECONDS))
@@ -120,7 +125,7 @@ def test_a_full_member_is_replaced_by_an_equal_one(tmp_path: Path) -> None:
             fill(leader, 1_000_000, 1)
         wiped, other = running.serving_members(leader)
         wiped.stop()
-        shutil.rmtree(wiped.data_dir)
+        shutil.rmtree(wiped.data)
         wiped.start()
         until(lambda: wiped.status().leader and not wiped.status().is_learner, "it is a voter again", SECONDS)
         other.kill()

@@ -68,3 +68,10 @@ def test_the_process_is_measured_as_small_reservations_add_up() -> None:
     budget.reserve(MEASURED_BYTES)
     assert not budget.has_room()
     assert budget.has_room(essential=True)
+
+
+def test_clients_are_evicted_if_only_the_measurement_shows_a_shortage() -> None:
+    budget, evict = MemoryBudget(10 * MEASURED_BYTES, 20, fits=lambda size: False), Mock()
+    budget.evictors.append(evict)
+    assert not budget.evict(MEASURED_BYTES)
+    evict.assert_called_once_with(20)
