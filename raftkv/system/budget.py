@@ -89,7 +89,9 @@ class MemoryBudget:
     def has_room(self, size: int = 1, *, essential: bool = False) -> bool:
         """Return whether `size` more bytes fit, after trying to free them if necessary."""
         is_free = size <= self.free_bytes or self._relieve(self.reclaimers, self.max_bytes - size)
-        if is_free and (essential or self._process_has_room(size)):
+        # Measure for essential work too, because that returns freed memory to the kernel.
+        fits = (is_free or essential) and self._process_has_room(size)
+        if is_free and fits:
             return True
         self.shortages += 1
         return essential and self.evict(size - self.reserve_bytes)

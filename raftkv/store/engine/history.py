@@ -19,6 +19,9 @@ from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, RECORD_BYTES, Segmen
 SEGMENT_RECORDS = 1 << 15
 SEGMENT_BYTES = 32 << 20
 """Size at which a new segment is sealed, as it is at `SEGMENT_RECORDS` records. Normally a flush seals it earlier."""
+DELETED_KEYS_BYTES: Final = 2 << 20
+"""Size of deleted keys at which a segment is sealed. One entry can delete all keys, and writing or loading a segment
+copies its keys several times."""
 BATCH_BYTES: Final = 1 << 20
 """Size of values after which a step of reading ends."""
 READ_COST: Final = 4
@@ -285,6 +288,11 @@ class RecordHistory:
             first_sub: sub revision of the first deletion. The others follow consecutively.
         """
         last, columns, count = self._last, self._columns, len(keys)
+        keys_bytes: int = sum(map(len, keys))
+        if keys_bytes > DELETED_KEYS_BYTES and count > 1:
+            for offset, key in enumerate(keys):
+                self.append_deletions([key], [previous[offset]], revision=revision, first_sub=first_sub + offset)
+            return
         zeros = array("q", [0]) * count
         last.chain_keys += keys
         last.values += [b""] * count
@@ -298,9 +306,10 @@ class RecordHistory:
         columns["growth"].extend([-1 if number > 0 else 0 for number in previous])
         columns["checksum"].extend(map(crc32c, keys))
         last.dead += bytes(count)
-        keys_bytes: int = sum(map(len, keys))
         last.deleted_key_bytes += keys_bytes + KEY_BYTES * count
         self._appended(count, keys_bytes + RECORD_BYTES * count)
+        if last.deleted_key_bytes >= DELETED_KEYS_BYTES:
+            self.seal()
 
     def _appended(self, count: int, size_bytes: int) -> None:
         last = self._last

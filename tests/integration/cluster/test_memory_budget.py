@@ -29,7 +29,7 @@ from tests.integration.cluster.limited_members import (
 )
 from tests.support.cgroups import confined, memory_group
 from tests.support.etcd_programs import ETCD
-from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster
+from tests.support.processes import Cluster, Process, cluster
 from tests.support.servers import KINDS
 from tests.support.watching import PATH as WATCH
 
@@ -119,7 +119,7 @@ def test_compaction_alone_keeps_puts_working(tmp_path: Path, keys: int, value_by
 
 
 def test_a_full_member_is_replaced_by_an_equal_one(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *STABLE_LEADER, "--auto-rejoin", "--memory-limit-bytes", str(8 * MIB)) as running:
+    with cluster(tmp_path, 3, "--auto-rejoin", "--memory-limit-bytes", str(8 * MIB)) as running:
         leader = running.leader()
         with pytest.raises(grpc.RpcError, match="database space exceeded"):
             fill(leader, 1_000_000, 1)
