@@ -73,8 +73,9 @@ class WatchMemory:
         queues = self._queues.get(id(buffer), 0)
         if not queues:
             self.add_queued(len(buffer))
-            # An empty queue accepts any response, so others may have to give way.
-            self._budget.has_room(0, essential=True)
+            # An empty queue accepts any response, so others may have to give way. Only a few may use the reserve.
+            if not self._budget.has_room(essential=self.queued_bytes <= self.max_event_bytes):
+                self._budget.evict(1)
         self._queues[id(buffer)] = queues + 1
 
     def release(self, buffer: bytes) -> None:

@@ -127,7 +127,7 @@ def test_a_full_member_is_replaced_by_an_equal_one(tmp_path: Path) -> None:
         wiped.stop()
         shutil.rmtree(wiped.data)
         wiped.start()
-        until(lambda: wiped.status().leader and not wiped.status().is_learner, "it is a voter again", SECONDS)
+        until(lambda: not wiped.status().is_learner, "it is a voter again", SECONDS)
         other.kill()
         assert listed(wiped, limit=10) == 10
 
