@@ -21,12 +21,14 @@ def grouped(keys: list[bytes], columns: dict[str, Sequence[int]]) -> tuple[list[
         return keys, columns
     firsts = [rows[0] for rows in chains]
     changed = {name: list(map(columns[name].__getitem__, firsts)) for name in SHARED_COLUMNS}
-    # A chain becomes one node of the skip list, with the longest link and the greatest height of its records.
-    changed["skip"] = [min(map(columns["skip"].__getitem__, rows)) for rows in chains]
+    # In the skip list, the highest record of a chain stands for all. It has the longest link.
+    heights = list(columns["checksum"])
+    highest = [max(rows, key=heights.__getitem__) for rows in chains]
+    changed["skip"] = [columns["skip"][row] for row in highest]
     changed["chain"] = chain_of_row
     changed["rows"] = list(itertools.chain.from_iterable(chains))
     changed["start"] = list(itertools.accumulate(map(len, chains), initial=0))
-    changed["height"] = [max(map(columns["checksum"].__getitem__, rows)) for rows in chains]
+    changed["height"] = [heights[row] for row in highest]
     return [keys[row] for row in firsts], {**columns, **changed}
 
 

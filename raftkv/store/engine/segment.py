@@ -196,7 +196,8 @@ class Segment:
         if skip >= position:
             return skip
         if self._chains is not None and position > self.first:
-            before = self._chains.row_before(chain, bisect_left(self.number, position))
+            end = bisect_left(self.number, position) if self._has_gaps else position - self.first
+            before = self._chains.row_before(chain, end)
             if before >= 0:
                 return self.number[before]
         return self.chain_previous[chain]
