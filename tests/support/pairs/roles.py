@@ -69,7 +69,8 @@ def shared_role(world: World, permissions: int, users: int) -> None:
     grants = (pb.AuthUserGrantRoleRequest(user=str(number), role="user") for number in range(users))
     world.client.call_each("UserGrantRole", grants)
     with world.measured():
-        world.client.call_each("RoleGrantPermission", (_grant(b"/other/%d/" % number) for number in range(permissions)))
+        for number in range(permissions):
+            world.client.call("RoleGrantPermission", _grant(b"/other/%d/" % number))
         world.client.call("RoleDelete", pb.AuthRoleDeleteRequest(role="user"))
 
 
