@@ -172,7 +172,6 @@ class _Stream:
 
     async def _read(self, requests: AsyncIterator[bytes]) -> None:
         async for data in requests:
-            await self._sender.requests.reserve(1)
             request = decode(rpc_pb2.WatchRequest, data)
             while self._watches.queue.full:
                 await self.outlet.space.wait()

@@ -19,8 +19,6 @@ STREAMS_PER_ITERATION = 500
 """Number of streams whose responses are sent per event loop iteration, which takes a few milliseconds."""
 BYTES_PER_ITERATION = 32 << 20
 """Bytes sent to all streams per event loop iteration, which takes about 30 ms."""
-REQUESTS_PER_ITERATION = 500
-"""Number of requests of all streams that are answered per event loop iteration, which takes about 10 ms."""
 
 
 class WatchSender:
@@ -28,7 +26,6 @@ class WatchSender:
 
     def __init__(self) -> None:
         self.budget = IterationBudget(BYTES_PER_ITERATION)
-        self.requests = IterationBudget(REQUESTS_PER_ITERATION)
         self._ready: deque[Outlet] = deque()
         self._scheduled: set[Outlet] = set()
         """The streams in `_ready`."""

@@ -23,7 +23,7 @@ PATIENT_FLAGS = "--heartbeat-interval=5000", "--election-timeout=50000", "--warn
 IDLE_STEPS = 1000
 """Upper bound of the steps of a sleep in an idle event loop."""
 FEW, MANY = 10, 300
-READ_THE_QUEUE = ("handovers", "cancelled-waiters", "observers")
+READ_THE_QUEUE = ("handovers", "cancelled-waiters")
 """Workloads that cost a product, as in etcd (benchmarks/README.md)."""
 
 

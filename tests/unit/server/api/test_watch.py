@@ -9,7 +9,6 @@ from typing import Any
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.server.api.watch import MEMORY_WAIT_SECONDS, WatchService
-from raftkv.server.api.watch_sender import REQUESTS_PER_ITERATION
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.framing import PREFIX_BYTES
 from tests.support.replica.alone import in_virtual_time
@@ -39,26 +38,3 @@ async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: P
             response = pb.WatchResponse.FromString((await anext(call)).data[PREFIX_BYTES:])
             assert (response.created, response.canceled) == (True, True)
             assert member.api.hub.count().watchers == 0
-
-
-@in_virtual_time
-async def test_a_burst_of_requests_on_many_streams_takes_several_iterations(tmp_path: Path) -> None:
-    streams, each = 2 * REQUESTS_PER_ITERATION, 4
-
-    async def burst() -> AsyncIterator[bytes]:
-        for _ in range(each):
-            yield pb.WatchRequest(create_request=CREATE).SerializeToString()
-
-    async with follower(tmp_path) as member:
-        service: Any = WatchService(member.api, progress_seconds=5)
-        calls = [service.watch(burst(), Context([], None, None)) for _ in range(streams)]
-        answered = asyncio.gather(*map(anext, calls))
-        created = 0
-        for _ in range(100):
-            await asyncio.sleep(0)
-            before, created = created, member.api.hub.count().watchers
-            assert created - before <= 3 * REQUESTS_PER_ITERATION
-        assert created == streams * each
-        await answered
-        for call in calls:
-            await call.aclose()
