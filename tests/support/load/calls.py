@@ -12,17 +12,17 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 from hpack import Decoder
 
-from raftkv.pb.descriptors import POOL
+from raftkv.pb import rpc_pb2, v3election_pb2, v3lock_pb2
 from tests.support.load import http2
 from tests.support.load.errors import CheckFailed
 from tests.support.load.grpc_protocol import frame, unframe
 
-SERVICES = (
-    *(f"etcdserverpb.{name}" for name in ("KV", "Watch", "Lease", "Auth")),
-    "v3lockpb.Lock",
-    "v3electionpb.Election",
-)
-METHODS = {method.name: method for service in SERVICES for method in POOL.FindServiceByName(service).methods}
+METHODS = {
+    method.name: method
+    for module in (rpc_pb2, v3election_pb2, v3lock_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
+    for method in service.methods
+}
 FRAME_BYTES = 1 << 14
 CANCEL = 8
 IN_FLIGHT = 100
