@@ -606,7 +606,7 @@ def test_the_minimum_ttl_is_one_and_a_half_election_timeouts(election: float, se
     assert virtual.run(main()) == seconds
 
 
-@pytest.mark.plain_python
+@pytest.mark.plain_python("counts the lines that are executed")
 def test_a_renewal_costs_the_same_however_many_wait_for_the_log() -> None:
     async def cost(waiting: int, renewals: int) -> int:
         group = Group()

@@ -12,7 +12,7 @@ from tests.support.steps import assert_grows_with_sum, count_steps
 from tests.support.store_steps import apply_delete, apply_put, compact
 from tests.unit.store.engine.stores import new_store
 
-pytestmark = pytest.mark.plain_python
+pytestmark = pytest.mark.plain_python("counts the lines that are executed")
 
 
 def put_all(store: Store, keys: Iterable[bytes]) -> None:

@@ -229,7 +229,7 @@ def test_the_clock_is_logged_only_while_a_lease_has_a_checkpoint(world: World) -
     assert len(world.log) == length
 
 
-@pytest.mark.plain_python
+@pytest.mark.plain_python("counts the lines that are executed")
 def test_idle_leases_cost_nothing_per_minute() -> None:
     def cost(leases: int, minutes: int) -> int:
         world = World(1)

@@ -14,7 +14,7 @@ from raftkv.store.watch import history as watch_history
 from tests.support.steps import assert_grows_with_sum, count_steps
 from tests.unit.store.watch.world import Client, World, flat, watching
 
-pytestmark = pytest.mark.plain_python
+pytestmark = pytest.mark.plain_python("counts the lines that are executed")
 NewWorld = Callable[[], World]
 
 
