@@ -53,7 +53,9 @@ def call(member: Process, method: str, request: Any) -> bytes:
     with connect(member) as channel:
         while True:
             try:
-                return bytes(channel.unary_unary(f"/etcdserverpb.KV/{method}")(request.SerializeToString(), SECONDS))
+                return bytes(
+                    channel.unary_unary(f"/etcdserverpb.KV/{method}", None, None)(request.SerializeToString(), SECONDS)
+                )
             except grpc.RpcError as error:
                 if error.code() is not UNAVAILABLE or not member.running() or time.monotonic() > deadline:
                     raise
