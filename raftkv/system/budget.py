@@ -103,6 +103,10 @@ class MemoryBudget:
             free_bytes = self.free_bytes + self.reserve_bytes
         return self._relieve(self.evictors, self.max_bytes - free_bytes)
 
+    def process_exceeds_reserve(self) -> bool:
+        """Measure whether the process has used up even the reserve, whatever the count says."""
+        return self._fits is not None and not self._fits(-self.reserve_bytes)
+
     def _process_has_room(self, size: int) -> bool:
         self._lowest_bytes = min(self._lowest_bytes, self.used_bytes)
         if self._fits is None or self.used_bytes + size < self._lowest_bytes + MEASURED_BYTES:

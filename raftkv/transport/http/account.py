@@ -10,7 +10,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Final
 
-from raftkv.system.budget import MemoryBudget
+from raftkv.system.budget import MEASURED_BYTES, MemoryBudget
 from raftkv.transport.http.asgi import Scope
 
 SMALL_BYTES: Final = 64 << 10
@@ -49,6 +49,7 @@ class Ledger:
         self.on_excess = on_excess
         self.total_bytes = 0
         self.buffered_bytes = 0
+        self._unmeasured_bytes = 0
         self.strangers_bytes = 0
         self.waiting_bytes = 0
         """Memory of the calls that wait for more."""
@@ -66,10 +67,21 @@ class Ledger:
         available = self.strangers_bytes + self.memory.free_bytes
         return max(self.min_strangers_bytes, min(self._max_strangers_bytes, available))
 
-    def excess_buffered_bytes(self) -> int:
-        """Return by how much buffers exceed both the whole budget and half of its reserve; 0 or less: they do not."""
+    def buffers_overflow(self, growth: int) -> bool:
+        """Return whether buffers that have grown by `growth` bytes are to blame for a reserve that is used up."""
         memory = self.memory
-        return min(-memory.free_bytes - memory.reserve_bytes, self.buffered_bytes - memory.reserve_bytes // 2)
+        if self.buffered_bytes <= memory.reserve_bytes // 2:
+            return False
+        if memory.free_bytes < -memory.reserve_bytes:
+            return True
+        # A partly sent message keeps all of its memory, so the count can be too low.
+        self._unmeasured_bytes += growth
+        if self._unmeasured_bytes < MEASURED_BYTES:
+            return False
+        if memory.process_exceeds_reserve():
+            return True
+        self._unmeasured_bytes = 0
+        return False
 
 
 class Account:
@@ -156,7 +168,7 @@ class Account:
         self.count(change)
         if not self.buffered_bytes:
             self.stalled_since = 0.0
-        elif change > 0 and self.role is Role.CLIENT and self.ledger.excess_buffered_bytes() > 0:
+        elif change > 0 and self.role is Role.CLIENT and self.ledger.buffers_overflow(change):
             self._report_excess()
 
     def count_output(self, change: int) -> None:
@@ -175,6 +187,10 @@ class Account:
         """Set the size (bytes) of the socket's write buffer."""
         change, self._socket_bytes = size - self._socket_bytes, size
         self.count_output(change)
+
+    def count_write(self, size: int, unsent_bytes: int) -> None:
+        """Count a write of `size` bytes that leaves `unsent_bytes` in a full socket. Its sent part is not freed yet."""
+        self.set_socket(max(size, unsent_bytes, self._socket_bytes))
 
     def _report_excess(self) -> None:
         if self.ledger.on_excess is not None and not self.closed:

@@ -165,7 +165,7 @@ class ConnectionBudget:
         else:
             self._shrink_strangers(ledger.min_strangers_bytes)
             if not self._evicted:
-                self._free_buffers(self._clients, ledger.excess_buffered_bytes() + ledger.memory.reserve_bytes // 4)
+                self._free_buffers(self._clients, max(1, ledger.memory.reserve_bytes // 2))
 
     def _relieve(self, size: int) -> None:
         """Free up to `size` bytes for calls that wait: those of strangers, or else of clients that do not read."""

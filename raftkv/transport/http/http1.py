@@ -323,7 +323,7 @@ class Http1(asyncio.Protocol):
         if data := b"".join([head, *(self._h11.send(event) or b"" for event in events)]):
             self._transport.write(data)
             if not self._writable.is_set():
-                self._account.set_socket(self._transport.get_write_buffer_size())
+                self._account.count_write(len(data), self._transport.get_write_buffer_size())
 
     @property
     def awaits_request(self) -> bool:

@@ -380,7 +380,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
                 return
             self._transport.write(data)
             if self._writing_paused:
-                self.account.set_socket(self._transport.get_write_buffer_size())
+                self.account.count_write(len(data), self._transport.get_write_buffer_size())
             self._output_written()
 
 

@@ -166,9 +166,10 @@ class WebSocket(asyncio.Protocol):
 
     def _write(self, event: events.Event) -> None:
         if not self._transport.is_closing():
-            self._transport.write(self._ws.send(event))
+            data = self._ws.send(event)
+            self._transport.write(data)
             if not self._writable.is_set():
-                self._account.set_socket(self._transport.get_write_buffer_size())
+                self._account.count_write(len(data), self._transport.get_write_buffer_size())
 
     def _close(self, code: int) -> None:
         accepted = self._ws.connection is not None

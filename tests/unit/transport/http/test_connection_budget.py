@@ -104,3 +104,16 @@ def test_unfinished_input_cannot_keep_the_reserve() -> None:
         assert hoarding.closed
 
     virtual.run(scenario())
+
+
+def test_buffers_are_evicted_if_the_process_is_larger_than_its_count() -> None:
+    async def scenario() -> None:
+        fits = True
+        client = connect(ConnectionBudget(MemoryBudget(96 * MIB, 16 * MIB, fits=lambda size: fits)), Role.CLIENT)
+        client.count_write(10 * MIB, MIB)
+        assert (client.closed, client.buffered_bytes) == (False, 10 * MIB)
+        fits = False
+        client.count_output(MIB)
+        assert client.closed
+
+    virtual.run(scenario())
