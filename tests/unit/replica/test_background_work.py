@@ -37,6 +37,7 @@ from raftkv.system.disk import OsDisk
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.transport.grpc import App, Method
 from raftkv.transport.grpc.framing import Deframer, frame
+from raftkv.transport.grpc.inflight import STREAM_BYTES
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.http1 import Http1
 from tests.support.replica.environment import make_environment
@@ -213,7 +214,9 @@ async def test_a_prompt_watcher_stays_synced_beside_clients_that_do_not_read(mem
         assert prompt.lag <= 2
     assert member.replica.api.hub.count().unsynced == len(stuck)
     assert member.replica.api.hub.memory.queued_bytes <= 6 * (2 * QUEUE_BYTES + 2 * member.load.value_bytes)
-    assert member.server_load.bytes <= len(stuck) * 2 * frames.FRAME_BYTES
+    assert member.server_load.memory.used_bytes <= len(stuck) * 2 * frames.FRAME_BYTES + (len(stuck) + 1) * (
+        STREAM_BYTES + 4096
+    )
 
 
 @for_each_load
