@@ -99,15 +99,16 @@ def test_a_member_holds_as_many_versions_as_etcd(tmp_path: Path, distinct: bool)
         cluster(tmp_path, 1, *flags) as running,
     ):
         leader, learner = running.members[0], running.add_member(learner=True)
-        for member, group in ((learner, second), (leader, first)):
-            member.kill()
-            group.confine(member)
-        leader.start(CONFINED)
-        leader.wait_ready()
+        first.confine(leader)
+        second.confine(learner)
         requests = txns(distinct=distinct)
         # The second time, the learner loads its own store, and then the leader's beside it.
         for part in (held - LAST_TXNS, LAST_TXNS):
             learner.kill()
+            # Without a restart, the leader might keep its log for the learner.
+            leader.kill()
+            leader.start(CONFINED)
+            leader.wait_ready()
             assert fill(leader, requests, part) == part
             catch_up(learner)
         running.promote(learner)
