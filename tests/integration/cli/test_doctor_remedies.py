@@ -547,8 +547,6 @@ def test_a_store_at_its_quota_shrinks_or_gets_more(tmp_path: Path, code: str, re
 def test_a_full_index_shrinks(tmp_path: Path, remedy: Remedy) -> None:
     with cluster(tmp_path, 1, "--memory-limit-bytes", "2000000") as one, one.client(timeout=60) as client:
         write(one)
-        # Beside this value, the dead versions are only a small part of their segment.
-        client.put("large", bytes(1_400_000))
         with contextlib.suppress(errors.NoSpace):
             for number in itertools.count():
                 suffix = number if remedy is Remedy.SHRINK_INDEX else 0

@@ -75,10 +75,10 @@ def fill(member: Process, keys: int, value_bytes: int, prefix: bytes = b"k/") ->
         call(member, "Txn", pb.TxnRequest(success=[nested(puts)]))
 
 
-def fill_with_long_keys(member: Process) -> None:
-    """Put keys of 100 kB until one is refused."""
+def fill_with_long_keys(member: Process, key_bytes: int = 100_000) -> None:
+    """Put keys until one is refused."""
     for number in itertools.count():
-        call(member, "Put", pb.PutRequest(key=b"k/%d" % number + bytes(100_000), value=b"v"))
+        call(member, "Put", pb.PutRequest(key=b"k/%d" % number + bytes(key_bytes), value=b"v"))
 
 
 def listed(member: Process, **fields: Any) -> int:

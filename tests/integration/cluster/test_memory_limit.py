@@ -185,7 +185,8 @@ def test_a_full_index_shrinks_as_the_log_advises(tmp_path: Path, content: str) -
         with contextlib.suppress(grpc.RpcError, errors.NoSpace):
             while content == "leases":
                 leases.append(client.call(rpcs.LEASE_GRANT, pb.LeaseGrantRequest(TTL=3600)).ID)
-            fill_with_long_keys(running.members[0])
+            # The log alone fills so small a budget, so the calls must fit into the reserve.
+            fill_with_long_keys(running.members[0], 30_000)
         shrink_index(running, leases)
         until(lambda: not client.admin.alarms(), "the alarm has ended")
         fill(running.members[0], 10, 1)
