@@ -5,6 +5,7 @@ import re
 import signal
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -13,6 +14,7 @@ from pathlib import Path
 from benchmarks.servers import timed_member
 from benchmarks.servers.contenders import ETCD, Contender
 from benchmarks.servers.engines import Engine, EngineError, running, settle
+from raftkv.replica.persistence.flush import FLUSH_SECONDS
 from tests.support.load.errors import CheckFailed
 from tests.support.pairs.world import FLAGS, Pair, World
 
@@ -54,15 +56,19 @@ def measure(pair: Pair, contender: Contender, base: Path) -> Cost:
 @contextlib.contextmanager
 def _measured(engine: Engine, cost: Cost, world: World) -> Iterator[None]:
     timed = [] if engine.contender is ETCD else [member.process for member in engine.members]
-    term = world.term()
+    first = world.header()
+    # The flush of the preparation must not count, but that of the workload's own changes must.
+    time.sleep(FLUSH_SECONDS)
     settle(engine, quiet_seconds=QUIET_SECONDS, timeout=MAX_DEFERRED_SECONDS)
     for process in timed:
         process.signal(signal.SIGUSR1)
     settle(engine)
     before = engine.cpu_seconds()
     yield
+    if world.header().revision > first.revision:
+        time.sleep(FLUSH_SECONDS)
     settle(engine, quiet_seconds=QUIET_SECONDS, timeout=MAX_DEFERRED_SECONDS)
     cost.cpu_ms = 1000 * (engine.cpu_seconds() - before)
     holds = re.findall(rf"{timed_member.LABEL}(\d+\.\d+)", "".join(process.log() for process in timed))
     cost.hold_ms = 1000 * max(map(float, holds), default=0.0)
-    cost.elections = world.term() - term
+    cost.elections = world.header().raft_term - first.raft_term

@@ -10,7 +10,9 @@ from tests.support.pairs.world import (
     expect,
     expect_events,
     key,
+    watch,
     watch_keys,
+    watch_request,
 )
 
 NAME = b"/k"
@@ -63,10 +65,12 @@ def handovers(world: World, times: int, waiters: int) -> None:
 
 def cancelled_waiters(world: World, cancelled: int, waiters: int) -> None:
     calls = _queue_up(world, waiters)
+    queue = watch(world.client, [watch_request(**ALL_KEYS)])
     with world.measured():
+        # One at a time: if all are cancelled together, etcd 3.7.4 keeps most of their keys.
         for call in calls[1::2][:cancelled]:
             world.client.cancel(call)
-        world.client.flush()
+            expect(len(world.client.response(queue).events), 1)
     world.wait_for_keys(len(calls) - cancelled)
 
 
@@ -83,6 +87,6 @@ PAIRS = (
     Pair(revoked_leases, 2000, 20_000, "{:,} leases are revoked beside {:,} watchers"),
     Pair(large_lease, 1000, 50_000, "{:,} of {:,} keys leave a lease, which is then revoked"),
     Pair(handovers, 200, 500, "a lock changes hands {:,} times among {:,} waiters"),
-    Pair(cancelled_waiters, 200, 500, "{:,} of {:,} waiters for a lock give up at once"),
+    Pair(cancelled_waiters, 200, 500, "{:,} of {:,} waiters for a lock give up"),
     Pair(observers, 200, 1000, "{:,} observers join an election with {:,} candidates"),
 )

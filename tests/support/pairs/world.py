@@ -98,9 +98,9 @@ class World(ExitStack):
         """Return the response to a Range request."""
         return self.client.call("Range", pb.RangeRequest(**fields))
 
-    def term(self) -> int:
-        """Return the Raft term."""
-        return int(self.range(key=b"none").header.raft_term)
+    def header(self) -> Any:
+        """Return a response header with the current revision and term."""
+        return self.range(key=b"none").header
 
     def delete(self, **fields: Any) -> int:
         """Delete a range, and return the number of its keys."""
