@@ -29,22 +29,36 @@ class _Observed:
         self._replica = replica
         self._prefix = prefix
         self._leader: kv_pb2.KeyValue | None = None
-        self._searched: asyncio.Event | None = None
+        self._revision = 0
+        """The latest revision at which `_leader` is known to be right."""
+        self._idle = asyncio.Event()
+        self._idle.set()
 
     async def leader(self) -> tuple[kv_pb2.KeyValue | None, int]:
-        """Return the leader, if there is one, and the revision at which it was read."""
-        if self._searched is not None:
-            await self._searched.wait()
-        if self._leader is not None:
-            current = lock_queue.read_key(self._replica, self._leader.key)
-            if current is not None and current.mod_revision == self._leader.mod_revision:
-                return self._leader, self._replica.state.store.revision
-        searched = self._searched = asyncio.Event()
+        """Return the leader, if there is one, and the revision at which it was read: the current one or a later one."""
+        store = self._replica.state.store
+        wanted = store.revision
+        while self._revision < wanted:
+            if not self._idle.is_set():
+                await self._idle.wait()
+            elif self._leader_is_unchanged():
+                self._revision = store.revision
+            else:
+                await self._search()
+        return self._leader, self._revision
+
+    def _leader_is_unchanged(self) -> bool:
+        if self._leader is None:
+            return False
+        current = lock_queue.read_key(self._replica, self._leader.key)
+        return current is not None and current.mod_revision == self._leader.mod_revision
+
+    async def _search(self) -> None:
+        self._idle.clear()
         try:
-            self._leader, revision = await lock_queue.oldest_key(self._replica, self._prefix)
+            self._leader, self._revision = await lock_queue.oldest_key(self._replica, self._prefix)
         finally:
-            searched.set()
-        return self._leader, revision
+            self._idle.set()
 
 
 class ElectionService:

@@ -367,3 +367,34 @@ def test_a_refused_watcher_is_an_error() -> None:
         assert member.hub.count().streams == 0
 
     bounded(main())
+
+
+@pytest.mark.plain_python("replaces the search")
+@pytest.mark.parametrize("resignations", [0, 1, 2])
+def test_observers_share_a_search_whose_leader_resigns(monkeypatch: pytest.MonkeyPatch, resignations: int) -> None:
+    oldest_key, searches = lock_queue.oldest_key, list[int]()
+
+    async def main() -> None:
+        member = Member()
+        for number in range(3):
+            await member.do("put", rpc_pb2.PutRequest(key=b"n/%d" % number))
+
+        async def slow_search(replica: ReplicaApi, prefix: bytes) -> object:
+            leader, revision = await oldest_key(replica, prefix)
+            searches.append(revision)
+            if leader is not None and len(searches) <= resignations:
+                await member.do("delete_range", rpc_pb2.DeleteRangeRequest(key=leader.key))
+            await run_iterations()
+            return leader, revision
+
+        async def observe() -> None:
+            began = member.store.revision
+            responses = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), CONTEXT)
+            assert v3election_pb2.LeaderResponse.FromString(await anext(responses)).header.revision >= began
+
+        monkeypatch.setattr(lock_queue, "oldest_key", slow_search)
+        service = ElectionService(member.replica(), RequestLimits())
+        await asyncio.gather(*(observe() for _ in range(20)))
+        assert len(searches) <= 2
+
+    bounded(main())
