@@ -354,6 +354,28 @@ def test_compaction_pauses_between_its_steps_until_it_is_complete(
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("snapshot", [False, True])
+def test_a_blocked_compaction_ends_after_the_read_or_a_snapshot(snapshot: bool) -> None:
+    async def scenario() -> None:
+        store, received = Store(Backend()), Store(Backend())
+        for one in (store, received) * 5:
+            apply_put(one, rpc_pb2.PutRequest(key=b"k"))
+        retained = store.retain(store.position)
+        store.compact(store.revision)
+        compaction = CompactionTask(store, Timings(), clock=lambda: 0.0, fail=pytest.fail)
+        compaction.start()
+        await asyncio.sleep(1)
+        assert store.compacting
+        if snapshot:
+            store.replace(received)
+        else:
+            store.release(retained)
+        await asyncio.wait_for(compaction.wait(), 1)
+        assert not store.compacting
+
+    virtual.run(scenario())
+
+
 def test_a_wait_for_a_leader_ends_if_the_same_leader_returns_before_the_ready_loop(tmp_path: Path) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()

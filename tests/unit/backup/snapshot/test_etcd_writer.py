@@ -150,3 +150,15 @@ def test_the_sizes_of_the_history_are_known_without_reading_it() -> None:
     view = store.view()
     expected = [(key, len(value)) for key, value in etcd_history(view)]
     assert [(key, len(value)) for key, value in etcd_history_sizes(view)] == expected
+
+
+def test_deadlines_become_remaining_ttls_and_back(store: Store, written: Callable[[], Path]) -> None:
+    leases = LeaseStore(store)
+    for lease_id in (1, 2, 3):
+        leases.grant(lease_id, 600)
+    leases.checkpoint([(2, 5400), (3, 4990)], 5000, leases.grants)
+    backend = Backend()
+    with EtcdFile(str(written()), skip_hash_check=True) as file:
+        convert(file, backend)
+    restored = LeaseStore(Store(backend))
+    assert [lease.remaining_ttl(restored.clock) for lease in restored.leases.values()] == [0, 400, 1]
