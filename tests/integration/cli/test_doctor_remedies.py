@@ -6,7 +6,6 @@ left out. A few are followed in other files, beside the tests that build their s
 
 import contextlib
 import datetime
-import itertools
 import re
 import shutil
 import signal
@@ -545,12 +544,17 @@ def test_a_store_at_its_quota_shrinks_or_gets_more(tmp_path: Path, code: str, re
 @pytest.mark.soak
 @pytest.mark.parametrize("remedy", [Remedy.COMPACT, Remedy.SHRINK_INDEX])
 def test_a_full_index_shrinks(tmp_path: Path, remedy: Remedy) -> None:
-    with cluster(tmp_path, 1, "--memory-limit-bytes", "2000000") as one, one.client(timeout=60) as client:
+    with cluster(tmp_path, 1) as one, one.client(timeout=60) as client:
         write(one)
-        with contextlib.suppress(errors.NoSpace):
-            for number in itertools.count():
-                suffix = number if remedy is Remedy.SHRINK_INDEX else 0
-                client.txn(then=[Put(f"small/{suffix}/{key}", "") for key in range(100)])
+        for number in range(300):
+            suffix = number if remedy is Remedy.SHRINK_INDEX else 0
+            client.txn(then=[Put(f"small/{suffix}/{key}", "") for key in range(100)])
+        # Set the limit afterwards. A flush shrinks the index, which would end an alarm that the puts had raised.
+        one.stop()
+        one.members[0].set_flag("--memory-limit-bytes", "6000000" if remedy is Remedy.SHRINK_INDEX else "400000")
+        one.start()
+        with one.client(timeout=60) as restarted, pytest.raises(errors.NoSpace):
+            restarted.put("more", "")
         usage, compact, _ = advised(one.endpoints, "full", remedy)["commands"]
         assert "small/" in run(one, usage)
         if remedy is Remedy.SHRINK_INDEX:
