@@ -120,7 +120,11 @@ class ReadMemory:
 
     def _needed(self, reservation: Reservation) -> int:
         """Return the `free_bytes` of the budget from which a reservation fits."""
-        return reservation.wanted + sum(self._finished) - (self._page_bytes if self._is_page(reservation) else 0)
+        needed = reservation.wanted
+        if self._is_page(reservation):
+            # Connections and lock waiters can keep a quarter of the reserve for good. Any page fits beside them.
+            needed = min(needed - self._page_bytes, -reservation.bytes - self.budget.reserve_bytes // 4)
+        return needed + sum(self._finished)
 
     def _has_room(self, reservation: Reservation) -> bool:
         if self.budget.has_room(reservation.wanted + sum(self._finished)):

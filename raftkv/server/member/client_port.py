@@ -45,6 +45,13 @@ URGENT = (
 """Small calls that overtake others. Without them, clients lose their leases and load balancers their targets."""
 ESSENTIAL = (*URGENT, "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Compact")
 """Calls that may use all of the budget's reserve."""
+LASTING = (
+    "/v3lockpb.Lock/Lock",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Observe",
+    "/grpc.health.v1.Health/Watch",
+)
+"""Small calls that may never end. If they filled the reserve, even the Unlock that they wait for would be refused."""
 PROBES = ("/health", "/livez", "/readyz")
 
 
@@ -200,8 +207,14 @@ class ClientPort:
             self._listeners.budget,
         )
         max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
-        urgent = {*ESSENTIAL, *gateway_paths(ESSENTIAL), *PROBES}
-        app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)
+        app = App(
+            methods,
+            max_receive_bytes=max_receive_bytes,
+            client_versions=versions,
+            load=load,
+            urgent={*ESSENTIAL, *gateway_paths(ESSENTIAL), *PROBES},
+            lasting={*LASTING, *gateway_paths(LASTING)},
+        )
         self._serving, self._replica_metrics = (replica, app), metrics.render
         # Apply the current state before serving: the member may have begun to drain while connections waited.
         self._follow_state()

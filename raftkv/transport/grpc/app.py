@@ -71,6 +71,7 @@ class App:
         client_versions: ClientVersionCounter | None = None,
         load: ServerLoad | None = None,
         urgent: Collection[str] = (),
+        lasting: Collection[str] = (),
     ) -> None:
         """Create an application that serves these methods.
 
@@ -81,6 +82,7 @@ class App:
             client_versions: counts calls by the version that their client reports.
             load: the port's counters.
             urgent: the paths whose calls may use all of the budget's reserve.
+            lasting: the paths whose calls may use little of it, because they can stay for as long as a client likes.
         """
         self._methods = dict(methods)
         self._services = {path.split("/")[1] for path in methods}
@@ -88,7 +90,7 @@ class App:
         self._max_send_bytes = max_send_bytes
         self._client_versions = client_versions
         self._load = load or ServerLoad()
-        self._urgent = frozenset(urgent)
+        self._priorities = dict.fromkeys(urgent, Priority.URGENT) | dict.fromkeys(lasting, Priority.LASTING)
         self._deadlines = Deadlines()
         self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
         """The streaming calls, each with its path if it came directly from an HTTP/2 connection, and its context."""
@@ -214,9 +216,7 @@ class App:
 
     def _reservation(self, scope: Scope, priority: Priority) -> ByteReservation:
         load = self._load
-        return ByteReservation(
-            load, load.account_of(scope), Priority.URGENT if scope["path"] in self._urgent else priority
-        )
+        return ByteReservation(load, load.account_of(scope), self._priorities.get(scope["path"], priority))
 
     async def _call(self, scope: Scope, receive: Receive, send: Send, headers: dict[bytes, bytes]) -> None:
         path, load = scope["path"], self._load
@@ -232,7 +232,7 @@ class App:
         load.streams += counts
         try_send = scope["extensions"].get(TRY_SEND)
         responses = StreamResponses(send, self._max_send_bytes, method.calls, load, direct, try_send)
-        # Calls with a single request, such as Lock, are small even if they are served as streams.
+        # Calls with a single request, such as RangeStream, are small even if they are served as streams.
         overhead = self._reservation(
             scope, Priority.SMALL if method.kind in (Kind.UNARY, Kind.SERVER_STREAM) else Priority.BULK
         )

@@ -34,6 +34,8 @@ class Priority(Enum):
 
     BULK = "bulk"
     """None of it: streams of requests, and large requests."""
+    LASTING = "lasting"
+    """An eighth: small calls that may never end, such as those that wait for a lock."""
     SMALL = "small"
     """Three quarters."""
     URGENT = "urgent"
@@ -130,7 +132,8 @@ class Account:
             return priority is not Priority.BULK or memory.has_room(size)
         if priority is Priority.BULK:
             return self.total_bytes + size <= ledger.max_client_bytes and memory.has_room(size)
-        extra = memory.reserve_bytes if priority is Priority.URGENT else memory.reserve_bytes * 3 // 4
+        eighths = 6 if priority is Priority.SMALL else 1 if priority is Priority.LASTING else 8
+        extra = memory.reserve_bytes * eighths // 8
         if self.total_bytes + size > ledger.max_client_bytes + extra:
             return False
         if memory.has_room(size, essential=True) and size - extra <= memory.free_bytes:

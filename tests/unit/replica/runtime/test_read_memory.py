@@ -93,6 +93,13 @@ async def test_pages_take_turns_in_the_reserve() -> None:
 
 
 @in_virtual_time
+async def test_the_largest_page_fits_beside_calls_that_stay_in_the_reserve() -> None:
+    world = World()
+    world.memory.reserve(7 * UNIT + UNIT // 4)
+    await asyncio.gather(world.read(0.5), world.read(0.25, 0.25))
+
+
+@in_virtual_time
 async def test_a_page_is_not_refused_while_the_queue_moves() -> None:
     world = World()
     world.memory.reserve(8 * UNIT)

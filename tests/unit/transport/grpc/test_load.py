@@ -62,7 +62,7 @@ class World:
             FIRST: Method.server_stream(self.first),
             TRUSTED: Method.client_stream(service.total, limited=False),
         }
-        self.app = App(methods, load=self.load, urgent=(URGENT,))
+        self.app = App(methods, load=self.load, urgent=(URGENT,), lasting=(FIRST,))
 
     async def slow(self, request: bytes, context: Context) -> bytes:
         self.running += 1
@@ -175,6 +175,19 @@ def test_urgent_calls_are_served_after_all_others_are_refused(monkeypatch: pytes
             assert (await wire.end_of(calls[-1])).status == TOO_MUCH
             await until(lambda: world.running + world.load.refused_calls == len(calls))
             assert (await at_once(wire, URGENT, message(bytes(10_000)))).status == (0, "")
+
+    run(scenario)
+
+
+def test_calls_that_never_end_leave_the_reserve_to_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.transport.grpc.inflight.WAIT_SECONDS", 0.01)
+
+    async def scenario() -> None:
+        async with serving(100_000) as (world, wire):
+            calls = [await wire.open(FIRST, body=message(b""), end=True) for _ in range(100)]
+            await until(lambda: world.running + world.load.refused_calls == len(calls))
+            assert world.running
+            assert (await at_once(wire, BLOB, message(b"500000"))).status == (0, "")
 
     run(scenario)
 
