@@ -83,6 +83,9 @@ async def authenticate(replica: ReplicaApi, context: Context) -> Caller:
         InvalidAuthToken: the token is invalid or has expired.
     """
     context.caller = await replica.authenticator.identify(context.metadata, context.certificate_user)
+    if context.caller is not None:
+        # This member may not have known the token yet when the request arrived.
+        context.trust_connection()
     return caller(context)
 
 

@@ -74,6 +74,7 @@ class AuthService:
             if error.code is not Code.UNAVAILABLE or isinstance(error, errors.NoLeader):
                 raise
             raise StatusError(Code.UNAVAILABLE, error.message + LOGIN_SUFFIX) from None
+        context.trust_connection()
         return encode(self._replica, rpc_pb2.AuthenticateResponse(token=token))
 
     async def user_add(self, request: bytes, context: Context) -> list[bytes]:

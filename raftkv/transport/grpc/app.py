@@ -37,6 +37,7 @@ from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.grpc.unary_call import UnaryCall
 from raftkv.transport.http.account import SMALL_BYTES, Priority
 from raftkv.transport.http.asgi import (
+    ACCOUNT,
     BODY_COMPLETE,
     CERTIFICATE_USER,
     COUNTED_STREAM,
@@ -363,8 +364,8 @@ def _context(
     """
     timeout = headers.get(b"grpc-timeout")
     deadline = None if timeout is None else deadline_of(timeout)
-    user = scope.get(CERTIFICATE_USER, "")
-    return Context(scope["headers"], scope.get("client"), deadline, user, cancel_scope, push, try_send)
+    user, account = scope.get(CERTIFICATE_USER, ""), scope.get(ACCOUNT)
+    return Context(scope["headers"], scope.get("client"), deadline, user, cancel_scope, push, try_send, account)
 
 
 def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:

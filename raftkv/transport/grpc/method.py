@@ -23,6 +23,7 @@ from raftkv.transport.grpc.framing import (
 from raftkv.transport.grpc.inflight import check_response_fits
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.stream_responses import StreamResponses
+from raftkv.transport.http.account import Account
 from raftkv.transport.http.limits import ServerLoad
 
 
@@ -47,6 +48,7 @@ class Context:
         cancel_scope: TaskCancelScope | None = None,
         push: StreamResponses | None = None,
         try_send: Callable[[FramedMessages], bool] | None = None,
+        account: Account | None = None,
     ) -> None:
         """Describe a call that has just arrived.
 
@@ -58,7 +60,9 @@ class Context:
             cancel_scope: ends a streaming call from outside its handler.
             push: sends responses of a streaming call from outside its handler, if the server supports that.
             try_send: `StreamResponses.try_send`, if the server supports only that.
+            account: that of the call's connection, if the server keeps one.
         """
+        self._account = account
         self._headers = headers
         self._peer = peer
         self._metadata: Mapping[str, str | bytes] | None = None
@@ -77,6 +81,11 @@ class Context:
         """Offers responses to a server that has no `push`, and returns whether it has sent them."""
         self.cancel_scope = cancel_scope
         """Ends a streaming call from outside; None for unary calls."""
+
+    def trust_connection(self) -> None:
+        """Note that the caller's credentials are valid, so that its connection is no longer a stranger's."""
+        if self._account is not None and self._account.on_credentials is not None:
+            self._account.on_credentials()
 
     def observe_requests(self, observer: Callable[[Any, Code], None]) -> None:
         """Register the function that `report_request` calls. It may raise an error to refuse the request."""

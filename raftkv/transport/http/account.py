@@ -16,7 +16,7 @@ from raftkv.transport.http.asgi import Scope
 SMALL_BYTES: Final = 64 << 10
 """Size up to which a request may use the budget's reserve."""
 MAX_STRANGERS_BYTES: Final = 256 << 20
-"""Memory of all strangers in a large budget. It lets a few thousand clients log in at the same time."""
+"""Memory of the calls and buffers of all strangers in a large budget."""
 MAX_STRANGER_BYTES: Final = 16 << 20
 """Memory of one stranger in a large budget. The largest request fits, so that its expired token is reported."""
 
@@ -53,6 +53,7 @@ class Ledger:
         self.buffered_bytes = 0
         self._unmeasured_bytes = 0
         self.strangers_bytes = 0
+        self.strangers_fixed_bytes = 0
         self.waiting_bytes = 0
         """Memory of the calls that wait for more."""
         self.waiting_calls = 0
@@ -65,9 +66,14 @@ class Ledger:
         self.max_client_bytes = max(memory.max_bytes // 2, memory.reserve_bytes)
 
     def strangers_cap(self) -> int:
-        """Return the bytes that all strangers together may hold now."""
+        """Return the bytes that all strangers together may hold now.
+
+        Their connections have room of their own. After a restart, every Go client connects and may then stay idle. It
+        would answer each eviction with a new connection.
+        """
+        allowed = min(self._max_strangers_bytes + self.strangers_fixed_bytes, self.memory.max_bytes // 2)
         available = self.strangers_bytes + self.memory.free_bytes
-        return max(self.min_strangers_bytes, min(self._max_strangers_bytes, available))
+        return max(self.min_strangers_bytes, min(allowed, available))
 
     def buffers_overflow(self, growth: int) -> bool:
         """Return whether buffers that have grown by `growth` bytes are to blame for a reserve that is used up."""
@@ -107,6 +113,8 @@ class Account:
         """Whether the connection is lost or evicted. Its socket must not be used then."""
         self.on_request: Callable[[Scope], None] | None = None
         """Looks for credentials in a stranger's request."""
+        self.on_credentials: Callable[[], None] | None = None
+        """Promotes a stranger whose credentials a handler has verified."""
         self.on_close: Callable[[Account], None] | None = None
 
     def identify(self, scope: Scope) -> None:
@@ -117,7 +125,9 @@ class Account:
     def promote(self, role: Role) -> None:
         """Turn a stranger into a client or a member."""
         self.ledger.strangers_bytes -= self.total_bytes
-        self.role, self.on_request = role, None
+        self.ledger.strangers_fixed_bytes -= self.fixed_bytes
+        self.role = role
+        self.on_request = self.on_credentials = None
 
     def has_room(self, size: int, priority: Priority) -> bool:
         """Return whether a call may take `size` more bytes."""
@@ -159,8 +169,13 @@ class Account:
     def count_fixed(self, size: int) -> None:
         """Count `size` bytes until `close`."""
         if not self.closed:
-            self.fixed_bytes += size
-            self.count(size)
+            self._change_fixed(size)
+
+    def _change_fixed(self, change: int) -> None:
+        self.fixed_bytes += change
+        if self.role is Role.STRANGER:
+            self.ledger.strangers_fixed_bytes += change
+        self.count(change)
 
     def count_buffered(self, change: int) -> None:
         """Count bytes that enter a buffer, or leave it if `change` is negative."""
@@ -204,8 +219,7 @@ class Account:
         self.closed = True
         self.set_input(0)
         self.set_socket(0)
-        self.count(-self.fixed_bytes)
-        self.fixed_bytes = 0
+        self._change_fixed(-self.fixed_bytes)
         if self.on_close is not None:
             self.on_close(self)
-        self.on_close = self.on_request = None
+        self.on_close = self.on_request = self.on_credentials = None

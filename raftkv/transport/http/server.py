@@ -227,6 +227,7 @@ class HttpServer:
     def authenticate(self, transport: asyncio.Transport, account: Account) -> str | None:
         """Return the user named by the client's certificate, or an empty string; None to reject the connection."""
         account.on_request = partial(self._identify, account)
+        account.on_credentials = partial(self.budget.promote, account, self.load.role)
         if self._tls is None:
             return ""
         try:
@@ -259,6 +260,8 @@ class HttpServer:
         tls = transport.get_extra_info("ssl_object")
         # After ALPN has selected HTTP/2, anything but its preface is a connection error (RFC 9113, section 3.4).
         if data.startswith(PREFACE[:16]) or (tls is not None and tls.selected_alpn_protocol() == "h2"):
+            # gRPC clients connect to every member in advance. If no credentials are needed, no request is either.
+            account.identify({"headers": []})
             return Connection(
                 self._app,
                 transport,

@@ -1,9 +1,11 @@
 """Connections to any port can use up neither the descriptors nor the memory of a real member."""
 
 import contextlib
+import json
 import socket
 import urllib.request
 from collections.abc import Callable, Iterator
+from http.client import HTTPConnection
 from pathlib import Path
 
 import hpack
@@ -16,7 +18,7 @@ from raftkv.transport.peer.paths import DESCRIBE
 from tests.integration.cluster.limited_members import MIB, limited, metric
 from tests.integration.cluster.raw_requests import GRPC, HANDSHAKE, connect, unfinished
 from tests.support.processes import Cluster, Process, free_ports
-from tests.support.users import CHEAP, client_of, set_up
+from tests.support.users import CHEAP, PASSWORD, client_of, set_up
 
 FEW_FILES = Program(["sh", "-c", 'ulimit -n 256 && exec "$@"', "sh", *RAFTKV.command])
 
@@ -49,6 +51,28 @@ def test_strangers_on_all_ports_leave_descriptors_to_the_store_peers_probes_and_
                 root.put(f"k{number}", bytes(MIB))
             root.admin.defragment(first.endpoint)
         assert "Too many open files" not in first.log()
+
+
+def test_strangers_replace_neither_an_idle_client_nor_one_that_has_only_logged_in(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, *CHEAP, program=FEW_FILES) as running, contextlib.ExitStack() as opened:
+        running.start()
+        (member,) = running.members
+        with client_of(member) as client:
+            client.put("k", "v")
+            idle = connect(member.endpoint, opened)
+            idle.sendall(HANDSHAKE)
+            assert idle.recv(1000)
+            set_up(client)
+        user = opened.enter_context(contextlib.closing(HTTPConnection(member.endpoint, timeout=60)))
+        user.request("POST", "/v3/auth/authenticate", json.dumps({"name": "ann", "password": PASSWORD}))
+        assert b"token" in user.getresponse().read()
+        for _ in range(200):
+            connect(member.endpoint, opened).sendall(HANDSHAKE)
+        until(lambda: metric(member, "raftkv_refused_connections_total") >= 200 - 128, "all are accepted")
+        user.request("GET", "/livez")
+        assert user.getresponse().status == 200
+        idle.sendall(frames.frame(frames.PING, 0, 0, b"any body"))
+        assert any(b"any body" in data for data in iter(lambda: idle.recv(1000), b""))
 
 
 def http2_gets(path: str, fields: list[list[tuple[str, str]]]) -> bytes:

@@ -2,9 +2,11 @@
 
 import asyncio
 
+from raftkv.server.config.memory import memory_budget
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.http.account import Account, Priority, Role
 from raftkv.transport.http.connection_budget import MAX_GRACE_SECONDS, STALLED_SECONDS, ConnectionBudget
+from raftkv.transport.http.handshakes import TLS_BYTES
 from tests.support import virtual
 
 MIB = 1 << 20
@@ -59,6 +61,22 @@ def test_strangers_are_capped_alone_and_together() -> None:
         for one in (probe, *crowd):
             one.close()
         assert budget.ledger.strangers_bytes == budget.ledger.memory.used_bytes == 0
+
+    virtual.run(scenario())
+
+
+def test_an_idle_fleet_with_tls_fits_among_the_strangers() -> None:
+    async def scenario() -> None:
+        budget = ConnectionBudget(memory_budget(0), 100_000)
+        fleet = []
+        for _ in range(10_000):
+            fleet.append(connect(budget))
+            fleet[-1].count_fixed(TLS_BYTES)
+        assert not budget.evictions
+        budget.promote(fleet[0], Role.CLIENT)
+        for one in fleet:
+            one.close()
+        assert budget.ledger.strangers_fixed_bytes == 0
 
     virtual.run(scenario())
 
