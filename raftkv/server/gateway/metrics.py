@@ -99,8 +99,8 @@ class Metrics:
     _flush_seconds: Histogram
     """Times of the store's commits."""
     _load: ServerLoad
-    _connections: ConnectionBudget
     """Load of the client port."""
+    _connections: ConnectionBudget
     _scrapes: int = 0
     _registry: CollectorRegistry = field(default_factory=_runtime_metrics)
 

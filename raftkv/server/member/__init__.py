@@ -7,7 +7,6 @@
 - `starter`: acts on the decisions of `raftkv.server.start` until the data is open.
 - `launcher`: starts a replica with it. `first_election` speeds up the start of a new cluster.
 - `peer_port`, `client_port`: what the ports serve. `listeners` binds them.
-- `memory_gauge`: compares the memory of the process with its limit.
 - `backup`: runs the continuous backup beside each replica.
 """
 

@@ -105,7 +105,7 @@ async def serving(max_bytes: int, **settings: int) -> AsyncIterator[tuple[World,
         async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
             yield world, wire
         await until(lambda: not world.load.connections)
-        assert world.load.memory.used_bytes == 0, "bytes of finished calls are in flight"
+        await until(lambda: world.load.memory.used_bytes == 0)
     finally:
         await server.stop()
 
