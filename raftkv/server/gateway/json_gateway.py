@@ -25,9 +25,9 @@ from raftkv.server.gateway.json_shared import SharedJson
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps, parsing_bytes
 from raftkv.server.gateway.rope import Rope
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout, single_message
-from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time, no_room
+from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
 from raftkv.transport.grpc.responses import READ_SECONDS
-from raftkv.transport.http.account import Priority
+from raftkv.transport.http.account import Account, Priority
 from raftkv.transport.http.asgi import (
     BODY_COMPLETE,
     DIRECT,
@@ -140,7 +140,7 @@ class Gateway:
         except StatusError as error:
             await _send_error(send, error.code, error.message)
             return
-        responses = _Responses(route, send, self._watch_lines, self._shared_json, self._load)
+        responses = _Responses(route, send, self._watch_lines, self._shared_json, self._load, requests.reserved.account)
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}
         call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
         if route.response is rpc_pb2.WatchResponse and (try_send := _try_send_of(scope)) is not None:
@@ -234,9 +234,16 @@ class _Responses:
     """Translates the ASGI events of a gRPC call into an HTTP response."""
 
     def __init__(
-        self, route: Route, send: Send, watch_lines: WatchLines, shared_json: SharedJson, load: ServerLoad
+        self,
+        route: Route,
+        send: Send,
+        watch_lines: WatchLines,
+        shared_json: SharedJson,
+        load: ServerLoad,
+        account: Account,
     ) -> None:
         self._load = load
+        self._account = account
         self._route = route
         self._watch_lines = watch_lines
         self._shared_json = shared_json
@@ -321,13 +328,14 @@ class _Responses:
         """Send a message of a stream.
 
         Raises:
-            StatusError: UNAVAILABLE if memory is short. A stream may wait for its client forever, so it must not use
-                the reserve.
+            Overloaded: memory stays short. A stream may wait for its client forever, so it must not use the reserve.
         """
-        if not self._load.memory.has_room(3 * len(message)):
-            raise no_room(self._load)
-        with self._counting(3 * len(message)):
+        reservation = ByteReservation(self._load, self._account, Priority.BULK)
+        try:
+            await reservation.acquire(3 * len(message), len(message))
             await self._send_line(200, await self._line(message), more=True)
+        finally:
+            reservation.resize(0)
 
     @contextmanager
     def _counting(self, size: int) -> Iterator[None]:

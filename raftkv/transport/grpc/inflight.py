@@ -111,13 +111,8 @@ def check_response_fits(load: ServerLoad, size: int) -> None:
     """
     memory = load.memory
     if size - memory.reserve_bytes * 3 // 4 > memory.free_bytes and memory.client_bytes > memory.max_bytes >> 3:
-        raise no_room(load)
-
-
-def no_room(load: ServerLoad) -> StatusError:
-    """Count a refused response, and return its status. It is not `Overloaded`, because the handler has run."""
-    load.refused_calls += 1
-    return StatusError(Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
+        load.refused_calls += 1
+        raise StatusError(Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
 
 
 def body_deadline() -> float:

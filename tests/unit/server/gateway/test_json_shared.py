@@ -1,6 +1,7 @@
 """A list that many clients request is converted to JSON once."""
 
 import asyncio
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -86,3 +87,26 @@ def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_flight(
         rpc_pb2.RangeResponse.FromString(head(1) + encoded)
     )
     assert (events[-1]["more_body"], load.memory.used_bytes) == (False, 0)
+
+
+def test_a_large_event_waits_for_memory_instead_of_ending_its_watch() -> None:
+    response = rpc_pb2.WatchResponse(events=[kv_pb2.Event(kv=kv_pb2.KeyValue(key=b"k", value=bytes(100_000)))])
+    load, body = ServerLoad(MemoryBudget(8 << 20, 1 << 20)), bytearray()
+
+    async def handler(request: bytes, context: Context) -> AsyncIterator[bytes]:
+        load.memory.reserve(8 << 20)
+        asyncio.get_running_loop().call_soon(load.memory.release, 8 << 20)
+        yield response.SerializeToString()
+
+    async def send(event: Any) -> None:
+        body.extend(event.get("body", b""))
+
+    async def scenario() -> None:
+        received = asyncio.Queue[Any]()
+        received.put_nowait({"type": "http.request", "body": b"{}"})
+        app = App({"/etcdserverpb.Watch/Watch": Method.server_stream(handler)}, load=load)
+        scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
+        await Gateway(app, max_receive_bytes=1000, load=load)(scope, received.get, send)
+
+    asyncio.run(scenario())
+    assert (body, load.memory.used_bytes) == (b'{"result":%b}\n' % encode(response), 0)
