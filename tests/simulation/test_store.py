@@ -39,17 +39,20 @@ def test_small_limits_reach_the_rare_paths(monkeypatch: pytest.MonkeyPatch) -> N
 
     def counted_replace(self: Backend, sources: Any, written: Any) -> None:
         seen["drops" if written is None else "merges" if len(sources) > 1 else "rewrites"] += 1
+        seen["chains"] += written is not None and len(written.chain_keys) < written.rows
         replace(self, sources, written)
 
     monkeypatch.setattr(KeyIndex, "_split", counted_split)
     monkeypatch.setattr(Backend, "_replace", counted_replace)
     for seed, small_bytes in enumerate((0, 2000)):
         limits = {"PAGE_KEYS": 2, "SEGMENT_RECORDS": 2, "SMALL_BYTES": small_bytes, "FLUSH_SECONDS": 0.5}
+        limits["CHAIN_RECORDS"] = 1
         options = Options(seed=seed, seconds=8, rate=20, compactions=8, apply_budget=1, large_keys=1, limits=limits)
         result = run(options)
         assert result.violation == ""
         seen.update(result.statistics)
-    for path in ("splits", "merges", "rewrites", "drops", "cold_reads", "paused_entries", "paused_notifications"):
+    engine_paths = ("splits", "merges", "rewrites", "drops", "chains")
+    for path in (*engine_paths, "cold_reads", "paused_entries", "paused_notifications"):
         assert seen[path] > 0, path
 
 

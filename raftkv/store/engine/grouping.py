@@ -21,14 +21,14 @@ def grouped(keys: list[bytes], columns: dict[str, Sequence[int]]) -> tuple[list[
         return keys, columns
     firsts = [rows[0] for rows in chains]
     changed = {name: list(map(columns[name].__getitem__, firsts)) for name in SHARED_COLUMNS}
-    # In the skip list, the highest record of a chain stands for all. It has the longest link.
-    heights = list(columns["checksum"])
-    highest = [max(rows, key=heights.__getitem__) for rows in chains]
-    changed["skip"] = [columns["skip"][row] for row in highest]
+    # In the skip list, a chain has the longest link and the greatest height of its records. Any other link may lead
+    # back into the chain, even that of the highest record, because compaction may have removed a higher one.
+    skips, heights = list(columns["skip"]), list(columns["checksum"])
+    changed["skip"] = [min(map(skips.__getitem__, rows)) for rows in chains]
     changed["chain"] = chain_of_row
     changed["rows"] = list(itertools.chain.from_iterable(chains))
     changed["start"] = list(itertools.accumulate(map(len, chains), initial=0))
-    changed["height"] = [heights[row] for row in highest]
+    changed["height"] = [max(map(heights.__getitem__, rows)) for rows in chains]
     return [keys[row] for row in firsts], {**columns, **changed}
 
 
