@@ -7,8 +7,7 @@ import yaml
 
 from raftctl.kubernetes.yaml import _Loader
 from raftkv.server.config.help import shown_default
-from raftkv.server.config.memory import memory_budget
-from raftkv.server.member.peer_port import PEER_INFLIGHT_BYTES
+from raftkv.transport.http.account import MAX_STRANGER_BYTES, MAX_STRANGERS_BYTES
 from tests.support.paths import ROOT
 from tests.support.promises import SECURITY
 
@@ -38,8 +37,8 @@ def test_no_code_can_execute_its_input() -> None:
 
 
 def test_the_default_limits_are_the_documented_ones() -> None:
-    assert f"{memory_budget(0).max_bytes / 2**30:g} GiB for requests" in SECURITY
-    assert f"{PEER_INFLIGHT_BYTES / 2**20:g} MiB of request bodies" in SECURITY
+    assert f"budget or {MAX_STRANGERS_BYTES >> 20} MiB" in SECURITY
+    assert f"that or {MAX_STRANGER_BYTES >> 20} MiB" in SECURITY
 
 
 def test_the_default_addresses_are_local() -> None:
