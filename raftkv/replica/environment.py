@@ -21,7 +21,7 @@ from raftkv.transport.peer.addresses import AddressBook
 from raftkv.transport.peer.client import PeerClient
 
 LOG_WINDOWS = 4
-"""Windows of the memory budget that may wait in the log to be committed, or applied. Each member submits one."""
+"""Windows of the memory budget that may wait in the log to be committed, or applied."""
 APPLY_BUDGET = 500
 """Small operations applied in one event loop iteration: a few milliseconds. A busy follower may find thousands of small
 entries that expire leases with a million keys, and must answer heartbeats in between."""

@@ -28,6 +28,9 @@ COPIES = 2
 """Number of times that a waiting proposal is in memory, besides its request: encoded and decoded."""
 SMALL_BYTES = 16 << 10
 """Size up to which a proposal is never refused for lack of memory."""
+WINDOW_PARTS = 4
+"""A member submits only one of this many parts of a window at a time, and one more batch. The proposals of all members
+must fit into the leader's log together: it drops further ones, and their calls time out."""
 
 
 class _Call:
@@ -74,7 +77,7 @@ class Proposals:
             timings: the histograms to update.
             timeout_seconds: the timeout of a request.
             max_pending_bytes: the maximum total size of the waiting proposals.
-            memory: counts them. Only one of its windows is submitted at a time, because all members must hold that.
+            memory: counts them, and bounds those that are submitted at a time.
         """
         self._memory = memory or MemoryBudget()
         self._submitted_bytes = 0
@@ -143,6 +146,11 @@ class Proposals:
         """Whether proposals wait to be submitted to a leader."""
         return bool(self._queued)
 
+    @property
+    def throttled(self) -> bool:
+        """Whether no more proposals are submitted until earlier ones have ended."""
+        return self._submitted_bytes > self._memory.window_bytes // WINDOW_PARTS
+
     def submit_batch(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
         """Submit the queued proposals to the leader of `term`, in batches.
 
@@ -150,7 +158,7 @@ class Proposals:
 
         If `propose` raises ProposalDropped, the remaining proposals stay queued.
         """
-        while self._queued and self._submitted_bytes <= self._memory.window_bytes:
+        while self._queued and not self.throttled:
             batch = self._take_batch(max_bytes)
             if not batch:
                 continue

@@ -64,8 +64,14 @@ class ReadyLoop:
 
     def run(self) -> None:
         """Submit the queued proposals and reads, handle every available Ready, and start the next log write."""
+        while self._run_once():
+            pass
+
+    def _run_once(self) -> bool:
+        """Return whether applying has made room for queued proposals. Nothing else would submit them before a tick."""
         if self._proposals.queued and self._may_submit():
             self._proposals.submit_batch(self._node.term, BATCH_BYTES, lambda batch: self._node.propose([batch]))
+        throttled = self._proposals.queued and self._proposals.throttled
         self._reads.start_round()
         messages = self._node.take_messages()
         if messages:
@@ -74,6 +80,7 @@ class ReadyLoop:
             self._handle_readys()
         while self._writer.sync():
             self._handle_readys()
+        return throttled and not self._proposals.throttled
 
     def _may_submit(self) -> bool:
         if self._node.role is Role.LEADER:

@@ -9,7 +9,10 @@ from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.driver.ready_loop import BATCH_BYTES
+from raftkv.replica.environment import LOG_WINDOWS
 from raftkv.replica.state.entries import encode_proposal
+from raftkv.server.config.memory import MIN_LIMIT_BYTES, memory_budget
 from raftkv.system.budget import MemoryBudget
 from tests.support.replica.alone import in_virtual_time
 
@@ -108,8 +111,8 @@ def test_cancelled_proposals_are_not_handed_to_a_leader() -> None:
 
 
 @in_virtual_time
-async def test_one_window_is_submitted_at_a_time() -> None:
-    memory, sent = MemoryBudget(1 << 20, 4 * 1500, limited=True), list[bytes]()
+async def test_a_part_of_a_window_is_submitted_at_a_time() -> None:
+    memory, sent = MemoryBudget(1 << 20, 16 * 1500, limited=True), list[bytes]()
     proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=memory)
     request = rpc_pb2.PutRequest(key=bytes(1000)).SerializeToString()
     prepared = [proposals.prepare("put", request, None) for _ in range(4)]
@@ -122,3 +125,14 @@ async def test_one_window_is_submitted_at_a_time() -> None:
         assert len(sent) == expected
         proposals.resolve(proposal.id, [])
     assert memory.used_bytes == 0
+
+
+@pytest.mark.parametrize("size", [100_000, 1_000_000, 1_500_000])
+@in_virtual_time
+async def test_the_leader_has_room_for_what_seven_members_submit(size: int) -> None:
+    memory, sent = memory_budget(MIN_LIMIT_BYTES), list[bytes]()
+    proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=memory)
+    while proposals.pending_bytes + size < memory.window_bytes:
+        proposals.add(proposals.prepare("put", put(bytes(size))))
+    proposals.submit_batch(1, BATCH_BYTES, sent.append)
+    assert 0 < 7 * sum(map(len, sent)) <= LOG_WINDOWS * memory.window_bytes
