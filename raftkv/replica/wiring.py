@@ -305,6 +305,7 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
         runtime.fail_stop,
         runtime.wakeup,
         max_unapplied_bytes=LOG_WINDOWS * environment.memory.window_bytes,
+        memory=environment.memory,
     )
     return _Inputs(leadership, proposals, reads, conf_changes, inbox)
 

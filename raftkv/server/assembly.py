@@ -76,10 +76,12 @@ def assemble(
     """
     if raft_config is None:
         raft_config = RaftConfig(id=identity.member_id, random=environment.rng, election_ticks=options.election_ticks)
+        # Raft drops proposals beyond this size, so the inbox must begin to delay them well before.
+        uncommitted_bytes = 2 * LOG_WINDOWS * environment.memory.window_bytes
         raft_config = replace(
             raft_config,
             max_inflight_bytes=min(raft_config.max_inflight_bytes, environment.memory.window_bytes),
-            max_uncommitted_bytes=min(raft_config.max_uncommitted_bytes, LOG_WINDOWS * environment.memory.window_bytes),
+            max_uncommitted_bytes=min(raft_config.max_uncommitted_bytes, uncommitted_bytes),
         )
     found = contents or WalContents(b"")
     term, voted_for, commit = found.hard_state

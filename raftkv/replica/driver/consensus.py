@@ -13,6 +13,9 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.cluster_version import BASE_VERSION, OPERATION_VERSIONS
 
+WRAPPER_BYTES = 1 << 10
+"""Allowance for what a proposal adds to its request: the ID and the caller."""
+
 
 class Consensus:
     """Queues writes and reads, and wakes the Ready loop, which submits them to Raft."""
@@ -59,6 +62,10 @@ class Consensus:
             Stopped: this member has failed or is closed.
         """
         return self.submit(self._proposals.prepare(operation, request, caller))
+
+    def has_room(self, request_bytes: int) -> bool:
+        """Return whether there is memory to prepare and submit a request now."""
+        return self._proposals.has_room(request_bytes + WRAPPER_BYTES)
 
     def prepare(self, operation: str, request: bytes, caller: Caller | None) -> Proposal:
         """Decode a request, so that it can be checked before `submit`.

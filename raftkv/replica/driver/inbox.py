@@ -4,6 +4,7 @@ Each input only changes memory and wakes the Ready loop. It is ignored once the 
 the member.
 """
 
+from collections import deque
 from collections.abc import Sequence
 
 from raftkv import errors
@@ -11,6 +12,7 @@ from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.system.budget import Holding, MemoryBudget
 from raftkv.system.resources import UNLIMITED
 
 
@@ -25,6 +27,7 @@ class Inbox:
         wakeup: Wakeup,
         *,
         max_unapplied_bytes: int = UNLIMITED,
+        memory: MemoryBudget | None = None,
     ) -> None:
         """Create the inbox of a node.
 
@@ -35,7 +38,11 @@ class Inbox:
             wakeup: wakes the Ready loop.
             max_unapplied_bytes: the size of the committed entries that wait to be applied, above which no further
                 entries are accepted.
+            memory: counts the forwarded proposals that wait for room in the log.
         """
+        self._memory = memory or MemoryBudget()
+        self._delayed: deque[Propose] = deque()
+        self._delayed_memory = Holding(self._memory)
         self._max_unapplied_bytes = max_unapplied_bytes
         self._unchecked_bytes = 0
         """Size of the entries that have arrived since those that wait were last found to be below their limit."""
@@ -49,19 +56,33 @@ class Inbox:
         self._fail_stop.run(self._step, messages)
 
     def _step(self, messages: Sequence[Message]) -> None:
+        # A leader needs no other trigger: the proposer answers its entries and heartbeats.
+        while self._delayed and self._has_room(self._delayed[0]):
+            oldest = self._delayed.popleft()
+            self._delayed_memory.resize(self._delayed_memory.size_bytes - sum(map(len, oldest.data)))
+            self._node.step(oldest)
         for message in messages:
             # Skip InstallSnapshot: `offer_snapshot` processes it once the snapshot's data has arrived.
             if not isinstance(message, InstallSnapshot):
                 self._leadership.heard_from(message.sender)
                 if self._has_room(message):
                     self._node.step(message)
+                elif isinstance(message, Propose):
+                    self._delay(message)
         self._wakeup.set()
+
+    def _delay(self, message: Propose) -> None:
+        """Keep a forwarded proposal if memory allows, because it is sent only once."""
+        size, held = sum(map(len, message.data)), self._delayed_memory.size_bytes
+        if held < self._max_unapplied_bytes or self._memory.has_room(size):
+            self._delayed.append(message)
+            self._delayed_memory.resize(held + size)
 
     def _has_room(self, message: Message) -> bool:
         """Return False for a message that would add entries while too many wait to be applied.
 
-        The other members can commit faster than this one applies. Raft treats the message as lost. Only committed
-        entries count, because uncommitted ones may need a further entry to be committed.
+        The other members can commit faster than this one applies. Raft repeats an AppendEntries. Only committed
+        entries count against that, because uncommitted ones may need a further entry to be committed.
         """
         size = 0
         if isinstance(message, AppendEntries):
@@ -73,7 +94,8 @@ class Inbox:
         self._unchecked_bytes += size
         if size and self._unchecked_bytes > self._max_unapplied_bytes // 8:
             log = self._node.log
-            unapplied = log.slice(log.applied + 1, log.commit + 1)
+            last = log.last_index if isinstance(message, Propose) else log.commit
+            unapplied = log.slice(log.applied + 1, last + 1)
             if sum([len(entry.data) for entry in unapplied]) > self._max_unapplied_bytes:
                 return False
             self._unchecked_bytes = 0

@@ -30,7 +30,9 @@ SMALL_BYTES = 16 << 10
 """Size up to which a proposal is never refused for lack of memory."""
 WINDOW_PARTS = 4
 """A member submits only one of this many parts of a window at a time, and one more batch. The proposals of all members
-must fit into the leader's log together: it drops further ones, and their calls time out."""
+should fit into the leader's log together."""
+MAX_SUBMITTED_BYTES = 8 << 20
+"""Upper limit on that part, because the leader may have less memory than this member."""
 
 
 class _Call:
@@ -118,6 +120,13 @@ class Proposals:
         framed = encode_proposal(self._next_id, operation, request, caller)
         return Proposal(self._next_id, operation, decode(log_pb2.Batch, framed).proposals[0], framed)
 
+    def has_room(self, size: int) -> bool:
+        """Return whether there is memory for a proposal of `size` bytes."""
+        # A small one was admitted with its call, and may be a deletion.
+        if size <= SMALL_BYTES or self.pending_bytes + size <= self._memory.window_bytes:
+            return True
+        return self._memory.has_room(COPIES * size)
+
     def add(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
         """Queue a prepared proposal. The future returns the chunks of the encoded response once it is applied.
 
@@ -126,11 +135,7 @@ class Proposals:
         """
         size = len(proposal.framed)
         pending_bytes = self.pending_bytes + size
-        # A small one was admitted with its call, and may be a deletion.
-        has_room = (
-            size <= SMALL_BYTES or pending_bytes <= self._memory.window_bytes or self._memory.has_room(COPIES * size)
-        )
-        if pending_bytes > self.max_pending_bytes or not has_room:
+        if pending_bytes > self.max_pending_bytes or not self.has_room(size):
             raise Overloaded("bytes of proposals are waiting")
         self.pending_bytes = pending_bytes
         self._memory.reserve(COPIES * size)
@@ -149,7 +154,7 @@ class Proposals:
     @property
     def throttled(self) -> bool:
         """Whether no more proposals are submitted until earlier ones have ended."""
-        return self._submitted_bytes > self._memory.window_bytes // WINDOW_PARTS
+        return self._submitted_bytes > min(self._memory.window_bytes // WINDOW_PARTS, MAX_SUBMITTED_BYTES)
 
     def submit_batch(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
         """Submit the queued proposals to the leader of `term`, in batches.

@@ -7,6 +7,7 @@
 - `lock`, `election`: the concurrency services, both built on `lock_queue`.
 - `backup`: raftkv's own service, which names the cluster's timeline.
 - `messages`: request limits and response encoding.
+- `memory_queue`: lets large writes and snapshots wait for memory.
 - `audit`, `call_checks`: the interceptors, in the order in which a call passes them.
 - `access`: what each RPC requires of its caller.
 - `audit_fields`, `audit_log`: what the audit log records, and its file.

@@ -7,18 +7,22 @@ replica's scheduler.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
+from typing import TypeVar
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.state.entries import Proposal
+from raftkv.server.api.memory_queue import MemoryQueue
 from raftkv.server.api.messages import RequestLimits, decode
 from raftkv.server.api.range_stream import range_stream
 from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import validate
 from raftkv.transport.grpc import Context, Deferred, Response
+
+T = TypeVar("T")
 
 SMALL_TXN_BYTES = 512
 """Size up to which a transaction is checked without the scheduler."""
@@ -35,6 +39,7 @@ class KVService:
         self._max_request_bytes = limits.max_request_bytes
         self._max_txn_ops = limits.max_txn_ops
         self._scheduler = replica.scheduler
+        self._large_writes = MemoryQueue(replica.memory, "bytes of proposals are waiting")
 
     def range(self, request: bytes, context: Context) -> Deferred | Awaitable[Response]:
         """Return the keys in a range."""
@@ -50,6 +55,8 @@ class KVService:
 
     def put(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
         """Write a key."""
+        if not self._consensus.has_room(len(request)):
+            return self._when_room(self.put, request, context)
         proposal = self._consensus.prepare("put", request, context.caller)
         validate.check_put(proposal.request)
         context.writes = True
@@ -57,6 +64,8 @@ class KVService:
 
     def delete_range(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
         """Delete the keys in a range."""
+        if not self._consensus.has_room(len(request)):
+            return self._when_room(self.delete_range, request, context)
         proposal = self._consensus.prepare("delete_range", request, context.caller)
         wanted: rpc_pb2.DeleteRangeRequest = proposal.request
         validate.check_delete_range(wanted)
@@ -68,6 +77,8 @@ class KVService:
 
     def txn(self, request: bytes, context: Context) -> Awaitable[Response]:
         """Run a transaction. A read-only one does not go through the log."""
+        if not self._consensus.has_room(len(request)):
+            return self._when_room(self.txn, request, context)
         proposal = self._consensus.prepare("txn", request, context.caller)
         if proposal.compare_and_put is not None:
             context.writes = True
@@ -79,6 +90,11 @@ class KVService:
         if checked.done():
             return self._run_txn(proposal, len(request), checked.result(), context)
         return self._run_txn_later(proposal, len(request), checked, context)
+
+    async def _when_room(self, handle: Callable[[bytes, Context], Awaitable[T]], request: bytes, context: Context) -> T:
+        """Wait for memory before a request is prepared, which triples its size."""
+        await self._large_writes.wait(partial(self._consensus.has_room, len(request)))
+        return await handle(request, context)
 
     async def _run_txn_later(
         self, proposal: Proposal, request_bytes: int, checked: asyncio.Future[validate.TxnSummary], context: Context

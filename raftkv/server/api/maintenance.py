@@ -11,9 +11,9 @@ from functools import partial
 from raftkv import ETCD_API_VERSION, errors
 from raftkv.backup.snapshot.etcd_writer import etcd_database
 from raftkv.pb import rpc_pb2
-from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
+from raftkv.server.api.memory_queue import MemoryQueue
 from raftkv.server.api.messages import decode, encode
 from raftkv.store.engine.segment_file import in_chunks
 from raftkv.system.budget import Holding
@@ -45,6 +45,7 @@ class MaintenanceService:
     def __init__(self, replica: ReplicaApi) -> None:
         self._replica = replica
         self._snapshots = 0
+        self._waiting = MemoryQueue(replica.memory, "snapshots are being sent for this member's memory limit")
 
     async def alarm(self, request: bytes, context: Context) -> list[bytes]:
         """List, raise or disarm alarms. All of these go through the log."""
@@ -134,12 +135,12 @@ class MaintenanceService:
         the responses have a header, which tells raftctl to warn that writes may be missing.
 
         Raises:
-            Overloaded: too many other calls are in progress.
+            Overloaded: other snapshots are being sent, and memory stays short.
         """
         memory = self._replica.memory
         # One backup always works.
         if self._snapshots and not memory.has_room(SNAPSHOT_BYTES):
-            raise Overloaded("snapshots are being sent for this member's memory limit")
+            await self._waiting.wait(lambda: not self._snapshots or memory.has_room(SNAPSHOT_BYTES))
         self._snapshots += 1
         buffers = Holding(memory)
         buffers.resize(SNAPSHOT_BYTES)

@@ -2,14 +2,16 @@
 
 import pytest
 
-from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat
+from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Propose
 from raftkv.replica.driver.inbox import Inbox
+from raftkv.system.budget import MemoryBudget
 from tests.support.replica.alone import in_virtual_time, settle
 from tests.support.replica.follower import (
     HEARTBEAT,
     SNAPSHOT,
     Follower,
 )
+from tests.unit.raft.group import Group
 
 
 @in_virtual_time
@@ -46,3 +48,21 @@ async def test_entries_are_dropped_while_too_many_committed_ones_wait(committed:
     assert log.last_index - first == accepted
     inbox.receive(Heartbeat(3, 1, 2, 0, b""))
     assert one.node.leader == 3
+
+
+@pytest.mark.parametrize(("free_bytes", "kept"), [(1000, 10), (0, 6)])
+@in_virtual_time
+async def test_forwarded_proposals_wait_for_room_in_the_log(free_bytes: int, kept: int) -> None:
+    one, group = Follower(), Group(3, max_uncommitted_bytes=500)
+    group.elect(1)
+    leader, memory = group.nodes[1], MemoryBudget(free_bytes, limited=True)
+    inbox = Inbox(leader, one.leadership, one.fail_stop, one.wakeup, max_unapplied_bytes=250, memory=memory)
+    first, batches = leader.log.last_index, [bytes([number]) * 100 for number in range(10)]
+    inbox.receive(*[Propose(2, 1, leader.term, (batch,)) for batch in batches])
+    assert (leader.log.last_index - first, memory.own_bytes) == (3, 100 * (kept - 3))
+    for _ in range(3):
+        group.take(1)
+        group.settle()
+        inbox.receive()
+    assert [entry.data for entry in leader.log.slice(first + 1, leader.log.last_index + 1)] == batches[:kept]
+    assert memory.own_bytes == 0

@@ -136,3 +136,12 @@ async def test_the_leader_has_room_for_what_seven_members_submit(size: int) -> N
         proposals.add(proposals.prepare("put", put(bytes(size))))
     proposals.submit_batch(1, BATCH_BYTES, sent.append)
     assert 0 < 7 * sum(map(len, sent)) <= LOG_WINDOWS * memory.window_bytes
+
+
+@in_virtual_time
+async def test_the_smallest_leader_has_room_for_what_a_member_without_a_limit_submits() -> None:
+    proposals, sent = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0), list[bytes]()
+    for _ in range(20):
+        proposals.add(proposals.prepare("put", put(bytes(1_000_000))))
+    proposals.submit_batch(1, BATCH_BYTES, sent.append)
+    assert 0 < sum(map(len, sent)) <= LOG_WINDOWS * memory_budget(MIN_LIMIT_BYTES).window_bytes

@@ -11,6 +11,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.read_memory import WAIT_SECONDS
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.maintenance import MaintenanceService
 from raftkv.server.api.messages import RequestLimits
@@ -115,6 +116,17 @@ def test_a_write_waits_for_memory_before_it_is_proposed(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+def test_large_writes_take_turns_on_a_full_member(tmp_path: Path) -> None:
+    async def scenario(world: World) -> None:
+        world.memory.window_bytes = 30_000
+        world.memory.reserve(130_000)
+        await asyncio.gather(*[world.txn(pb.TxnRequest(success=[put(value=VALUE)])) for _ in range(5)])
+        assert world.store.revision == 16
+        world.memory.release(130_000)
+
+    run(tmp_path, scenario)
+
+
 def test_a_response_that_has_grown_since_its_check_is_sent(tmp_path: Path) -> None:
     async def scenario(world: World) -> None:
         earlier = pb.TxnRequest(success=[put(b"m%d" % number, value=VALUE) for number in range(10)])
@@ -125,17 +137,20 @@ def test_a_response_that_has_grown_since_its_check_is_sent(tmp_path: Path) -> No
     run(tmp_path, scenario)
 
 
-def test_a_cancelled_snapshot_makes_room_for_another() -> None:
+def test_a_cancelled_snapshot_makes_room_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         api = (await idle_replica()).api
         api.memory.max_bytes = 1
         service = MaintenanceService(api)
+        monkeypatch.setattr(service, "_catch_up", asyncio.Event().wait)
         for _ in range(2):
             first, second = [service.snapshot(b"", Context([], None, None)) for _ in range(2)]
             waiting = asyncio.ensure_future(anext(first))
             await asyncio.sleep(0)
+            started = asyncio.get_running_loop().time()
             with pytest.raises(Overloaded, match="too many snapshots"):
                 await anext(second)
+            assert asyncio.get_running_loop().time() - started == pytest.approx(WAIT_SECONDS, abs=0.1)
             assert waiting.cancel()
             await asyncio.wait([waiting])
             await close_stream(first)
