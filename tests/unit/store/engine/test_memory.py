@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.replica.persistence.quota import CLEAR_PERCENT
+from raftkv.server.config.memory import MIN_LIMIT_BYTES, memory_budget
 from raftkv.store.engine import Packer
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.writer import Writer
@@ -60,6 +62,18 @@ def test_memory_per_version(tmp_path: Path, keys: int, puts_per_revision: int, m
             assert used / VERSIONS < max_bytes
             # The estimate includes the allocator's padding, which is not traced.
             assert 0.85 < store.index_bytes() / used < 1.2
+
+
+def test_a_flush_frees_too_little_of_the_index_to_end_nospace() -> None:
+    """Up to two windows of records wait to be packed. The smallest versions shrink the most."""
+    store, budget = new_store(FaultyDisk()), memory_budget(MIN_LIMIT_BYTES)
+    for _ in range(VERSIONS):
+        Writer(store).put(pb.PutRequest(key=b"k"), b"")
+        store.commit()
+    before, flushed_bytes = store.index_bytes(), store.history.pending_bytes
+    store.flush()
+    freed_bytes = (before - store.index_bytes()) * 2 * budget.window_bytes // flushed_bytes
+    assert 100 * freed_bytes < (100 - CLEAR_PERCENT) * budget.max_index_bytes
 
 
 def test_deleted_keys_count_until_they_are_compacted() -> None:
