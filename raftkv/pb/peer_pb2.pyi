@@ -113,16 +113,18 @@ class ConfirmedStore(_message.Message):
     def __init__(self, index: _Optional[int] = ..., hash: _Optional[_Union[StateHash, _Mapping]] = ...) -> None: ...
 
 class SnapshotPart(_message.Message):
-    __slots__ = ("message", "size", "data", "hash")
+    __slots__ = ("message", "size", "data", "hash", "index_bytes")
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
+    INDEX_BYTES_FIELD_NUMBER: _ClassVar[int]
     message: Message
     size: int
     data: bytes
     hash: bytes
-    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., size: _Optional[int] = ..., data: _Optional[bytes] = ..., hash: _Optional[bytes] = ...) -> None: ...
+    index_bytes: int
+    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., size: _Optional[int] = ..., data: _Optional[bytes] = ..., hash: _Optional[bytes] = ..., index_bytes: _Optional[int] = ...) -> None: ...
 
 class SnapshotInstalled(_message.Message):
     __slots__ = ()

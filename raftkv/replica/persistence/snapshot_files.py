@@ -22,7 +22,9 @@ from raftkv.system.failpoints import failpoint
 class StoreCopy:
     """The last flush of a store, to be sent. Its files keep their space until it is closed."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, index_bytes: int = 0) -> None:
+        """`index_bytes` is the memory of the store's index, which is announced to the receiver."""
+        self.index_bytes = index_bytes
         self._packer = Packer(backend)
         self.size_bytes = self._packer.size_bytes
 

@@ -17,6 +17,7 @@ from typing import TypeVar
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
+from raftkv.replica.persistence import quota
 from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
 from raftkv.replica.runtime.background import Blocking, in_thread
@@ -33,8 +34,6 @@ T = TypeVar("T")
 RETRY_SECONDS = (1.0, 30.0)
 HOLD_SECONDS = 30.0
 """Time for which the log is kept for a follower that has installed its snapshot, but is not catching up."""
-INDEX_FACTOR = 20
-"""Upper bound on the memory of an index for each byte of its store. A store of leases comes closest."""
 REPAIR_TERM = 0
 """Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
 
@@ -157,7 +156,7 @@ class OutgoingSnapshots:
 
     async def _send_store(self, message: InstallSnapshot) -> None:
         peer = message.to
-        copy = StoreCopy(self._store.backend)
+        copy = StoreCopy(self._store.backend, quota.index_bytes(self._store))
         try:
             metadata = await self._in_thread(copy.metadata)
             if metadata.index < message.metadata.index:
@@ -308,8 +307,8 @@ class IncomingSnapshot:
         times.began()
         self._ending: asyncio.Task[None] | None = None
 
-    async def reserve(self, size_bytes: int) -> None:
-        """Make room for a store of this size.
+    async def reserve(self, size_bytes: int, index_bytes: int) -> None:
+        """Make room for a store on disk, and for its index in memory.
 
         Raises:
             StatusError: it does not fit.
@@ -318,7 +317,7 @@ class IncomingSnapshot:
         if not await self._space.make_room(self._purpose, size_bytes):
             raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {self._space.problem(self._purpose)}")
         # Count the index now, so that clients have given way by the time it is loaded.
-        self._index.resize(min(INDEX_FACTOR * size_bytes, self._max_index_bytes))
+        self._index.resize(min(index_bytes, self._max_index_bytes))
 
     async def write(self, data: bytes) -> None:
         """Write the next bytes.

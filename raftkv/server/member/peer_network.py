@@ -98,5 +98,6 @@ class PeerNetwork:
             copy.size_bytes,
             read,
             bytes_per_second=self._snapshot_bytes_per_second,
+            index_bytes=copy.index_bytes,
             dial=self._dial,
         )

@@ -287,7 +287,9 @@ class SimulatedTransport:
         Raises:
             ConnectionError: the peer is unreachable, refuses the snapshot, or does not respond in time.
         """
-        parts = [peer_pb2.SnapshotPart(message=codec.encode(message), size=copy.size_bytes)]
+        parts = [
+            peer_pb2.SnapshotPart(message=codec.encode(message), size=copy.size_bytes, index_bytes=copy.index_bytes)
+        ]
         digest = hashlib.sha256()
         offset = 0
         while offset < copy.size_bytes:

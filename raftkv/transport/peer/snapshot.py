@@ -37,6 +37,7 @@ async def send_snapshot(
     read: Callable[[int, int], Awaitable[bytes]],
     *,
     bytes_per_second: float,
+    index_bytes: int = 0,
     dial: Dialer | None = None,
 ) -> None:
     """Send an InstallSnapshot message and its file. The receiver has installed the store when this returns.
@@ -48,6 +49,7 @@ async def send_snapshot(
         size_bytes: the size of the file.
         read: returns bytes of the file, given an offset and a maximum length.
         bytes_per_second: the limit on the average rate.
+        index_bytes: the memory that the receiver needs to load the store.
         dial: opens the connection; by default, with the system's certificate authorities.
 
     Raises:
@@ -58,7 +60,7 @@ async def send_snapshot(
     call.ended.add_done_callback(lambda _: writable.set())
     try:
         await (dial or Dialer()).connect(url, call)
-        head = peer_pb2.SnapshotPart(message=codec.encode(message), size=size_bytes)
+        head = peer_pb2.SnapshotPart(message=codec.encode(message), size=size_bytes, index_bytes=index_bytes)
         call.write(head.SerializeToString())
         await _send_data(call, writable, size_bytes, read, bytes_per_second)
         async with asyncio.timeout(INSTALL_SECONDS):
@@ -102,8 +104,8 @@ async def _send_data(
 class Sink(Protocol):
     """Where a received store is written."""
 
-    async def reserve(self, size_bytes: int) -> None:
-        """Check that a store of this size fits, before any of it is written."""
+    async def reserve(self, size_bytes: int, index_bytes: int) -> None:
+        """Make room for a store on disk, and for its index in memory, before any of it is written."""
 
     async def write(self, data: bytes) -> None: ...
 
@@ -138,7 +140,7 @@ async def receive_snapshot(
         raise StatusError(Code.INVALID_ARGUMENT, "raftkv: the snapshot's message is not for this member")
     sink = begin(message)
     try:
-        await sink.reserve(head.size)
+        await sink.reserve(head.size, head.index_bytes)
         digest = hashlib.sha256()
         left = head.size
         while (encoded := await _next_part(stream)) is not None:

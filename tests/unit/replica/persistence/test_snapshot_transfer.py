@@ -4,13 +4,20 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from raftkv.raft import InstallSnapshot
 from raftkv.replica.persistence.snapshot_files import StoreCopy
-from raftkv.replica.persistence.snapshot_transfer import HOLD_SECONDS, RETRY_SECONDS, OutgoingSnapshots
+from raftkv.replica.persistence.snapshot_transfer import (
+    HOLD_SECONDS,
+    RETRY_SECONDS,
+    IncomingSnapshots,
+    OutgoingSnapshots,
+)
 from raftkv.store.mvcc import Store
+from raftkv.system.budget import MemoryBudget
 from tests.support import virtual
 from tests.support.replica.stores import NEW, copy_of, make_store
 from tests.support.replica.threads import Thread
@@ -49,6 +56,7 @@ class Sender:
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
     ) -> None:
         assert message.metadata.index == NEW
+        assert copy.index_bytes > 0
         await read(0, 100)
         if self.failures:
             self.failures -= 1
@@ -126,5 +134,27 @@ def test_the_log_is_kept_while_the_peer_gains_on_the_entries_of_a_long_transfer(
             assert sender.transfers.holding(sender.matched + 600) == held
             await asyncio.sleep(HOLD_SECONDS * 0.6)
         await sender.close()
+
+    virtual.run(scenario())
+
+
+def test_the_values_of_an_incoming_store_take_no_memory() -> None:
+    async def scenario() -> None:
+        memory = MemoryBudget(1 << 20, limited=True)
+        transfers = IncomingSnapshots(
+            accept=Mock(),
+            install=Mock(),
+            space=AsyncMock(),
+            purpose="",
+            thread=Thread().run,
+            fail=Mock(),
+            memory=memory,
+        )
+        snapshot = transfers.begin(Mock(sender=PEER))
+        await snapshot.reserve(1 << 30, 1000)
+        assert memory.used_bytes == 1000
+        snapshot.abandon()
+        await transfers.close()
+        assert memory.used_bytes == 0
 
     virtual.run(scenario())

@@ -27,8 +27,9 @@ class Sink:
         self.data = b""
         self.finished = self.abandoned = False
 
-    async def reserve(self, size_bytes: int) -> None:
+    async def reserve(self, size_bytes: int, index_bytes: int) -> None:
         assert not self.data
+        self.index_bytes = index_bytes
 
     async def write(self, data: bytes) -> None:
         self.data += data
@@ -73,8 +74,9 @@ async def read(offset: int, length: int) -> bytes:
 
 def test_a_store_arrives_unchanged() -> None:
     async def test(url: str, sinks: list[Sink]) -> None:
-        await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=FAST)
+        await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=FAST, index_bytes=7)
         (sink,) = sinks
+        assert sink.index_bytes == 7
         assert (sink.message, sink.finished, sink.data) == (MESSAGE, True, FILE)
 
     transfer(test)
