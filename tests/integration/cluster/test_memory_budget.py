@@ -29,7 +29,7 @@ from tests.integration.cluster.limited_members import (
 )
 from tests.support.cgroups import confined, memory_group
 from tests.support.etcd_programs import ETCD
-from tests.support.processes import Cluster, Process, cluster
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster
 from tests.support.servers import KINDS
 from tests.support.watching import PATH as WATCH
 
@@ -189,3 +189,17 @@ def test_a_full_store_is_sent_and_received_beside_greedy_clients(tmp_path: Path)
             follower.start()
             until(lambda: "continues from a snapshot" in follower.log(), "it is installed", SECONDS)
         assert listed(follower, limit=10) == 10
+
+
+@soak
+def test_a_small_leader_takes_a_burst_from_followers_without_a_limit(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3, *STABLE_LEADER) as running:
+        small, *others = running.members
+        small.set_flag("--memory-limit-bytes", str(192 * MIB))
+        running.start()
+        with running.leader().client(timeout=SECONDS) as client:
+            client.admin.move_leader(small.member_id)
+        until(lambda: all(one.status().leader_id == small.member_id for one in others), "they follow it")
+        at_once([partial(fill, member, 1, 1_000_000) for member in others * 50])
+        assert not any(metric(member, "etcd_server_proposals_failed_total") for member in others)
+        assert small.peak_resident_bytes() < 192 * MIB
