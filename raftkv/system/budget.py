@@ -13,7 +13,8 @@ A shortage is met in this order:
 
 1. Reclaimers free what no client misses, such as caches.
 2. The caller waits (`wake_on_release`), and refuses its call if that takes too long.
-3. If waiting does not help, or even the reserve is used up, evictors take memory back from clients that do not read.
+3. If waiting does not help, or even the reserve is used up, evictors take memory back from clients that do not read,
+   and from those that keep the reserve with what lasts: watchers, connections and open requests.
 
 The budget belongs to the thread of the event loop. It has no clock, so it is deterministic in a simulation.
 """
@@ -61,6 +62,8 @@ class MemoryBudget:
         """Size of all holdings."""
         self.index_bytes = 0
         """The part of `own_bytes` for keys, versions and leases, which no waiting frees."""
+        self.watcher_bytes = 0
+        """The part of `client_bytes` for watchers."""
         self.generation = 0
         """Number of calls of `release_holdings`."""
         self.shortages = 0
@@ -85,6 +88,17 @@ class MemoryBudget:
     def client_bytes(self) -> int:
         """The part of `used_bytes` that no `Holding` accounts for."""
         return self.used_bytes - self._counted(self.own_bytes)
+
+    def lasting_excess(self, size: int) -> int:
+        """Return the bytes of the reserve that the holdings and `size` more bytes take; negative if they leave room."""
+        return self._counted(self.own_bytes) + size - self.max_bytes
+
+    def admits_page(self, size: int, held_bytes: int = 0) -> bool:
+        """Return whether a response is a page, and may be added to the most that small calls can hold.
+
+        `held_bytes` are taken as free.
+        """
+        return size <= self.reserve_bytes // 2 and self.free_bytes + held_bytes >= -self.reserve_bytes * 7 // 8
 
     def has_room(self, size: int = 1, *, essential: bool = False) -> bool:
         """Return whether `size` more bytes fit, after trying to free them if necessary."""

@@ -61,18 +61,18 @@ class WatchService:
             stream.close()
 
     def _evict_soon(self, size: int) -> None:
-        if not self._evicting and (self._queues_are_large() or self._watchers_take_the_reserve()):
+        memory = self._replica.memory
+        if not self._evicting and (self._queues_are_large() or self._take_the_reserve(memory.watcher_bytes)):
             self._evicting = True
-            asyncio.get_running_loop().call_soon(self._evict, self._replica.memory.used_bytes - size)
+            asyncio.get_running_loop().call_soon(self._evict, memory.used_bytes - size)
 
     def _queues_are_large(self) -> bool:
         return self._replica.hub.memory.queued_bytes > self._replica.memory.reserve_bytes // 4
 
-    def _watchers_take_the_reserve(self) -> bool:
+    def _take_the_reserve(self, watcher_bytes: int) -> bool:
         """Watchers are admitted only into free memory, but the index may have grown since."""
         memory = self._replica.memory
-        lasting = memory.used_bytes - memory.client_bytes + self._replica.hub.memory.watcher_bytes
-        return lasting > memory.max_bytes + memory.reserve_bytes // 4
+        return memory.lasting_excess(watcher_bytes) > memory.reserve_bytes // 4
 
     def _evict(self, target_bytes: int) -> None:
         """End the streams that have read nothing for longest, and then the largest. Their clients resume them."""
@@ -83,9 +83,12 @@ class WatchService:
             is_short = memory.used_bytes > target_bytes or self._replica.hub.memory.queues_full
             if is_short and self._queues_are_large():
                 stream.end(Overloaded("events wait for clients that do not read them"))
-        if self._watchers_take_the_reserve():
+        # These streams are not to blame for the watchers of locks.
+        watcher_bytes = sum(stream.outlet.watches.watcher_bytes for stream in self._streams)
+        if self._take_the_reserve(watcher_bytes):
             for stream in sorted(self._streams, key=lambda stream: -stream.outlet.watches.watcher_bytes):
-                if memory.used_bytes > target_bytes and self._watchers_take_the_reserve():
+                if memory.used_bytes > target_bytes and self._take_the_reserve(watcher_bytes):
+                    watcher_bytes -= stream.outlet.watches.watcher_bytes
                     stream.end(_too_many_watchers())
 
 

@@ -23,11 +23,15 @@ class WatchMemory:
         self.max_event_bytes = max(budget.max_bytes // 4, budget.reserve_bytes) if budget.limited else UNLIMITED
         """Size of the events of one revision above which their watcher is canceled. They are copied, and cannot wait,
         because applying would wait with them."""
-        self.watcher_bytes = 0
         self.queued_bytes = 0
         self._queues: dict[int, int] = {}
         """Number of queues that hold each large buffer, keyed by `id()`. The queues keep the buffer alive, so its ID is
         unique."""
+
+    @property
+    def watcher_bytes(self) -> int:
+        """Memory of all watchers, including those of locks."""
+        return self._budget.watcher_bytes
 
     @property
     def watchers_full(self) -> bool:
@@ -50,12 +54,12 @@ class WatchMemory:
 
     def add_watcher(self, size_bytes: int) -> None:
         """Count a new watcher."""
-        self.watcher_bytes += size_bytes
+        self._budget.watcher_bytes += size_bytes
         self._budget.reserve(size_bytes)
 
     def remove_watcher(self, size_bytes: int) -> None:
         """Stop counting a watcher."""
-        self.watcher_bytes -= size_bytes
+        self._budget.watcher_bytes -= size_bytes
         self._budget.release(size_bytes)
 
     def add_queued(self, size_bytes: int) -> None:

@@ -38,3 +38,22 @@ async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: P
             response = pb.WatchResponse.FromString((await anext(call)).data[PREFIX_BYTES:])
             assert (response.created, response.canceled) == (True, True)
             assert member.api.hub.count().watchers == 0
+
+
+@in_virtual_time
+async def test_no_stream_is_ended_for_the_watchers_of_locks(tmp_path: Path) -> None:
+    async with follower(tmp_path) as member:
+        memory = member.api.memory
+        requests: Any = create_request()
+        ended: list[Exception] = []
+        cancel: Any = ended.append
+        call: Any = WatchService(member.api, progress_seconds=5).watch(requests, Context([], None, None, "", cancel))
+        async with aclosing(call):
+            await anext(call)
+            one_watcher = member.api.hub.memory.watcher_bytes
+            member.api.hub.open(lambda: None).create(CREATE)
+            for max_bytes, ends in ((one_watcher, 0), (one_watcher - 1, 1)):
+                memory.max_bytes = max_bytes
+                memory.evict(1)
+                await asyncio.sleep(0)
+                assert len(ended) == ends
