@@ -13,9 +13,10 @@ from raftkv.system.resources import UNLIMITED
 
 WAIT_SECONDS = 10.0
 """Longest wait for memory. A read then fails with UNAVAILABLE, so that its client can try another member. A required
-reservation then exceeds the budget. A page keeps waiting for as long as other reads get their turns."""
+reservation then exceeds the budget. A page is never refused."""
 EVICT_SECONDS = 1.0
-"""Time without any grant after which the waiting reads take memory from clients that do not read."""
+"""Time without any grant after which the waiting reads take memory from clients that do not read. One page then
+stops waiting for small calls, because new ones may replace them forever."""
 GATHER_SECONDS = 0.005
 """Delay from a release until the waiting reads are examined. Releases share a pass, because thousands may wait."""
 
@@ -23,7 +24,7 @@ GATHER_SECONDS = 0.005
 class Reservation:
     """The memory of one read."""
 
-    __slots__ = ("bytes", "deadline", "required", "then", "wanted")
+    __slots__ = ("bytes", "deadline", "passed", "required", "then", "wanted")
 
     def __init__(self, then: Callable[[Exception | None], None], *, required: bool = False) -> None:
         """Create an empty reservation.
@@ -37,6 +38,8 @@ class Reservation:
         self.bytes = 0
         self.wanted = 0
         self.deadline = 0.0
+        self.passed = False
+        """Whether it is a page that no longer waits for small calls."""
 
 
 class ReadMemory:
@@ -44,7 +47,7 @@ class ReadMemory:
 
     Invariants:
     1. Two waiting reservations that hold memory could wait for each other. So the second is refused, or is overdue
-       at once if it is required.
+       at once if it is required. A page waits, because `_may_pass` ignores what the others hold.
     2. A pass is scheduled while `_finished` is not zero. While a reservation waits, the next release schedules one.
     """
 
@@ -58,8 +61,8 @@ class ReadMemory:
         """Size of the reads that ended after the last pass, and before it. The transport counts a response only one
         or two event loop iterations later, and no other read may take its memory meanwhile."""
         self._waiting: dict[Reservation, None] = {}
-        self._granted_at = float("-inf")
-        """When a wait last ended with a grant (loop time, seconds)."""
+        self._stuck = False
+        """Whether the next pass follows `EVICT_SECONDS` without a grant."""
         self._pass: asyncio.TimerHandle | None = None
         self._eviction: asyncio.TimerHandle | None = None
 
@@ -85,7 +88,7 @@ class ReadMemory:
             self._grant(reservation)
             return True
         may_deadlock = reservation.bytes > 0 and any(other.bytes for other in self._waiting)
-        if may_deadlock and not reservation.required:
+        if may_deadlock and not self._keeps_waiting(reservation):
             raise self._refusal()
         # A response that has been overdue once does not wait again.
         if may_deadlock or not reservation.deadline:
@@ -129,12 +132,19 @@ class ReadMemory:
     def _has_room(self, reservation: Reservation) -> bool:
         if self.budget.has_room(reservation.wanted + sum(self._finished)):
             return True
+        # A page reserves in steps, and waits for its turn only once.
+        if reservation.passed and self.budget.admits_page(reservation.bytes + reservation.wanted, reservation.bytes):
+            return True
         return self._is_page(reservation) and self._needed(reservation) <= self.budget.free_bytes
 
     def _may_exceed(self) -> bool:
         """Return whether an overdue response may exceed the budget, because no earlier one still does."""
         held = sum(other.bytes for other in self._waiting)
         return sum(self._finished) - held - self.budget.reserve_bytes <= self.budget.free_bytes
+
+    def _may_pass(self, reservation: Reservation, held_bytes: int) -> bool:
+        """Return whether this is the page that gets a stuck queue moving, whose reads hold `held_bytes`."""
+        return self._stuck and self.budget.admits_page(reservation.bytes + reservation.wanted, held_bytes)
 
     def _grant(self, reservation: Reservation) -> None:
         reservation.bytes += reservation.wanted
@@ -148,28 +158,30 @@ class ReadMemory:
         self._pass, self._finished = None, [0, self._finished[0]]
         loop = asyncio.get_running_loop()
         now, refused, may_exceed = loop.time(), UNLIMITED, True
+        held = sum(other.bytes for other in self._waiting)
         for reservation in list(self._waiting):
             # After one refusal, skip the larger ones: thousands may wait, and each check may measure the process.
             granted = (reservation.bytes > 0 or reservation.wanted < refused) and self._has_room(reservation)
             overdue = now >= reservation.deadline
             if not granted and overdue and reservation.required and may_exceed:
                 granted, may_exceed = self._may_exceed(), False
-            if granted:
-                self._granted_at = now
+            if granted or self._may_pass(reservation, held):
+                self._stuck, reservation.passed = False, reservation.passed or not granted
                 self._grant(reservation)
                 self._end_wait(reservation, None)
-            elif overdue and not self._keeps_waiting(reservation, now):
+            elif overdue and not self._keeps_waiting(reservation):
                 self._end_wait(reservation, self._refusal())
             elif not reservation.bytes:
                 refused = min(refused, reservation.wanted)
+        self._stuck = False
         if self._waiting:
             self.budget.wake_on_release(self._schedule)
             self._eviction = self._eviction or loop.call_later(EVICT_SECONDS, self._evict)
         if any(self._finished):
             self._schedule()
 
-    def _keeps_waiting(self, reservation: Reservation, now: float) -> bool:
-        return reservation.required or (self._is_page(reservation) and now - self._granted_at < WAIT_SECONDS)
+    def _keeps_waiting(self, reservation: Reservation) -> bool:
+        return reservation.required or self._is_page(reservation)
 
     def _end_wait(self, reservation: Reservation, error: Exception | None) -> None:
         del self._waiting[reservation]
@@ -183,4 +195,5 @@ class ReadMemory:
         self._eviction = None
         if self._waiting:
             self.budget.evict(max(0, min(map(self._needed, self._waiting))))
+            self._stuck = True
             self._schedule()

@@ -131,7 +131,9 @@ class Gateway:
     async def _call(self, route: Route, requests: "_Requests", scope: Scope, send: Send) -> None:
         try:
             headers = [*_GRPC_REQUEST, *_metadata(scope["headers"]), (b"grpcgateway-accept", b"*/*")]
+            requests.reserved.set_lasting(True)
             await requests.begin()
+            requests.reserved.set_lasting(route.request_streams)
         except _Disconnected:
             return
         except InvalidJson as error:

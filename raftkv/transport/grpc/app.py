@@ -200,6 +200,7 @@ class App:
         is_http = scope["type"] == "http"
         is_stream = not (is_http and _body_complete(scope))
         reservation = self._reservation(scope, Priority.SMALL)
+        reservation.set_lasting(is_stream)
         self._load.streams += is_stream
         try:
             await reservation.acquire(STREAM_BYTES)
@@ -238,6 +239,8 @@ class App:
             scope, Priority.SMALL if method.kind in (Kind.UNARY, Kind.SERVER_STREAM) else Priority.BULK
         )
         messages = self._reservation(scope, Priority.SMALL)
+        overhead.set_lasting(is_stream)
+        messages.set_lasting(is_stream)
         code: Code | None = Code.CANCELED
         try:
             with TaskCancelScope() as cancel_scope:
@@ -262,6 +265,7 @@ class App:
             if is_unary:
                 # From here on, `UnaryCall` counts the status.
                 code = None
+                overhead.set_lasting(False)
                 call = UnaryCall(method, direct, self._max_send_bytes, load, messages.account)
                 await call.serve(message, context, self._deadlines, send)
             else:

@@ -22,6 +22,8 @@ WAIT_SECONDS = 10.0
 """Longest wait for memory. A call then fails with UNAVAILABLE, so that its client can try another member."""
 MAX_WAITING_CALLS = 512
 """Number of calls that may wait. Together they may hold a quarter of the budget's reserve."""
+_FEW_CALLS = 4
+"""Number of small calls of each connection for which those limits are doubled, so that a flood leaves them a place."""
 _EVICT_SECONDS = 1.0
 """Wait after which a call takes memory from clients that do not read."""
 _GATHER_SECONDS = 0.05
@@ -33,13 +35,15 @@ T = TypeVar("T")
 class ByteReservation:
     """The memory of one call, in the account of its connection."""
 
-    __slots__ = ("_load", "_priority", "account", "bytes", "small_bytes")
+    __slots__ = ("_lasting_bytes", "_lasts", "_load", "_priority", "account", "bytes", "small_bytes")
 
     def __init__(self, load: ServerLoad, account: Account, priority: Priority = Priority.SMALL) -> None:
         """`priority` applies while the reservation is small. `load` counts refusals."""
         self._load = load
         self.account = account
         self._priority = priority
+        self._lasts = False
+        self._lasting_bytes = 0
         self.bytes = 0
         self.small_bytes = SMALL_BYTES
         """Size up to which the reservation is small."""
@@ -48,7 +52,14 @@ class ByteReservation:
         """Change the reservation to `size` bytes, whether or not they fit; 0 releases it."""
         change, self.bytes = size - self.bytes, size
         if change:
+            self.set_lasting(self._lasts)
             self.account.count(change)
+
+    def set_lasting(self, lasts: bool) -> None:
+        """Say whether the client decides how long the memory stays. A large reservation never takes the reserve."""
+        size = self.bytes if lasts and self.bytes <= self.small_bytes else 0
+        self.account.mark_lasting(size - self._lasting_bytes, self._priority)
+        self._lasts, self._lasting_bytes = lasts, size
 
     def try_resize(self, size: int) -> bool:
         """Change the reservation to `size` bytes, or return False if they do not fit."""
@@ -67,11 +78,13 @@ class ByteReservation:
         if self.try_resize(size):
             return
         ledger, weight = self.account.ledger, STREAM_BYTES + held_bytes
+        is_short = size <= SMALL_BYTES and self._priority in (Priority.SMALL, Priority.URGENT)
+        factor = 2 if is_short and self.account.waiting_calls < _FEW_CALLS else 1
         if (
             self.account.role is Role.STRANGER
             or size > ledger.max_client_bytes
-            or ledger.waiting_calls >= MAX_WAITING_CALLS
-            or ledger.waiting_bytes + weight > ledger.memory.reserve_bytes // 4
+            or ledger.waiting_calls >= factor * MAX_WAITING_CALLS
+            or ledger.waiting_bytes + weight > factor * ledger.memory.reserve_bytes // 4
         ):
             raise self._refusal()
         ledger.waiting_calls += 1
@@ -110,6 +123,8 @@ def check_response_fits(load: ServerLoad, size: int) -> None:
     The response exists already, so waiting would save nothing. It may have any size while clients hold little else.
     """
     memory = load.memory
+    if memory.admits_page(size):
+        return
     if size - memory.reserve_bytes * 3 // 4 > memory.free_bytes and memory.client_bytes > memory.max_bytes >> 3:
         load.refused_calls += 1
         raise StatusError(Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")

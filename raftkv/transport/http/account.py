@@ -37,7 +37,7 @@ class Priority(Enum):
     LASTING = "lasting"
     """An eighth: small calls that may never end, such as those that wait for a lock."""
     SMALL = "small"
-    """Three quarters."""
+    """Three quarters, and another eighth if the connection has few calls in progress."""
     URGENT = "urgent"
     """All of it: renewals, deletions, compaction and health checks."""
 
@@ -103,6 +103,10 @@ class Account:
         """The part of `total_bytes` that is in buffers."""
         self.fixed_bytes = 0
         """The part of `total_bytes` that stays until `close`."""
+        self.lasting_bytes = 0
+        """The part of `total_bytes` that stays for as long as the client likes: streams and unfinished requests."""
+        self.privileged_bytes = 0
+        """The part of `lasting_bytes` that has been admitted like a short call."""
         self.input_bytes = 0
         self.output_bytes = 0
         self.waiting_calls = 0
@@ -143,6 +147,8 @@ class Account:
         if priority is Priority.BULK:
             return self.total_bytes + size <= ledger.max_client_bytes and memory.has_room(size)
         eighths = 6 if priority is Priority.SMALL else 1 if priority is Priority.LASTING else 8
+        if priority is Priority.SMALL and self.total_bytes - self.fixed_bytes - self.lasting_bytes < SMALL_BYTES:
+            eighths = 7 if self.privileged_bytes <= SMALL_BYTES else 6
         extra = memory.reserve_bytes * eighths // 8
         if self.total_bytes + size > ledger.max_client_bytes + extra:
             return False
@@ -165,6 +171,12 @@ class Account:
             too_large = self.total_bytes > ledger.max_stranger_bytes
             if change > 0 and (too_large or ledger.strangers_bytes > ledger.strangers_cap()):
                 self._report_excess()
+
+    def mark_lasting(self, change: int, priority: Priority) -> None:
+        """Record that counted bytes stay for as long as the client likes, or no longer do if `change` is negative."""
+        self.lasting_bytes += change
+        if priority is Priority.SMALL or priority is Priority.URGENT:
+            self.privileged_bytes += change
 
     def count_fixed(self, size: int) -> None:
         """Count `size` bytes until `close`."""

@@ -3,7 +3,8 @@
 Nobody knows who a new connection is, so refusing it would keep out members and probes too. Instead, every connection is
 accepted as a stranger, and strangers make room for each other. Clients cannot take the strangers' last places.
 
-A client is evicted only for its buffers, and a member never. gRPC reports an eviction as UNAVAILABLE.
+A client is evicted only for its buffers, or for keeping the half of the reserve that short calls need. A member is
+never evicted. gRPC reports an eviction as UNAVAILABLE.
 """
 
 import asyncio
@@ -168,16 +169,34 @@ class ConnectionBudget:
                 self._free_buffers(self._clients, max(1, ledger.memory.reserve_bytes // 2))
 
     def _relieve(self, size: int) -> None:
-        """Free up to `size` bytes for calls that wait: those of strangers, or else of clients that do not read."""
+        """Free up to `size` bytes for calls that wait: those of strangers, and of clients that keep it idle."""
         if not self._open or not self._may_sweep():
             return
         now = _now()
         self._shrink_strangers(max(self.ledger.min_strangers_bytes, self.ledger.strangers_bytes - size))
+        self._shrink_lasting()
         holders = [one for one in self._clients if self._holds_back(one)]
         for account in holders:
             account.stalled_since = account.stalled_since or now
         if not self._evicted:
             self._free_buffers([one for one in holders if now - one.stalled_since >= STALLED_SECONDS], size)
+
+    def _shrink_lasting(self) -> None:
+        """Keep what stays for as long as a client likes within half of the reserve.
+
+        Admission cannot do that: a renewal begins like an idle stream, and the index may grow later.
+        """
+        memory = self.ledger.memory
+        # Watchers beyond a quarter of the reserve have their own evictor.
+        excess = min(memory.lasting_excess(memory.watcher_bytes), memory.reserve_bytes // 4) - memory.reserve_bytes // 2
+        excess += sum(one.fixed_bytes + one.lasting_bytes for one in self._clients)
+        if excess <= 0:
+            return
+        candidates = sorted(self._clients, key=_blame)
+        while excess > 0 and candidates:
+            account = candidates.pop()
+            excess -= account.fixed_bytes + account.lasting_bytes
+            self._evict(account, "connections, streams and unfinished requests take the reserve of memory")
 
     def _holds_back(self, account: Account) -> bool:
         """Return whether a client has unread output, or input in the reserve for which the member is not to blame."""
@@ -220,6 +239,12 @@ class ConnectionBudget:
         self._evicted.add(account)
         account.closed = True
         abort()
+
+
+def _blame(account: Account) -> tuple[int, int, bool]:
+    """Rank clients for eviction: by a hoard of open requests, then by one of any streams, then by having no call."""
+    is_idle = account.total_bytes == account.fixed_bytes and not account.waiting_calls
+    return account.privileged_bytes // SMALL_BYTES, account.lasting_bytes // SMALL_BYTES, is_idle
 
 
 def _now() -> float:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import grpc
 import pytest
+from google.protobuf.message import Message
 
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
@@ -153,11 +154,18 @@ def test_a_full_member_with_greedy_clients_does_what_is_essential(tmp_path: Path
         running.start()
         with greedy_clients(member), member.client(timeout=SECONDS) as client, connect(member) as channel:
 
-            def once(method: str, request: pb.RangeRequest | pb.DeleteRangeRequest | pb.CompactionRequest) -> bytes:
+            def once(method: str, request: Message) -> bytes:
                 return bytes(channel.unary_unary(f"/etcdserverpb.KV/{method}")(request.SerializeToString(), SECONDS))
 
             assert client.renew_lease(lease) == 600
             assert len(once("Range", pb.RangeRequest(key=b"page/", range_end=b"page0", limit=500))) > 1_000_000
+            # Kubernetes deletes in a transaction.
+            removal = pb.TxnRequest(
+                compare=[pb.Compare(key=b"small", target="MOD", result="GREATER", mod_revision=0)],
+                success=[pb.RequestOp(request_delete_range={"key": b"small"})],
+                failure=[pb.RequestOp(request_range={"key": b"small"})],
+            )
+            assert pb.TxnResponse.FromString(once("Txn", removal)).succeeded
             deleted = pb.DeleteRangeResponse.FromString(once("DeleteRange", pb.DeleteRangeRequest(**ALL)))
             once("Compact", pb.CompactionRequest(revision=deleted.header.revision))
             until(lambda: not client.admin.alarms(), "the alarm has ended")

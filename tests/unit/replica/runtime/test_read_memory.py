@@ -196,3 +196,11 @@ def test_a_range_reserves_its_memory_before_it_fills_its_response(fields: dict[s
         assert len(response) <= reserved
         reserved += reserved_bytes(step) if step < 0 else 0
     assert 120_000 < len(response) <= reserved < 3 * len(response)
+
+
+@in_virtual_time
+async def test_pages_pass_small_calls_that_never_become_fewer() -> None:
+    world = World()
+    world.memory.reserve(7 * UNIT + UNIT * 3 // 4)
+    await asyncio.wait_for(asyncio.gather(*[world.read(0.125, 0.125, 0.25) for _ in range(20)]), 21 * EVICT_SECONDS)
+    assert world.most == 8

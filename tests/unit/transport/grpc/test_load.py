@@ -138,7 +138,7 @@ def test_the_response_to_a_write_is_sent_above_the_limit(size: int) -> None:
 def test_responses_that_cannot_wait_at_the_limit_end_with_a_status_instead_of_a_reset() -> None:
     async def scenario() -> None:
         async with serving(100_000, INITIAL_WINDOW_SIZE=0) as (world, wire):
-            streams = [await wire.open(LATER, body=message(b"50000"), end=True) for _ in range(20)]
+            streams = [await wire.open(LATER, body=message(b"50000"), end=True) for _ in range(30)]
             await until(lambda: world.running == len(streams))
             world.all.set_result(None)
             await wire.until(lambda: any(answer.ended for answer in wire.answers.values()))

@@ -135,3 +135,31 @@ def test_buffers_are_evicted_if_the_process_is_larger_than_its_count() -> None:
         assert client.closed
 
     virtual.run(scenario())
+
+
+def test_idle_connections_give_way_to_a_growing_index() -> None:
+    async def scenario() -> None:
+        memory = MemoryBudget(8 * MIB, MIB, limited=True)
+        budget = ConnectionBudget(memory, 1000)
+        *idle, renewing = [connect(budget, Role.CLIENT) for _ in range(500)]
+        renewing.count(16 << 10)
+        renewing.mark_lasting(16 << 10, Priority.URGENT)
+        memory.add_own(4 * MIB)
+        for one in idle:
+            if one.closed:
+                one.close()
+        assert (renewing.closed, memory.free_bytes) == (False, -MIB // 2)
+
+    virtual.run(scenario())
+
+
+def test_the_small_calls_of_a_busy_connection_leave_room_for_those_of_others() -> None:
+    async def scenario() -> None:
+        budget = new_budget()
+        busy, other = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
+        budget.ledger.memory.reserve(96 * MIB)
+        while busy.has_room(4096, Priority.SMALL):
+            busy.count(4096)
+        assert other.has_room(4096, Priority.SMALL)
+
+    virtual.run(scenario())
