@@ -123,9 +123,8 @@ def test_a_full_member_is_replaced_by_an_equal_one(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "--auto-rejoin", "--memory-limit-bytes", str(8 * MIB)) as running:
         leader = running.leader()
         with pytest.raises(grpc.RpcError, match="database space exceeded"):
-            # No flush makes these keys smaller, so the index stays above its limit.
-            for number in range(1000):
-                fill(leader, 1, 1, b"k/%d" % number + bytes(50_000))
+            # With long keys, the index stays above its limit.
+            fill_with_long_keys(leader, 50_000)
         wiped, other = running.serving_members(leader)
         wiped.stop()
         shutil.rmtree(wiped.data)
