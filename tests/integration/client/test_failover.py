@@ -16,7 +16,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.audit import AUDIT_LOG_FAILING
 from raftkv.system.budget import MemoryBudget
 from raftkv.testing import until
-from raftkv.transport.grpc.inflight import ServerLoad, check_response_fits, inflight_bytes_exceeded, too_many_streams
+from raftkv.transport.grpc.inflight import ServerLoad, check_response_fits
 from tests.support.faulty import (
     Fault,
     answer,
@@ -174,8 +174,7 @@ NOT_HERE = [
     errors.NotSupportedForLearner(),
     errors.RequestTooManyRequests(),
     StatusError(Code.UNKNOWN, errors.RequestTooManyRequests.TEXT),
-    inflight_bytes_exceeded(),
-    too_many_streams(),
+    Overloaded("bytes of requests and responses are in flight"),
     Overloaded("bytes of proposals are waiting"),
     AUDIT_LOG_FAILING,
 ]
