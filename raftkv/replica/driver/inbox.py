@@ -81,8 +81,9 @@ class Inbox:
     def _has_room(self, message: Message) -> bool:
         """Return False for a message that would add entries while too many wait to be applied.
 
-        The other members can commit faster than this one applies. Raft repeats an AppendEntries. Only committed
-        entries count against that, because uncommitted ones may need a further entry to be committed.
+        The other members can commit faster than this one applies. For an AppendEntries, which Raft repeats, only
+        committed entries count, because uncommitted ones may need a further entry to be committed. For a Propose, all
+        unapplied entries count.
         """
         size = 0
         if isinstance(message, AppendEntries):

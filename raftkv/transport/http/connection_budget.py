@@ -169,7 +169,7 @@ class ConnectionBudget:
                 self._free_buffers(self._clients, max(1, ledger.memory.reserve_bytes // 2))
 
     def _relieve(self, size: int) -> None:
-        """Free up to `size` bytes for calls that wait: those of strangers, and of clients that keep it idle."""
+        """Free memory for calls that wait: that of strangers, and of clients that keep the reserve or do not read."""
         if not self._open or not self._may_sweep():
             return
         now = _now()
