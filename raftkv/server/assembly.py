@@ -76,7 +76,7 @@ def assemble(
     """
     if raft_config is None:
         raft_config = RaftConfig(id=identity.member_id, random=environment.rng, election_ticks=options.election_ticks)
-        # Raft drops proposals beyond this size, so the inbox must begin to delay them well before.
+        # Raft drops proposals beyond this size, so keep it above that at which a small member delays them.
         uncommitted_bytes = 2 * LOG_WINDOWS * environment.memory.window_bytes
         raft_config = replace(
             raft_config,

@@ -1,11 +1,15 @@
 """Lets admitted calls wait for the further memory that their handlers need (docs/decisions/0042)."""
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 
 from raftkv.protocol.overload import Overloaded
 from raftkv.replica.runtime.read_memory import WAIT_SECONDS
 from raftkv.system.budget import MemoryBudget
+
+EVICT_SECONDS = 1.0
+"""Interval at which the first call takes memory from clients that do not read."""
 
 
 class MemoryQueue:
@@ -26,9 +30,17 @@ class MemoryQueue:
         """
         try:
             async with asyncio.timeout(WAIT_SECONDS), self._turn:
+                while not await self._wait_briefly(has_room):
+                    self._memory.evict(self._memory.reserve_bytes)
+        except TimeoutError:
+            raise Overloaded(self._refusal) from None
+
+    async def _wait_briefly(self, has_room: Callable[[], bool]) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(EVICT_SECONDS):
                 while not has_room():
                     self._released.clear()
                     self._memory.wake_on_release(self._released.set)
                     await self._released.wait()
-        except TimeoutError:
-            raise Overloaded(self._refusal) from None
+                return True
+        return False

@@ -1,0 +1,18 @@
+"""Calls that wait for memory."""
+
+import asyncio
+
+from raftkv.server.api.memory_queue import EVICT_SECONDS, MemoryQueue
+from raftkv.system.budget import MemoryBudget
+from tests.support.replica.alone import in_virtual_time
+
+
+@in_virtual_time
+async def test_a_call_that_has_waited_takes_memory_from_clients_that_do_not_read() -> None:
+    memory = MemoryBudget(1000, 100)
+    memory.reserve(1000)
+    memory.evictors.append(memory.release)
+    waiting = asyncio.create_task(MemoryQueue(memory, "calls wait").wait(memory.has_room))
+    await asyncio.sleep(EVICT_SECONDS / 2)
+    assert memory.used_bytes == 1000
+    await waiting
