@@ -241,10 +241,10 @@ class ConnectionBudget:
         abort()
 
 
-def _blame(account: Account) -> tuple[int, int, bool]:
-    """Rank clients for eviction: by a hoard of open requests, then by one of any streams, then by having no call."""
+def _blame(account: Account) -> tuple[int, bool]:
+    """Rank clients for eviction: by their streams, of which privileged ones count double, then by having no call."""
     is_idle = account.total_bytes == account.fixed_bytes and not account.waiting_calls
-    return account.privileged_bytes // SMALL_BYTES, account.lasting_bytes // SMALL_BYTES, is_idle
+    return (account.lasting_bytes + account.privileged_bytes) // SMALL_BYTES, is_idle
 
 
 def _now() -> float:
