@@ -378,6 +378,11 @@ class Process(SimulatedHost):
         elif self.state is State.REPAIRING:
             self.machine.on_repair_job.fire(self)
 
+    def waits_with_old_url(self) -> bool:
+        """Return whether the member waits for its cluster, and a restart would give it another peer URL."""
+        urls = self.machine.owner.flags(self.machine).initial_advertise_peer_urls
+        return self.state is State.WAITING and urls != self._config.initial_advertise_peer_urls
+
     def _after_iteration(self) -> None:
         if self is self.machine.process:
             self._owner.after_iteration(self)
