@@ -174,8 +174,9 @@ class Segment:
 
     def fields(self, row: int) -> tuple[bytes, int, int, int]:
         """Return the key, create revision, version and lease of a record. This is faster than reading each column."""
-        chain = self.chain(row)
-        version = self.version[row] if self._chains is None else self._chains.version(row)
+        if self._chains is None:
+            return self.chain_keys[row], self._chain_create_revision[row], self.version[row], self.chain_lease[row]
+        chain, version = self.chain(row), self._chains.version(row)
         return self.chain_keys[chain], self._chain_create_revision[chain], version, self.chain_lease[chain]
 
     def chains_before(self, row: int) -> int:

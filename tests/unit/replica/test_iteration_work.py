@@ -38,8 +38,8 @@ from tests.support.store_steps import apply_delete, apply_put
 
 pytestmark = pytest.mark.plain_python("counts the lines that are executed")
 
-KEYS = 5500
-MAX_LINES = 5000
+KEYS = 5000
+MAX_LINES = 4500
 """Maximum work of one iteration, with budgets that are at most an eightieth of a member's."""
 LEASE = 7
 PREFIX = {"key": b"k/", "range_end": b"k0"}
