@@ -379,9 +379,9 @@ class Process(SimulatedHost):
             self.machine.on_repair_job.fire(self)
 
     def waits_with_old_url(self) -> bool:
-        """Return whether the member waits for its cluster, and a restart would give it another peer URL."""
+        """Return whether the member waits to join or rejoin, and a restart would give it another peer URL."""
         urls = self.machine.owner.flags(self.machine).initial_advertise_peer_urls
-        return self.state is State.WAITING and urls != self._config.initial_advertise_peer_urls
+        return self.state in (State.WAITING, State.REJOINING) and urls != self._config.initial_advertise_peer_urls
 
     def _after_iteration(self) -> None:
         if self is self.machine.process:

@@ -156,7 +156,7 @@ class Operator:
                 if machine.process is not None and not self._stopping and self._rng.random() < 0.7:
                     cluster.kill_and_restart(number, self._rng.random())
             if self._stopping and machine.running is not None and machine.running.waits_with_old_url():
-                # Only its flags tell an empty member who it is, so its log advises to correct them.
+                # A member without data is identified by its URL. Correct the flags, as its log advises.
                 cluster.kill_and_restart(number, 0.0)
 
     # Changing members
