@@ -14,7 +14,7 @@ A shortage is met in this order:
 1. Reclaimers free what no client misses, such as caches.
 2. The caller waits (`wake_on_release`), and refuses its call if that takes too long.
 3. If waiting does not help, or even the reserve is used up, evictors take memory back from clients that do not read,
-   and from those that keep the reserve with what lasts: watchers, connections and open requests.
+   and from those that fill the reserve with watchers, connections and open requests.
 
 The budget belongs to the thread of the event loop. It has no clock, so it is deterministic in a simulation.
 """
@@ -25,6 +25,10 @@ from raftkv.system.resources import UNLIMITED
 
 MEASURED_BYTES = 1 << 20
 """Growth after which the process is measured again."""
+WAIT_SECONDS = 10.0
+"""Longest wait for memory. A call then fails with UNAVAILABLE, so that its client can try another member."""
+EVICT_SECONDS = 1.0
+"""Time without progress after which a waiting call evicts clients that do not read."""
 
 Relief = Callable[[int], None]
 """Is asked to release a number of bytes. It runs inside `has_room`, so it must be cheap if it has nothing to release,

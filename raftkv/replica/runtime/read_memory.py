@@ -8,15 +8,9 @@ from collections.abc import Callable
 
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.system.budget import MemoryBudget
+from raftkv.system.budget import EVICT_SECONDS, WAIT_SECONDS, MemoryBudget
 from raftkv.system.resources import UNLIMITED
 
-WAIT_SECONDS = 10.0
-"""Longest wait for memory. A read then fails with UNAVAILABLE, so that its client can try another member. A required
-reservation then exceeds the budget. A page is never refused."""
-EVICT_SECONDS = 1.0
-"""Time without any grant after which the waiting reads take memory from clients that do not read. One page then
-stops waiting for small calls, because new ones may replace them forever."""
 GATHER_SECONDS = 0.005
 """Delay from a release until the waiting reads are examined. Releases share a pass, because thousands may wait."""
 
@@ -44,6 +38,9 @@ class Reservation:
 
 class ReadMemory:
     """The queue of the reads that wait for the budget. Smaller ones may pass larger ones.
+
+    After `WAIT_SECONDS`, a read is refused, a required reservation exceeds the budget, and a page keeps waiting. After
+    `EVICT_SECONDS` without a grant, one page stops waiting for small calls, because new ones may arrive forever.
 
     Invariants:
     1. Two waiting reservations that hold memory could wait for each other. So the second is refused, or is overdue

@@ -110,7 +110,7 @@ class ClientDrain:
         return is_local(path, message)
 
     def _go_refusal(self, path: str, message: bytes, context: Context) -> Refusal | None:
-        # The attempts of a call share its deadline, which tells them from most other calls with the same message.
+        # The attempts of a call share its deadline, unlike most other calls with the same message.
         returns = next(self._returns(hash((context.peer, path, message, int(context.deadline or 0)))))
         if path in _RESUMED:
             # Serve a stream that keeps returning, as etcd would. The next stream of its connection is counted anew.

@@ -5,11 +5,7 @@ import contextlib
 from collections.abc import Callable
 
 from raftkv.protocol.overload import Overloaded
-from raftkv.replica.runtime.read_memory import WAIT_SECONDS
-from raftkv.system.budget import MemoryBudget
-
-EVICT_SECONDS = 1.0
-"""Interval at which the first call takes memory from clients that do not read."""
+from raftkv.system.budget import EVICT_SECONDS, WAIT_SECONDS, MemoryBudget
 
 
 class MemoryQueue:

@@ -13,7 +13,6 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code
 from raftkv.replica.api import ReplicaApi
-from raftkv.replica.runtime.read_memory import WAIT_SECONDS
 from raftkv.server.api.access import authenticate
 from raftkv.server.api.drain import WATCH, ClientDrain
 from raftkv.server.api.messages import decode
@@ -22,6 +21,7 @@ from raftkv.server.api.watch_progress import ProgressTimers
 from raftkv.server.api.watch_sender import Outlet, WatchSender
 from raftkv.store.watch import watched_interval
 from raftkv.store.watch.stream import cancel_reason
+from raftkv.system.budget import WAIT_SECONDS
 from raftkv.transport.grpc import Context, FramedMessages, Requests
 
 MEMORY_WAIT_SECONDS = 1.0

@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
+from raftkv.system.budget import EVICT_SECONDS, WAIT_SECONDS
 from raftkv.transport.http.account import SMALL_BYTES, Account, Priority, Role
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.limits import ServerLoad
@@ -18,14 +19,10 @@ CALL_BYTES = 4 << 10
 MAX_DISCARDED_BYTES = 1 << 20
 STREAM_BYTES = 16 << 10
 """Estimated memory of a call or an HTTP request that has a task, without its messages."""
-WAIT_SECONDS = 10.0
-"""Longest wait for memory. A call then fails with UNAVAILABLE, so that its client can try another member."""
 MAX_WAITING_CALLS = 512
 """Number of calls that may wait. Together they may hold a quarter of the budget's reserve."""
 _FEW_CALLS = 4
 """Number of small calls of each connection for which those limits are doubled, so that a flood leaves them a place."""
-_EVICT_SECONDS = 1.0
-"""Wait after which a call takes memory from clients that do not read."""
 _GATHER_SECONDS = 0.05
 """Minimum time between two attempts of a call, because a busy member releases memory all the time."""
 
@@ -101,15 +98,15 @@ class ByteReservation:
 
     async def _wait(self, size: int) -> None:
         ledger, clock = self.account.ledger, asyncio.get_running_loop().time
-        evict_at = clock() + _EVICT_SECONDS
+        evict_at = clock() + EVICT_SECONDS
         while not self.try_resize(size):
             ledger.released.clear()
             ledger.memory.wake_on_release(ledger.released.set)
             if clock() >= evict_at:
-                evict_at = clock() + _EVICT_SECONDS
+                evict_at = clock() + EVICT_SECONDS
                 ledger.memory.evict(size - self.bytes)
             with contextlib.suppress(TimeoutError):
-                await within(_EVICT_SECONDS, ledger.released.wait())
+                await within(EVICT_SECONDS, ledger.released.wait())
             await asyncio.sleep(_GATHER_SECONDS)
 
     def _refusal(self) -> StatusError:

@@ -63,7 +63,7 @@ class FairScheduler:
         self._send_credit = min(self._send_credit + units, MAX_SEND_CREDIT)
 
     def pace(self, units: int) -> None:
-        """Count work for the pacer. It is told only of whole batches, because waking it would slow a single call."""
+        """Report work to the pacer in batches, because waking it for each call would add latency."""
         self._unpaced_work += units
         if self._unpaced_work >= BATCH_WORK:
             self.pacer.spend(self._unpaced_work * WORK_SECONDS)
@@ -121,7 +121,7 @@ class IterationBudget:
         self.left = amount
         """Work that may still be done in this iteration; negative if work was borrowed from later iterations."""
         self._renewals: list[asyncio.Event] = []
-        """The next renewals, as far as callers of `reserve` wait for them."""
+        """One event for each coming iteration, up to the last one that a caller of `reserve` waits for."""
 
     def spend(self, work: int) -> None:
         """Count work that was done."""

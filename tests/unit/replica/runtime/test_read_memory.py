@@ -11,12 +11,11 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.replica.runtime.read_memory import EVICT_SECONDS, WAIT_SECONDS
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.cooperative import Task, reserve, reserved_bytes
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.system.budget import MEASURED_BYTES, MemoryBudget
+from raftkv.system.budget import EVICT_SECONDS, MEASURED_BYTES, WAIT_SECONDS, MemoryBudget
 from tests.support.replica.alone import in_virtual_time
 from tests.support.store_steps import apply_put
 

@@ -11,13 +11,12 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.replica import Replica
-from raftkv.replica.runtime.read_memory import WAIT_SECONDS
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.maintenance import MaintenanceService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.system.budget import MemoryBudget
+from raftkv.system.budget import WAIT_SECONDS, MemoryBudget
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.responses import close_stream
 from tests.support import virtual

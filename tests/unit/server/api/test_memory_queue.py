@@ -2,8 +2,8 @@
 
 import asyncio
 
-from raftkv.server.api.memory_queue import EVICT_SECONDS, MemoryQueue
-from raftkv.system.budget import MemoryBudget
+from raftkv.server.api.memory_queue import MemoryQueue
+from raftkv.system.budget import EVICT_SECONDS, MemoryBudget
 from tests.support.replica.alone import in_virtual_time
 
 

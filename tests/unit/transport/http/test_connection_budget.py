@@ -163,3 +163,17 @@ def test_the_small_calls_of_a_busy_connection_leave_room_for_those_of_others() -
         assert other.has_room(4096, Priority.SMALL)
 
     virtual.run(scenario())
+
+
+def test_many_watch_streams_are_evicted_before_a_few_renewal_streams() -> None:
+    async def scenario() -> None:
+        memory = MemoryBudget(8 * MIB, MIB, limited=True)
+        budget = ConnectionBudget(memory, 1000)
+        watching, renewing = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
+        for account, size, priority in ((watching, 4 * MIB, Priority.BULK), (renewing, 64 << 10, Priority.URGENT)):
+            account.count(size)
+            account.mark_lasting(size, priority)
+        memory.add_own(6 * MIB)
+        assert (watching.closed, renewing.closed) == (True, False)
+
+    virtual.run(scenario())
