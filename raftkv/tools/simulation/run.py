@@ -301,6 +301,8 @@ class Simulation:
                     yield f"member {process.number} waits for the promotion of {heir.member:x}"
             if replica.node.recovering:
                 yield f"member {process.number} is recovering"
+            if outage := replica.components.availability.outage:
+                yield f"member {process.number} drains its clients, because {outage.value}"
             if waiting := len(replica.components.proposals):
                 yield f"member {process.number} waits for {waiting} proposals"
         positions = {
