@@ -37,6 +37,8 @@ class LogRetention:
         self._snapshot_count = snapshot_count
         self._catch_up_entries = catch_up_entries
         self._grown_bytes = 0
+        self._latest_index = 0
+        """Index of the latest point. The node learns of it only when it is durable."""
 
     def logged(self, size_bytes: int) -> None:
         """Record that the log has grown."""
@@ -62,8 +64,9 @@ class LogRetention:
             return None
         kept_bytes = min(KEPT_BYTES if len(node.conf_state.members()) > 1 else KEPT_ALONE_BYTES, quarter)
         point = node.snapshot_point(durable_index, max_entries=self._catch_up_entries, max_bytes=kept_bytes)
-        if point.index <= node.log.snapshot_index:
+        # More entries may stay than last time, but an earlier point would leave a gap in the log on disk.
+        if point.index <= max(node.log.snapshot_index, self._latest_index):
             return None
-        self._grown_bytes = 0
+        self._grown_bytes, self._latest_index = 0, point.index
         self._memory.resize(sum(len(entry.data) for entry in node.log.slice(point.index + 1, node.log.last_index + 1)))
         return point

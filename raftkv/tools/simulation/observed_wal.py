@@ -17,11 +17,16 @@ class ObservedWal:
         self._encoded: deque[list[tuple[int, int]]] = deque()
         self._terms = {index: term for term, index, _, _ in contents.entries} if contents is not None else {}
         self._last = max(self._terms, default=0)
+        self._point = contents.snapshot[0] if contents is not None else 0
 
     def encode(
         self, hard_state: tuple[int, int, int] | None, entries: Iterable[EntryLike], **options: Any
     ) -> RecordGroup:
         """Encode records as `Wal.encode` does, and remember their entries."""
+        if snapshot := options.get("snapshot"):
+            # Otherwise this would show only if the member restarted before its next compaction.
+            assert snapshot[0] >= self._point, f"the start of the log moves back from {self._point} to {snapshot[0]}"
+            self._point = snapshot[0]
         self._encoded.append([(entry.index, entry.term) for entry in entries])
         return self._wal.encode(hard_state, entries, **options)
 

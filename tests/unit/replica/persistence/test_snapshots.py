@@ -158,6 +158,7 @@ def test_the_log_is_kept_for_slow_followers_and_during_a_snapshot_transfer() -> 
     assert point(retention, 114) is None
     assert point(retention, 115) == 110
     # There are few entries, but they are large.
+    retention = retention_of(Log(100), 10)
     assert point(retention, 108) is None
     retention.logged(1 << 30)
     assert point(retention, 108) == 103
@@ -168,9 +169,16 @@ def test_the_log_is_kept_for_slow_followers_and_during_a_snapshot_transfer() -> 
     assert point(retention, 99) is None
 
 
+def test_a_point_never_precedes_one_that_is_still_being_written() -> None:
+    retention = retention_of(Log(100), 10)
+    assert point(retention, 120) == 115
+    assert point(retention, 119) is None
+    assert point(retention, 121) == 116
+
+
 def test_a_nearly_full_disk_keeps_only_the_entries_that_followers_need() -> None:
     retention = retention_of(Log(100), 1000)
     assert point(retention, 120) is None
     assert point(retention, 105, disk_full=True) is None
     assert point(retention, 120, disk_full=True) == 115
-    assert point(retention, 120, disk_full=True, sending=True) is None
+    assert point(retention, 130, disk_full=True, sending=True) is None
