@@ -251,3 +251,12 @@ def copy_owner(source: str, target: str) -> None:
         # one.
         if (current.st_uid, current.st_gid) != (original.st_uid, original.st_gid):
             os.chown(target, original.st_uid, original.st_gid, follow_symlinks=False)
+
+
+def stamp(path: os.PathLike[str]) -> tuple[int, int, int] | None:
+    """Return a value that changes whenever a file does; None if the file cannot be found."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    return status.st_mtime_ns, status.st_size, status.st_ino

@@ -54,12 +54,13 @@ class Authority:
         usages: Sequence[x509.ObjectIdentifier] = (),
         identifiers: bool = False,
         self_signed: bool = False,
+        serial: int = 0,
     ) -> tuple[Path, Path]:
         """Issue a certificate and return the paths of the certificate and its key. Existing files are replaced, the key
         first."""
         key = ec.generate_private_key(ec.SECP256R1())
         issuer, signing_key = (_name(name), key) if self_signed else (self._name, self._key)
-        builder = _builder(_name(name), issuer, key, -DAY if expired else left)
+        builder = _builder(_name(name), issuer, key, -DAY if expired else left, serial)
         if identifiers:
             builder = _with_identifiers(builder, key, signing_key)
         if usages:
@@ -104,14 +105,18 @@ def trusting(authority: Path) -> ssl.SSLContext:
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, lifetime: datetime.timedelta
+    subject: x509.Name,
+    issuer: x509.Name,
+    key: ec.EllipticCurvePrivateKey,
+    lifetime: datetime.timedelta,
+    serial: int = 0,
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
+        .serial_number(serial or x509.random_serial_number())
         .not_valid_before(NOW - 2 * DAY)
         .not_valid_after(NOW + lifetime)
     )

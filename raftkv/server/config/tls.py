@@ -214,6 +214,7 @@ def dial_tls(config: Config) -> DialTls:
         certificate=_path(config.peer_client_cert_file or config.peer_cert_file),
         key=_path(config.peer_client_key_file or config.peer_key_file),
         ca=_path(config.peer_trusted_ca_file),
+        revoked=_path(config.peer_crl_file) if any(map(_is_https, config.listen_peer_urls)) else None,
         verify=not needs_own(config, "peer"),
         **_protocol(config),
     )

@@ -21,7 +21,8 @@ from raftkv.transport.http.handshakes import Handshake, Handshakes
 from raftkv.transport.http.http1 import Http1
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.requests import address_of
-from raftkv.transport.http.tls import CertificateRefused, ListenerTls, Tls
+from raftkv.transport.http.revocations import CertificateRefused
+from raftkv.transport.http.tls import ListenerTls, Tls
 from raftkv.transport.http.websocket import WebSocket
 
 logger = logging.getLogger(__name__)
@@ -231,7 +232,7 @@ class HttpServer:
         if self._tls is None:
             return ""
         try:
-            user = self._tls.authenticate(transport.get_extra_info("ssl_object"))
+            user = self._tls.authenticate(transport)
         except CertificateRefused as error:
             client = address_of(transport, "peername")
             logger.warning("rejected connection from %s at %s: %s", client, self.address, error)

@@ -1,14 +1,14 @@
 """TLS contexts of all listeners and of connections to other members.
 
 Listeners check their files in each handshake, so replaced files take effect with the next connection. While new files
-are invalid (for example because the key is written after its certificate), the previous ones stay in use. A revocation
-list is different: while it cannot be read, all client certificates are refused.
+are invalid (for example because the key is written after its certificate), the previous ones stay in use.
 
 Where OpenSSL's rules differ from those of Go, and so of etcd, Go's apply: every certificate in a CA file is trusted,
 whether or not it is a root, and a wildcard may precede a single label (`*.etcd`). Where a difference remains,
 `untrusted` adds a remedy to the error.
 """
 
+import asyncio
 import logging
 import ssl
 from collections.abc import Mapping
@@ -16,6 +16,9 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
+
+from raftkv.system.files import stamp
+from raftkv.transport.http.revocations import CertificateRefused, Revocations
 
 logger = logging.getLogger(__name__)
 
@@ -32,10 +35,6 @@ _REMEDIES = {
 }
 """Remedies by OpenSSL's verification error (X509_V_ERR_…). Without key identifiers, OpenSSL finds an issuer by its name
 alone, where Go tries the signature of each candidate. Python has no way to change that."""
-
-
-class CertificateRefused(Exception):
-    """The client's certificate is missing or not accepted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,6 +128,8 @@ class DialTls(_Versions):
     key: Path | None = None
     ca: Path | None = None
     """Authority that signed the other members' certificates; None: any that the system trusts."""
+    revoked: Path | None = None
+    """Revocation lists, which the owner of the connections applies."""
     verify: bool = True
 
     def context(self) -> ssl.SSLContext:
@@ -210,7 +211,7 @@ class ListenerTls:
         """
         self._tls = tls
         self._files = [path for path in (tls.certificate, tls.key, tls.client_ca) if path is not None]
-        self._stamps = list(map(_stamp, self._files))
+        self._stamps = list(map(stamp, self._files))
         self._failure: object = None
         """The stamps and the error of a failed reload, which is logged only once."""
         self._current = tls.context()
@@ -218,13 +219,13 @@ class ListenerTls:
 
     def current_context(self) -> ssl.SSLContext:
         """Return the context for a new handshake, after loading the files again if they have changed."""
-        found = list(map(_stamp, self._files))
+        found = list(map(stamp, self._files))
         if found != self._stamps:
             try:
                 self._current = self._tls.context()
             except ValueError as error:
                 # The next handshake tries again: the cause may be a permission or a limit, and fixing that does not
-                # change the file's `_stamp`.
+                # change the file's `stamp`.
                 if (found, str(error)) != self._failure:
                     self._failure = found, str(error)
                     logger.warning("%s; still using the previous files", error)
@@ -238,21 +239,22 @@ class ListenerTls:
         """Whether clients must present a certificate."""
         return self._tls.requires_certificate
 
-    def authenticate(self, connection: ssl.SSLObject) -> str:
+    def authenticate(self, transport: asyncio.Transport) -> str:
         """Return the user named by the client's certificate, or an empty string. Call it after the handshake.
+
+        The connection is aborted if the certificate is revoked later.
 
         Raises:
             CertificateRefused: the certificate is missing, revoked or not allowed.
         """
         if not self._tls.requires_certificate:
             return ""
+        connection: ssl.SSLObject = transport.get_extra_info("ssl_object")
         certificate = connection.getpeercert()
         if not certificate:
             raise CertificateRefused("the client has no certificate")
         if connection.session_reused:
             raise CertificateRefused("a resumed session has no certificate")
-        if self._revocations is not None:
-            self._revocations.check(int(str(certificate["serialNumber"]), 16))
         name = common_name(certificate)
         if self._tls.allowed_names and name not in self._tls.allowed_names:
             raise CertificateRefused(f"client certificate authentication failed: the name {name!r} is not allowed")
@@ -261,62 +263,9 @@ class ListenerTls:
             raise CertificateRefused(
                 f"client certificate authentication failed: it is not valid for {' or '.join(hosts)}"
             )
+        if self._revocations is not None:
+            self._revocations.admit(transport)
         return name if self._tls.names_are_users else ""
-
-
-class Revocations:
-    """Serial numbers of revoked certificates. As in etcd, the issuer is not compared."""
-
-    def __init__(self, path: Path) -> None:
-        """Load the list.
-
-        Raises:
-            ValueError: the file is missing or invalid.
-        """
-        self._path = path
-        self._stamp: object = None
-        self._numbers: frozenset[int] = frozenset()
-        self._read_if_changed()
-
-    def check(self, number: int) -> None:
-        """Check the serial number of a certificate against the current list.
-
-        Raises:
-            CertificateRefused: the certificate is revoked, or the list cannot be read.
-        """
-        try:
-            self._read_if_changed()
-        except ValueError as error:
-            raise CertificateRefused(str(error)) from error
-        if number in self._numbers:
-            raise CertificateRefused(f"certificate serial {number:x} revoked")
-
-    def _read_if_changed(self) -> None:
-        from cryptography import x509
-
-        found = _stamp(self._path)
-        if found is not None and found == self._stamp:
-            return
-        try:
-            data = self._path.read_bytes()
-            pem = data.lstrip().startswith(b"-----BEGIN")
-            revoked = x509.load_pem_x509_crl(data) if pem else x509.load_der_x509_crl(data)
-            self._numbers = frozenset(entry.serial_number for entry in revoked)
-        except OSError as error:
-            reason = (error.strerror or str(error)).lower()
-            raise ValueError(f"cannot read the certificate revocation list {self._path}: {reason}") from error
-        except (ValueError, x509.InvalidVersion) as error:
-            raise ValueError(f"{self._path} is not a certificate revocation list in PEM or DER format") from error
-        self._stamp = found
-
-
-def _stamp(path: Path) -> tuple[int, int, int] | None:
-    """Return a value that changes whenever the file does."""
-    try:
-        status = path.stat()
-    except OSError:
-        return None
-    return status.st_mtime_ns, status.st_size, status.st_ino
 
 
 def common_name(certificate: Mapping[str, Any]) -> str:

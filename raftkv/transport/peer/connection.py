@@ -19,6 +19,7 @@ from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.http.http2 import Http2Connection, SendQueue, unpadded
 from raftkv.transport.http.requests import MAX_HEADER_BYTES
+from raftkv.transport.http.revocations import CertificateRefused, Revocations
 from raftkv.transport.http.tls import DialTls, untrusted
 from raftkv.transport.peer.resolver import Resolver
 
@@ -331,6 +332,7 @@ class Dialer:
     def __init__(self, tls: DialTls | None = None) -> None:
         """Without `tls`, servers are verified with the system's certificate authorities."""
         self._tls = tls or DialTls()
+        self._revocations = None if self._tls.revoked is None else Revocations(self._tls.revoked)
         self._resolver = Resolver()
 
     async def connect(self, url: str, connection: PeerConnection) -> None:
@@ -350,6 +352,9 @@ class Dialer:
             raise ConnectionError(f"no response within {CONNECT_SECONDS:g} s") from None
         except ssl.SSLCertVerificationError as error:
             raise ConnectionError(f"CERTIFICATE_VERIFY_FAILED: {untrusted(error)}") from error
+        except CertificateRefused as error:
+            connection.close()
+            raise ConnectionError(f"{error}: give that member a new certificate") from error
         except ssl.SSLError as error:
             if "WRONG_VERSION_NUMBER" in str(error):
                 raise ConnectionError("WRONG_VERSION_NUMBER: the URL has https, but that port has no TLS") from error
@@ -375,7 +380,9 @@ class Dialer:
         for number, address in enumerate(addresses, 1):
             try:
                 opening = create(lambda: connection, address, port, ssl=context, server_hostname=name)
-                await within(CONNECT_SECONDS, opening)
+                transport, _ = await within(CONNECT_SECONDS, opening)
+                if context is not None and self._revocations is not None and not connection.closed:
+                    self._revocations.admit(transport)
                 return
             except OSError as error:
                 if isinstance(error, ssl.SSLError) or address == host:

@@ -25,7 +25,8 @@ from raftkv.raft import (
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import validate
-from raftkv.transport.http.tls import CertificateRefused, Revocations, common_name, matches_host
+from raftkv.transport.http.revocations import Revocations
+from raftkv.transport.http.tls import common_name, matches_host
 from raftkv.transport.peer.codec import decode_batch, encode_framed
 from tests.support.auth_world import World
 from tests.unit.fuzz.bytestream import Choices
@@ -183,8 +184,8 @@ def _plain(name: str) -> str:
 
 def _revocations(path: str) -> None:
     try:
-        Revocations(Path(path)).check(5)
-    except (ValueError, CertificateRefused):
+        Revocations(Path(path))
+    except ValueError:
         return
 
 
