@@ -21,23 +21,20 @@ pytestmark = [pytest.mark.soak, pytest.mark.timeout(7200), etcd_programs.require
 
 LIMIT_BYTES = 384 << 20
 SECONDS = 900.0
-KEYS = 1000
 TXN_PUTS = 128
 LAST_TXNS = 2000
 MAX_TXNS = 200_000
 ALL: dict[str, Any] = {"key": b"/", "range_end": b"0"}
 INSTALLED = "continues from a snapshot"
-_GROUP = b"@@@@@@"
 
 
-def txns(*, distinct: bool) -> Iterator[bytes]:
-    """Yield encoded Txns that put values of 40 B: to `KEYS` keys in turn, or always to `distinct` keys."""
-    puts = cycle(
-        pb.RequestOp(request_put={"key": b"/s/%b/%03d" % (_GROUP, n), "value": bytes(40)}) for n in range(KEYS)
-    )
-    encoded = [pb.TxnRequest(success=islice(puts, TXN_PUTS)).SerializeToString() for _ in range(KEYS)]
-    for number, txn in zip(count(), cycle(encoded)):
-        yield txn.replace(_GROUP, b"%06d" % number) if distinct else txn
+def txns(keys: int | None) -> Iterator[bytes]:
+    """Yield encoded Txns that put values of 40 B: to a number of keys in turn, or always to new keys."""
+    puts = (pb.RequestOp(request_put={"key": b"/s/%010d" % n, "value": bytes(40)}) for n in islice(count(), keys))
+    encoded = (pb.TxnRequest(success=[put]).SerializeToString() for put in puts)
+    endless = cycle(encoded) if keys else encoded
+    while True:
+        yield b"".join(islice(endless, TXN_PUTS))
 
 
 def fill(member: MemberProcess, requests: Iterator[bytes], most: int) -> int:
@@ -61,13 +58,13 @@ def call(member: MemberProcess, method: str, request: Any) -> bytes:
         return bytes(channel.unary_unary(f"/etcdserverpb.{method}")(request.SerializeToString(), SECONDS))
 
 
-def txns_that_etcd_holds(directory: Path, *, distinct: bool) -> int:
+def txns_that_etcd_holds(directory: Path, keys: int | None) -> int:
     with memory_group(LIMIT_BYTES) as group:
         etcd = MemberGroup(1, program=confined(etcd_programs.ETCD), directory=directory, start=False)
         with etcd:
             group.confine(etcd.members[0])
             etcd.start()
-            return fill(etcd.members[0], txns(distinct=distinct), MAX_TXNS)
+            return fill(etcd.members[0], txns(keys), MAX_TXNS)
 
 
 def check_oldest_revision(member: MemberProcess) -> None:
@@ -88,9 +85,9 @@ def catch_up(member: MemberProcess) -> None:
     member.wait_started()
 
 
-@pytest.mark.parametrize("distinct", [False, True], ids=["updates", "distinct keys"])
-def test_a_member_holds_as_many_versions_as_etcd(tmp_path: Path, distinct: bool) -> None:
-    held = txns_that_etcd_holds(tmp_path / "etcd", distinct=distinct)
+@pytest.mark.parametrize("keys", [1000, 50_000, None], ids=["few keys", "many keys", "distinct keys"])
+def test_a_member_holds_as_many_versions_as_etcd(tmp_path: Path, keys: int | None) -> None:
+    held = txns_that_etcd_holds(tmp_path / "etcd", keys)
     assert held * TXN_PUTS > 500_000, "etcd has failed for another reason than its memory"
     flags = [*STABLE_LEADER, "--snapshot-count", "100", "--snapshot-catchup-entries", "10"]
     with (
@@ -101,7 +98,7 @@ def test_a_member_holds_as_many_versions_as_etcd(tmp_path: Path, distinct: bool)
         leader, learner = running.members[0], running.add_member(learner=True)
         first.confine(leader)
         second.confine(learner)
-        requests = txns(distinct=distinct)
+        requests = txns(keys)
         # The second time, the learner loads its own store, and then the leader's beside it.
         for part in (held - LAST_TXNS, LAST_TXNS):
             learner.kill()

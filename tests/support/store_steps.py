@@ -36,6 +36,12 @@ def compact(store: Store, revision: int) -> None:
         pass
 
 
+def compress(backend: Backend) -> None:
+    """Compress the index as a member does that is short of memory."""
+    while steps := backend.history.next_compression():
+        list(steps)
+
+
 def reclaim(backend: Backend) -> None:
     """Flush, do all rewrites that are due, and commit them."""
     backend.flush()

@@ -1,7 +1,7 @@
 """Reclaiming the space of compacted history: by itself in the background, or completely for a defragmentation.
 
 `raftkv.store.engine.reclaim` chooses the segments. They are rewritten one at a time, in a thread of their own, so that
-neither flushes nor backups wait for them.
+neither flushes nor backups wait for them. If memory is short, the index of the remaining history is compressed too.
 """
 
 import asyncio
@@ -72,7 +72,7 @@ class Reclaimer:
         self._timings = timings
         self._checked_at = self._loop.time()
         self._urgent = False
-        """Whether `free_memory` was called since there was last nothing to rewrite."""
+        """Whether `free_memory` was called since there was last nothing to gain."""
         self._task: asyncio.Task[None] | None = None
         self._defragmentation: asyncio.Task[tuple[int, int]] | None = None
 
@@ -81,11 +81,11 @@ class Reclaimer:
         pause = COMPACTION_WAIT_SECONDS if self._store.compacting and not self._urgent else CHECK_SECONDS
         if self._task is None and self._defragmentation is None and self._loop.time() - self._checked_at >= pause:
             self._checked_at = self._loop.time()
-            if (rewrite := self._begin_rewrite()) is not None:
+            if (rewrite := self._begin_rewrite()) is not None or self._urgent:
                 self._task = self._loop.create_task(self._reclaim(self._store.backend, rewrite))
 
     def free_memory(self) -> bool:
-        """Free the memory of compacted versions in the background, even if that copies many values.
+        """Free compacted versions in the background, even if that copies many values, and compress the others.
 
         Return whether `Store.index_bytes` is about to fall. On a full or stalled disk it may not, so limit any wait for
         that. Each call visits all segments.
@@ -95,16 +95,28 @@ class Reclaimer:
         return self._urgent or self._store.compacting
 
     def _begin_rewrite(self) -> Rewrite | None:
-        rewrite = self._store.backend.begin_rewrite(urgent=self._urgent)
-        if rewrite is None:
+        return self._store.backend.begin_rewrite(urgent=self._urgent)
+
+    async def _compress(self, backend: Backend) -> bool:
+        """Compress one segment if memory is short. Return whether there was one."""
+        steps = backend.history.next_compression() if self._urgent else None
+        if steps is None:
             self._urgent = False
-        return rewrite
+            return False
+        for _ in steps:
+            await asyncio.sleep(0)
+            if self._fail_stop.stopped or backend is not self._store.backend:
+                raise errors.Stopped
+        return True
 
     async def _reclaim(self, backend: Backend, rewrite: Rewrite | None) -> None:
         try:
-            while rewrite is not None:
-                await self._rewrite(backend, rewrite)
-                rewrite = self._begin_rewrite() if self._defragmentation is None else None
+            while rewrite is not None or await self._compress(backend):
+                if rewrite is not None:
+                    await self._rewrite(backend, rewrite)
+                if self._defragmentation is not None:
+                    break
+                rewrite = self._begin_rewrite()
         except (StoreDamaged, errors.Stopped, errors.NoSpace):
             # These errors have already been logged. A damaged segment is not chosen again.
             pass

@@ -6,6 +6,8 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
     columns       one field of a segment's records, in little memory
     chains        successive versions of a key, which share most fields
     grouping      finds the chains of a new segment
+    key_table     the fields that versions of a key share across segments
+    compression   shrinks the columns of a long history
     history       all segments; appends, finds and reads records
     files         the directory and its open files
     segment_file  writes and loads a segment

@@ -407,12 +407,12 @@ class Backend(Tables):
 
     @property
     def can_free_memory(self) -> bool:
-        """Whether urgent rewrites would free memory."""
-        return any(map(reclaim.frees_memory, self.history.segments))
+        """Whether urgent rewrites or compression would free memory."""
+        return any(map(reclaim.frees_memory, self.history.segments)) or self.history.next_compression() is not None
 
     def begin_rewrite(self, *, urgent: bool = False) -> Rewrite | None:
         """Prepare the next rewrite that `reclaim` asks for, if any. It is `urgent` if memory is short."""
-        segments = reclaim.choose(self._stored(), self.history.live_bytes, urgent=urgent)
+        segments = reclaim.choose(self._stored(), self.history.live_bytes, swept=self.history.swept, urgent=urgent)
         self._rewrite = self._copy(segments) if segments else None
         return self._rewrite
 

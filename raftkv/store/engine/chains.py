@@ -5,7 +5,6 @@ order. A deletion is a chain by itself, and so is every record of a segment whos
 numbered in the order of their first rows.
 """
 
-from array import array
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 
@@ -13,7 +12,7 @@ from collections.abc import Mapping, Sequence
 class Chains:
     """The rows of each chain of a segment."""
 
-    def __init__(self, columns: "Mapping[str, array[int]]") -> None:
+    def __init__(self, columns: Mapping[str, Sequence[int]]) -> None:
         self.chain = columns["chain"]
         """The chain of each row."""
         self.rows = columns["rows"]

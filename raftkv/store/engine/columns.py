@@ -3,12 +3,18 @@
 import sys
 from abc import abstractmethod
 from array import array
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import repeat
-from operator import add, eq, sub
+from itertools import accumulate, chain, compress, count, islice, pairwise, repeat
+from operator import add, and_, eq, ne, sub
 from typing import TypeVar, overload
 
 T = TypeVar("T")
+
+_RUN_ROWS = 16
+"""Mean length from which runs take less than a byte per row."""
+_SUM_ROWS = 32
+"""Distance between two stored sums of `Sums`."""
 
 
 class _Column(Sequence[T]):
@@ -86,6 +92,94 @@ class _Relative(_Column[int]):
 
     def _many(self, rows: slice) -> Iterator[int]:
         return map(add, self._distances[rows], repeat(self._base))
+
+
+class _Runs(_Column[int]):
+    """Runs of integers that grow by `step` in each row (run-length encoding). Slices must be contiguous."""
+
+    def __init__(self, values: Sequence[int], starts: Sequence[int], step: int) -> None:
+        """`starts` has the first row of each run."""
+        self._starts = narrowest(starts)
+        self._firsts = narrowest(map(values.__getitem__, starts))
+        self._step = step
+        self._rows = range(len(values))
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __sizeof__(self) -> int:
+        return sys.getsizeof(self._starts) + sys.getsizeof(self._firsts)
+
+    def _one(self, row: int) -> int:
+        row = self._rows[row]
+        run = bisect_right(self._starts, row) - 1
+        return self._firsts[run] + self._step * (row - self._starts[run])
+
+    def _many(self, rows: slice) -> Iterator[int]:
+        wanted = self._rows[rows]
+        assert wanted.step == 1
+        if not wanted:
+            return iter(())
+        inner = self._starts[bisect_right(self._starts, wanted.start) : bisect_left(self._starts, wanted.stop)]
+        runs = pairwise([wanted.start, *inner, wanted.stop])
+        return chain.from_iterable(islice(count(self._one(low), self._step), high - low) for low, high in runs)
+
+
+class _Clustered(_Column[int]):
+    """Integers that are stored as their low bits, and one byte that selects their high bits from a dictionary."""
+
+    def __init__(self, values: Sequence[int], highs: Iterable[int], low_mask: int) -> None:
+        self._highs = narrowest(highs)
+        places = {high: place for place, high in enumerate(self._highs)}
+        self._places = bytes(map(places.__getitem__, map(and_, values, repeat(~low_mask))))
+        lows = narrowest(map(and_, values, repeat(low_mask)))
+        self._lows = lows if low_mask else _Runs(lows, [0], 0)
+
+    def __len__(self) -> int:
+        return len(self._places)
+
+    def __sizeof__(self) -> int:
+        return sum(map(sys.getsizeof, (self._highs, self._places, self._lows)))
+
+    def _one(self, row: int) -> int:
+        return self._highs[self._places[row]] + self._lows[row]
+
+    def _many(self, rows: slice) -> Iterator[int]:
+        return map(add, map(self._highs.__getitem__, self._places[rows]), self._lows[rows])
+
+
+class Sums:
+    """For each row, the sum of the values before it, each less `mean`. Only a few sums are stored."""
+
+    def __init__(self, values: Sequence[int], mean: int) -> None:
+        self._values = values
+        self._mean = mean
+        self._sums = narrowest(islice(accumulate(values, initial=0), 0, None, _SUM_ROWS))
+
+    def __sizeof__(self) -> int:
+        return sys.getsizeof(self._sums)
+
+    def __getitem__(self, row: int) -> int:
+        stored, rest = divmod(row, _SUM_ROWS)
+        return self._sums[stored] + sum(self._values[row - rest : row]) - row * self._mean
+
+
+def compressed(values: Sequence[int]) -> Sequence[int]:
+    """Return at least one integer in a form that takes little memory.
+
+    >>> list(compressed([0, 1 << 40, -5]))
+    [0, 1099511627776, -5]
+    """
+    values = narrowest(values)
+    differences = list(map(sub, values[1:], values))
+    for step in (0, 1):
+        if (len(values) - differences.count(step)) * _RUN_ROWS <= len(values):
+            return _Runs(values, [0, *compress(count(1), map(ne, differences, repeat(step)))], step)
+    for low_mask in (0, 0xFF, 0xFFFF)[: values.itemsize - 1]:
+        highs = set(map(and_, values, repeat(~low_mask)))
+        if len(highs) <= 1 << 8:
+            return _Clustered(values, highs, low_mask)
+    return values
 
 
 def ascending(values: Sequence[int]) -> Sequence[int]:

@@ -6,15 +6,16 @@ as dead. A rewrite then leaves them out (`reclaim`).
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress
 from typing import Final
 
 from google_crc32c import value as crc32c
 
 from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, Task
+from raftkv.store.engine.compression import Compressor
 from raftkv.store.engine.files import StoreDamaged
-from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, RECORD_BYTES, Segment
+from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, RECORD_BYTES, Segment, inverted
 
 SEGMENT_RECORDS = 1 << 15
 SEGMENT_BYTES = 32 << 20
@@ -80,9 +81,12 @@ class RecordHistory:
         """Size of all records that are not dead."""
         self.pending_bytes = 0
         """Size of the records that were appended since the last flush began."""
+        compressor = Compressor(self.segments, self._alive)
         for segment in segments:
             self._add(segment)
             self._share_keys(segment)
+            while (chosen := compressor.choose(swept, loading=True)) is not None:
+                list(compressor.steps(chosen, swept))
         self._begin_segment()
 
     def _add(self, segment: Segment) -> None:
@@ -93,12 +97,14 @@ class RecordHistory:
     def _begin_segment(self) -> None:
         self._columns: dict[str, array[int]] = {name: array("q") for name in COLUMNS}
         """The columns of the last segment."""
-        self._last: Segment = Segment([], self._columns, None, first=self.end)
+        self._keys: list[bytes] = []
+        self._last: Segment = Segment(self._keys, self._columns, None, first=self.end)
         self._add(self._last)
 
     def _share_keys(self, segment: Segment) -> None:
         """Let the records of a loaded segment use the key objects of the versions that they replaced."""
         keys, links = segment.chain_keys, segment.chain_previous
+        assert isinstance(keys, list)
         segment.superseded = bytearray(len(keys))
         # Dead records keep their own objects.
         segment.memory_bytes += segment.dead_index_bytes * len(keys) // segment.rows
@@ -115,12 +121,19 @@ class RecordHistory:
 
         The deleted keys of the segments with the records [first_exempt, end_exempt) do not count.
         """
-        size_bytes = 0
+        tables = {segment.key_table for segment in self.segments}
+        size_bytes: int = sum([table.memory_bytes for table in tables if table is not None])
         for segment in self.segments:
             size_bytes += segment.memory_bytes
             if segment.deleted_key_bytes and (segment.first >= end_exempt or segment.number[-1] < first_exempt):
                 size_bytes += segment.deleted_key_bytes
         return size_bytes
+
+    def next_compression(self) -> Iterator[None] | None:
+        """Return the steps that compress one more segment; None if there is nothing to gain."""
+        compressor = Compressor(self.segments, self._alive)
+        segment = compressor.choose(self.swept)
+        return None if segment is None else compressor.steps(segment, self.swept)
 
     # Finding records
 
@@ -159,7 +172,7 @@ class RecordHistory:
             first, end = bisect_left(segment.mod_revision, revision), bisect_right(segment.mod_revision, revision)
             row = bisect_left(segment.sub_revision, sub_revision, first, end)
             if row < end and segment.sub_revision[row] == sub_revision:
-                return (segment, row) if segment.size[row] and not segment.dead[row] else None
+                return (segment, row) if segment.size[row] and not segment.is_dead(row) else None
         return None
 
     def run(self, first: int, end: int) -> tuple[Segment, int, int]:
@@ -248,7 +261,7 @@ class RecordHistory:
         checksum: int = crc32c(value)
         skip = self._skip(abs(previous), checksum)
         last, columns = self._last, self._columns
-        last.chain_keys.append(key)
+        self._keys.append(key)
         last.values.append(value)
         columns["number"].append(self.end)
         columns["mod_revision"].append(revision)
@@ -294,7 +307,7 @@ class RecordHistory:
                 self.append_deletions([key], [previous[offset]], revision=revision, first_sub=first_sub + offset)
             return
         zeros = array("q", [0]) * count
-        last.chain_keys += keys
+        self._keys += keys
         last.values += [b""] * count
         columns["number"].extend(range(self.end, self.end + count))
         columns["mod_revision"].extend(array("q", [revision]) * count)
@@ -333,7 +346,7 @@ class RecordHistory:
         """Like `find`, but the row is -1 if the record is dead or removed."""
         segment = self.segments[max(0, bisect_right(self._firsts, number) - 1)]
         row = segment.row(number) if number >= segment.first else -1
-        return segment, -1 if row < 0 or segment.dead[row] else row
+        return segment, -1 if row < 0 or segment.is_dead(row) else row
 
     def holds(self, number: int) -> bool:
         """Return whether a record is neither dead nor removed."""
@@ -357,7 +370,8 @@ class RecordHistory:
         assert self.segments[at : at + len(sources)] == [segment for segment, _ in sources], "the segments have changed"
         new = [] if written is None else [written]
         if written is not None and written.stored_bytes != sum([segment.live_bytes for segment, _ in sources]):
-            written.set_dead(b"".join([bytes(compress(segment.dead, kept)) for segment, kept in sources]))
+            alive = b"".join([bytes(compress(segment.alive(), kept)) for segment, kept in sources])
+            written.set_dead(inverted(alive))
         self.segments[at : at + len(sources)] = new
         self._firsts[at : at + len(sources)] = [segment.first for segment in new]
 

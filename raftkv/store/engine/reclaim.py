@@ -18,12 +18,19 @@ URGENT_SHARE = 1 / 20
 """Dead share of an index from which its segment is rewritten when memory is short."""
 
 
-def choose(segments: Sequence[Segment], live_bytes: int, *, urgent: bool = False) -> Sequence[Segment]:
-    """Return the adjacent segments to rewrite next, if any. All have files, and `live_bytes` is the size of the store.
+def choose(segments: Sequence[Segment], live_bytes: int, *, swept: int = 0, urgent: bool = False) -> Sequence[Segment]:
+    """Return the adjacent segments to rewrite next, if any.
 
     A segment is rewritten when half of it is dead. Each byte that is copied then frees another one, and the files are
     less than twice as large as the data in use. It is also rewritten when half of its index is dead, which takes memory
-    however small the values are. If memory is short, the choice is `urgent`, and a much smaller share suffices.
+    however small the values are. A compressed one is rewritten once compaction has passed it, because its table may
+    hold deleted keys.
+
+    Args:
+        segments: all segments that have files.
+        live_bytes: the size of the store.
+        swept: number of the first record that compaction has not visited.
+        urgent: whether memory is short, so that a much smaller dead share suffices.
     """
     worst = max(filter(_rewritable, segments), key=lambda one: one.dead_bytes / one.stored_bytes, default=None)
     if worst is not None and worst.dead_bytes >= worst.live_bytes:
@@ -31,6 +38,8 @@ def choose(segments: Sequence[Segment], live_bytes: int, *, urgent: bool = False
     for segment in filter(_rewritable, segments):
         is_cheap = segment.live_bytes <= COPY_RATIO * segment.dead_index_bytes
         if (is_cheap and _dead_index_share(segment) >= 1 / 2) or (urgent and frees_memory(segment)):
+            return [segment]
+        if segment.key_table is not None and segment.number[-1] < swept:
             return [segment]
     small_bytes = max(SMALL_BYTES, live_bytes // SMALL_SHARE)
     sizes = [segment.live_bytes if _rewritable(segment) else small_bytes for segment in segments]

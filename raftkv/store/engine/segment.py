@@ -1,8 +1,8 @@
 """A segment: consecutive records of the history. A record is one version of a key, or its deletion.
 
 Everything except the values is in memory, as one column for each field. A record costs 25 to 45 bytes, or about 15 as
-part of a long chain (`chains`), and no Python object. The values are in memory until the segment is flushed, and in its
-file afterwards.
+part of a long chain (`chains`) or after `compression`, and no Python object. The values are in memory until the segment
+is flushed, and in its file afterwards.
 
 The checksum of a value is kept in the index, whose own checksum is in the manifest. A block that is intact but old or
 misplaced therefore fails as well.
@@ -20,8 +20,9 @@ from typing import Final
 from google_crc32c import value as crc32c
 
 from raftkv.store.engine.chains import Chains
-from raftkv.store.engine.columns import Computed, Shared, ascending, narrowest
+from raftkv.store.engine.columns import Computed, Shared, Sums, ascending, narrowest
 from raftkv.store.engine.files import SegmentFile
+from raftkv.store.engine.key_table import KeyTable
 
 COLUMNS: Final = (
     "number", "mod_revision", "sub_revision", "create_revision", "version", "lease",
@@ -51,7 +52,8 @@ class Segment:
     """Records in ascending order. A record's place in the arrays is its row.
 
     Invariants:
-    1. Only the last segment of the history grows. Otherwise only `dead` changes, and only from 0 to 1.
+    1. Only the last segment of the history grows. Otherwise only `dead` changes, and only from 0 to 1. Compression
+       replaces columns with equal ones, so a thread may read either.
     2. Either `file` is set, or `values` has all values.
     """
 
@@ -69,74 +71,99 @@ class Segment:
         self.first = first
         self.rows = len(columns["number"])
         """Number of records."""
-        self.columns: dict[str, Sequence[int]] = dict(columns)
-        """The columns as they are stored."""
-        self._chains = Chains(columns) if "chain" in columns else None
+        stored: dict[str, Sequence[int]] = dict(columns)
+        self._has_gaps = bool(keys) and columns["number"][-1] - first >= self.rows
+        if keys and not self._has_gaps:
+            stored["number"] = range(first, first + self.rows)
+        if "chain" in columns:
+            stored["mod_revision"] = ascending(columns["mod_revision"])
 
         # One element for each row.
-        self.keys: list[bytes] | Shared[bytes] = keys if self._chains is None else Shared(self._chains.chain, keys)
-        self.number: Sequence[int] = columns["number"]
+        self.number: Sequence[int] = stored["number"]
         """Place of the record in the history, from 1. It never changes, but may differ between members."""
-        self.mod_revision: Sequence[int] = columns["mod_revision"]
-        self.sub_revision = columns["sub_revision"]
-        self.create_revision: Sequence[int] = columns["create_revision"]
-        self.version: Sequence[int] = columns["version"]
-        self.lease: Sequence[int] = columns["lease"]
-        self.previous: Sequence[int] = columns["previous"]
-        """Number of the key's previous record: negative if that is a deletion, 0 if there is none."""
-        self.skip: Sequence[int] = columns["skip"]
-        """Number of any earlier record of the key, or 0: a shortcut through a long history."""
         self.size = columns["size"]
         """Bytes of the value; 0 for a deletion."""
         self.checksum = columns["checksum"]
         """CRC-32C of the value; for a deletion, of the key."""
         self.values: list[bytes] = []
         self.dead = bytearray(self.rows)
-        """1 for each record that compaction has removed."""
+        """1 for each record that compaction has removed. It is empty in a compressed segment without any."""
 
         # One element for each chain.
-        self.chain_keys = keys
-        self._chain_create_revision = columns["create_revision"]
-        self.chain_lease = columns["lease"]
-        self.chain_previous = columns["previous"]
-        self.chain_skip = columns["skip"]
         self.chain_height = columns.get("height", self.checksum)
         """Highest checksum, which is the height in the skip list."""
-        self.chain_growth = columns["growth"]
-        """Change in the number of keys: 1, 0 or -1."""
         self.superseded = bytearray()
-        """1 if a later record of the key was noticed when the segment was loaded. It is empty in other segments."""
+        """1 if a later record of the key has been loaded. It is empty except while the store is being loaded."""
+        self.key_places: Sequence[int] = ()
+        """Place in `key_table`."""
 
-        self._has_gaps = bool(keys) and self.number[-1] - first >= self.rows
-        if keys and not self._has_gaps:
-            self.number = self.columns["number"] = range(first, first + self.rows)
-        if self._chains is not None:
-            self._compute_columns(self._chains)
+        self.key_table: KeyTable | None = None
+        """None unless the segment is compressed."""
+        self.is_mostly_updates: bool = 2 * (len(keys) - columns["growth"].count(0)) < self.rows
+        self._set_columns(keys, stored)
 
         self.file = file
         self.values_bytes: int = sum(self.size)
         self._mean_size: int = round(self.values_bytes / max(1, self.rows))
-        self._drift = narrowest(accumulate(map(sub, self.size, repeat(self._mean_size)), initial=0))
+        drift = accumulate(map(sub, self.size, repeat(self._mean_size)), initial=0)
+        self._drift: Sequence[int] | Sums = narrowest(drift)
         """Distance of each value from where it would be if all had the mean size. That is narrower than an offset."""
         self.stored_bytes: int = self.values_bytes + sum(map(len, self.keys)) + RECORD_BYTES * self.rows
         self.dead_bytes = 0
         self.dead_index_bytes = 0
         """The part of `dead_bytes` that is not values."""
-        self.memory_bytes: int = sum(map(sys.getsizeof, [keys, self.dead, self._drift, *self.columns.values()]))
+        self.memory_bytes: int = self._measure()
         """Memory without the values, and without the keys that the key index holds. Until a flush, an estimate."""
         deleted = set(compress(self.keys, map(not_, self.size))) if 0 in self.size else set()
         self.deleted_key_bytes: int = sum(map(len, deleted)) + KEY_BYTES * len(deleted)
         """Memory of the keys of the deletions."""
         self._packed = (0, b"")
 
-    def _compute_columns(self, chains: Chains) -> None:
-        """Give the columns that are stored by chain an element for each row."""
-        self.mod_revision = self.columns["mod_revision"] = ascending(self.mod_revision)
-        self.create_revision = Shared(chains.chain, self.create_revision)
-        self.version = Computed(chains.version, self.rows)
-        self.lease = Shared(chains.chain, self.lease)
-        self.previous = Computed(partial(chains.previous, self.number), self.rows)
-        self.skip = Shared(chains.chain, self.skip)
+    def _set_columns(self, keys: list[bytes] | Shared[bytes], columns: dict[str, Sequence[int]]) -> None:
+        """Set the attributes that compression replaces."""
+        chains = Chains(columns) if "chain" in columns else None
+        self._chains: Chains | None = chains
+        self.columns: dict[str, Sequence[int]] = columns
+        """The columns of the file."""
+
+        # One element for each chain.
+        self.chain_keys: list[bytes] | Shared[bytes] = keys
+        self._chain_create_revision: Sequence[int] = columns["create_revision"]
+        self.chain_lease: Sequence[int] = columns["lease"]
+        self.chain_previous: Sequence[int] = columns["previous"]
+        self.chain_skip: Sequence[int] = columns["skip"]
+        self.chain_growth: Sequence[int] = columns["growth"]
+        """Change in the number of keys: 1, 0 or -1."""
+
+        # One element for each row.
+        self.keys: list[bytes] | Shared[bytes] = keys if chains is None else Shared(chains.chain, keys)
+        self.mod_revision: Sequence[int] = columns["mod_revision"]
+        self.sub_revision: Sequence[int] = columns["sub_revision"]
+        self.create_revision: Sequence[int] = self._by_row(self._chain_create_revision)
+        self.version: Sequence[int] = columns["version"] if chains is None else Computed(chains.version, self.rows)
+        self.lease: Sequence[int] = self._by_row(self.chain_lease)
+        self.previous: Sequence[int] = (
+            self.chain_previous if chains is None else Computed(partial(chains.previous, self.number), self.rows)
+        )
+        """Number of the key's previous record: negative if that is a deletion, 0 if there is none."""
+        self.skip: Sequence[int] = self._by_row(self.chain_skip)
+        """Number of any earlier record of the key, or 0: a shortcut through a long history."""
+
+    def _by_row(self, by_chain: Sequence[int]) -> Sequence[int]:
+        return by_chain if self._chains is None else Shared(self._chains.chain, by_chain)
+
+    def _measure(self) -> int:
+        parts: list[object] = [self.chain_keys, self.key_places, self.dead, self._drift, *self.columns.values()]
+        return sum(map(sys.getsizeof, parts))
+
+    def use_compressed(self, table: KeyTable, places: Sequence[int], columns: dict[str, Sequence[int]]) -> None:
+        """Replace the keys with their `places` in a `table`, and the `columns` with smaller ones of equal values."""
+        self.key_table, self.key_places = table, places
+        self._set_columns(Shared(places, table.keys), columns)
+        self._drift = Sums(self.size, self._mean_size)
+        if not self.dead_bytes:
+            self.dead = bytearray()
+        self.memory_bytes = self._measure()
 
     @property
     def growth(self) -> Sequence[int]:
@@ -215,14 +242,21 @@ class Segment:
         """Mark a live record as dead, and return its size (bytes)."""
         index_bytes = len(self.chain_keys[self.chain(row)]) + RECORD_BYTES
         size_bytes: int = index_bytes + self.size[row]
+        if not self.dead:
+            self.dead = bytearray(self.rows)
+            self.memory_bytes += self.rows
         self.dead[row] = 1
         self.dead_index_bytes += index_bytes
         self.dead_bytes += size_bytes
         return size_bytes
 
+    def is_dead(self, row: int) -> bool:
+        """Return whether compaction has removed a record."""
+        return self.dead_bytes > 0 and self.dead[row] == 1
+
     def alive(self) -> bytes:
         """Return 1 for each record that is not dead now, and 0 for the others."""
-        return inverted(bytes(self.dead))
+        return inverted(bytes(self.dead) or bytes(self.rows))
 
     def packed_dead(self) -> bytes:
         """Return `dead` as bits, for `unpack_flags`."""

@@ -32,6 +32,7 @@ def _pages(history: RecordHistory) -> Iterator[Page]:
     heads = [array("q") for _ in keys]
     for segment in history.segments:
         some_keys, some_heads = _by_key(segment)
+        segment.superseded = bytearray()
         cuts = [0, *(bisect_left(some_keys, bound) for bound in bounds), len(some_keys)]
         for bucket, (low, high) in enumerate(pairwise(cuts)):
             keys[bucket] += some_keys[low:high]

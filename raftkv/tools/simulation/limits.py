@@ -7,7 +7,7 @@ from types import ModuleType
 from raftkv.replica.driver import fan_out, reads
 from raftkv.replica.persistence import flush
 from raftkv.replica.requests import shared_ranges
-from raftkv.store.engine import grouping, history, reclaim, segment_file
+from raftkv.store.engine import compression, grouping, history, reclaim, segment_file
 from raftkv.store.mvcc import index
 from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub
@@ -30,6 +30,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "LOOKUP_SHARE": (watch_history, (100.0,)),
     "SMALL_CHORE_COST": (hub, (0,)),
     "COST_PER_SECOND": (fan_out, (100,)),
+    "LONG_RECORDS": (compression, (0,)),
 }
 """The module of each constant, and the values that a seed may choose instead of the real one.
 

@@ -62,6 +62,20 @@ async def test_a_few_dead_versions_are_reclaimed_when_memory_is_short(tmp_path: 
 
 
 @in_virtual_time
+async def test_the_index_is_compressed_only_when_memory_is_short(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftkv.store.engine.compression.LONG_RECORDS", 0)
+    async with follower(tmp_path) as member:
+        await member.apply(*[put(b"key")] * 10)
+        await member.flush()
+        await tick(member)
+        assert member.components.reclaimer.free_memory()
+        await tick(member)
+        await until(lambda: not member.components.reclaimer.free_memory())
+
+
+@in_virtual_time
 async def test_a_defragmentation_waits_for_a_rewrite_and_outlives_its_caller(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await waste(member, 7)

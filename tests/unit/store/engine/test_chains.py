@@ -11,7 +11,7 @@ from raftkv.store.mvcc.attachments import AttachedKeys
 from raftkv.store.mvcc.encoding import decode_kv
 from raftkv.store.mvcc.writer import Writer
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support.store_steps import apply_delete, compact
+from tests.support.store_steps import apply_delete, compact, compress
 from tests.unit.store.engine.stores import new_store, open_store
 
 KEYS = (b"a", b"b", b"c")
@@ -45,8 +45,10 @@ def check_columns(store: Store) -> None:
                 assert segment.fields(row) == (kv.key, kv.create_revision, kv.version, kv.lease)
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_a_store_of_chains_reads_like_one_that_is_never_flushed(seed: int) -> None:
+@pytest.mark.parametrize("seed", range(20))
+def test_a_store_of_chains_reads_like_one_that_is_never_flushed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    if seed >= 12:
+        monkeypatch.setattr("raftkv.store.engine.compression.LONG_RECORDS", 0)
     rng, disk = random.Random(seed), FaultyDisk()
     store, plain = new_store(disk), Store(Backend())
     longest = 0
@@ -58,6 +60,7 @@ def test_a_store_of_chains_reads_like_one_that_is_never_flushed(seed: int) -> No
         compact(plain, revision)
         store.flush()
         rewrite_all(store.backend)
+        compress(store.backend)
         if rng.random() < 0.2:
             store.flush()
             store = open_store(disk)

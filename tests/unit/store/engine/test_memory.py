@@ -88,14 +88,20 @@ def test_deleted_keys_count_until_they_are_compacted() -> None:
     assert store.index_bytes() < full / 3
 
 
-def test_a_damaged_index_of_chains_is_encoded_again_from_memory() -> None:
+@pytest.mark.parametrize("compressed", [False, True])
+def test_a_damaged_index_of_chains_is_encoded_again_from_memory(
+    monkeypatch: pytest.MonkeyPatch, compressed: bool
+) -> None:
+    if compressed:
+        monkeypatch.setattr("raftkv.store.engine.compression.LONG_RECORDS", 0)
     disk = FaultyDisk()
     store = new_store(disk)
     put(store, b"abc" * 100)
     store.flush()
     backend = open_store(disk).backend
     intact, segment = packed(backend), backend.history.segments[0]
-    assert segment.chain_keys == [b"a", b"b", b"c"]
+    assert (segment.key_table is not None) == compressed
+    assert list(segment.chain_keys) == [b"a", b"b", b"c"]
     assert segment.file is not None
     disk.flip(segment.file.path, segment.values_bytes + 10, 0)
     assert Packer(backend).read(len(intact)) == intact

@@ -31,6 +31,7 @@ def tiny(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(index, "PAGE_KEYS", 2 + seed % 3)
     monkeypatch.setattr(history, "SEGMENT_RECORDS", (1, 3, 8, 1000)[seed % 4])
     monkeypatch.setattr("raftkv.store.engine.grouping.CHAIN_RECORDS", (1, 1, 2)[seed % 3])
+    monkeypatch.setattr("raftkv.store.engine.compression.LONG_RECORDS", 0 if seed % 7 < 3 else 1 << 20)
     monkeypatch.setattr("raftkv.store.mvcc.view.CHANGES_PER_UNIT", 1)
     monkeypatch.setattr(segment_file, "CHUNK_BYTES", 50)
     monkeypatch.setattr(reclaim, "SMALL_BYTES", 1500)
