@@ -18,6 +18,7 @@ Their functions raise OSError if the system refuses a call. On Windows, those th
 The other modules are the same on every system:
 
 - `disk`: the file system as an interface, which the simulation replaces.
+- `budget`, `budget_wait`: the account of a member's memory, and waiting for it.
 - `stdio`, `logs`, `progress_bars`: the output of a process.
 - `systemd`: notifications to the service manager, and priorities for its journal.
 - `failpoints`: named places at which tests inject faults.

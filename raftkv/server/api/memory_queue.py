@@ -1,11 +1,11 @@
 """Lets admitted calls wait for the further memory that their handlers need (docs/decisions/0042)."""
 
 import asyncio
-import contextlib
 from collections.abc import Callable
 
 from raftkv.protocol.overload import Overloaded
-from raftkv.system.budget import EVICT_SECONDS, WAIT_SECONDS, MemoryBudget
+from raftkv.system.budget import WAIT_SECONDS, MemoryBudget
+from raftkv.system.budget_wait import wait_for_room
 
 
 class MemoryQueue:
@@ -16,7 +16,6 @@ class MemoryQueue:
         self._memory = memory
         self._refusal = refusal
         self._turn = asyncio.Lock()
-        self._released = asyncio.Event()
 
     async def wait(self, has_room: Callable[[], bool]) -> None:
         """Return once `has_room` holds. The caller must reserve its memory before it awaits anything else.
@@ -26,17 +25,7 @@ class MemoryQueue:
         """
         try:
             async with asyncio.timeout(WAIT_SECONDS), self._turn:
-                while not await self._wait_briefly(has_room):
-                    self._memory.evict(self._memory.reserve_bytes)
+                if not has_room():
+                    await wait_for_room(self._memory, has_room, self._memory.reserve_bytes)
         except TimeoutError:
             raise Overloaded(self._refusal) from None
-
-    async def _wait_briefly(self, has_room: Callable[[], bool]) -> bool:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(EVICT_SECONDS):
-                while not has_room():
-                    self._released.clear()
-                    self._memory.wake_on_release(self._released.set)
-                    await self._released.wait()
-                return True
-        return False

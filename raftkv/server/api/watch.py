@@ -22,6 +22,7 @@ from raftkv.server.api.watch_sender import Outlet, WatchSender
 from raftkv.store.watch import watched_interval
 from raftkv.store.watch.stream import cancel_reason
 from raftkv.system.budget import WAIT_SECONDS
+from raftkv.system.budget_wait import wait_for_room
 from raftkv.transport.grpc import Context, FramedMessages, Requests
 
 MEMORY_WAIT_SECONDS = 1.0
@@ -212,15 +213,9 @@ class _Stream:
         hub, memory = self._replica.hub, self._replica.memory
         if not hub.memory.watchers_full or 2 * self._watches.watcher_bytes >= memory.max_bytes - memory.index_bytes > 0:
             return False
-        released = asyncio.Event()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WAIT_SECONDS):
-                while hub.memory.watchers_full:
-                    released.clear()
-                    memory.wake_on_release(released.set)
-                    await asyncio.sleep(MEMORY_WAIT_SECONDS)
-                    memory.evict(1)
-                    await released.wait()
+                await wait_for_room(memory, memory.has_room, 1, MEMORY_WAIT_SECONDS)
         if not hub.admit_watcher():
             self._record(request, Code.UNAVAILABLE)
             raise _too_many_watchers()

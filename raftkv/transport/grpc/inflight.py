@@ -7,7 +7,8 @@ from typing import TypeVar
 
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.system.budget import EVICT_SECONDS, WAIT_SECONDS
+from raftkv.system.budget import WAIT_SECONDS
+from raftkv.system.budget_wait import wait_for_room
 from raftkv.transport.http.account import SMALL_BYTES, Account, Priority, Role
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.limits import ServerLoad
@@ -88,26 +89,14 @@ class ByteReservation:
         self.account.waiting_calls += 1
         ledger.waiting_bytes += weight
         try:
-            await within(WAIT_SECONDS, self._wait(size))
+            async with asyncio.timeout(WAIT_SECONDS):
+                await wait_for_room(ledger.memory, lambda: self.try_resize(size), size - self.bytes, _GATHER_SECONDS)
         except TimeoutError:
             raise self._refusal() from None
         finally:
             ledger.waiting_calls -= 1
             self.account.waiting_calls -= 1
             ledger.waiting_bytes -= weight
-
-    async def _wait(self, size: int) -> None:
-        ledger, clock = self.account.ledger, asyncio.get_running_loop().time
-        evict_at = clock() + EVICT_SECONDS
-        while not self.try_resize(size):
-            ledger.released.clear()
-            ledger.memory.wake_on_release(ledger.released.set)
-            if clock() >= evict_at:
-                evict_at = clock() + EVICT_SECONDS
-                ledger.memory.evict(size - self.bytes)
-            with contextlib.suppress(TimeoutError):
-                await within(EVICT_SECONDS, ledger.released.wait())
-            await asyncio.sleep(_GATHER_SECONDS)
 
     def _refusal(self) -> StatusError:
         self._load.refused_calls += 1

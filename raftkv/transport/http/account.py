@@ -5,7 +5,6 @@ Its buffers fill without asking, because the client sends too much or reads too 
 empties them, and `connection_budget` decides when.
 """
 
-import asyncio
 from collections.abc import Callable
 from enum import Enum
 from typing import Final
@@ -57,8 +56,6 @@ class Ledger:
         self.waiting_bytes = 0
         """Memory of the calls that wait for more."""
         self.waiting_calls = 0
-        self.released = asyncio.Event()
-        """Wakes those calls."""
         self.min_strangers_bytes = memory.reserve_bytes // 4
         """Memory that strangers can use on a full member, because probes and new clients are among them."""
         self._max_strangers_bytes = max(min(memory.max_bytes // 4, MAX_STRANGERS_BYTES), self.min_strangers_bytes)
