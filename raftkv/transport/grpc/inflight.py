@@ -12,6 +12,7 @@ from raftkv.system.budget_wait import wait_for_room
 from raftkv.transport.http.account import SMALL_BYTES, Account, Priority, Role
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.waiting_calls import Queue
 
 BODY_SECONDS = 60.0
 """Maximum time from the first to the last byte of a message."""
@@ -20,10 +21,6 @@ CALL_BYTES = 4 << 10
 MAX_DISCARDED_BYTES = 1 << 20
 STREAM_BYTES = 16 << 10
 """Estimated memory of a call or an HTTP request that has a task, without its messages."""
-MAX_WAITING_CALLS = 512
-"""Number of calls that may wait. Together they may hold a quarter of the budget's reserve."""
-_FEW_CALLS = 4
-"""Number of small calls of each connection for which those limits are doubled, so that a flood leaves them a place."""
 _GATHER_SECONDS = 0.05
 """Minimum time between two attempts of a call, because a busy member releases memory all the time."""
 
@@ -59,10 +56,10 @@ class ByteReservation:
         self.account.mark_lasting(size - self._lasting_bytes, self._priority)
         self._lasts, self._lasting_bytes = lasts, size
 
-    def try_resize(self, size: int) -> bool:
+    def try_resize(self, size: int, *, is_next: bool = False) -> bool:
         """Change the reservation to `size` bytes, or return False if they do not fit."""
         priority = self._priority if size <= self.small_bytes else Priority.BULK
-        if size > self.bytes and not self.account.has_room(size - self.bytes, priority):
+        if size > self.bytes and not self.account.has_room(size - self.bytes, priority, is_next):
             return False
         self.resize(size)
         return True
@@ -75,28 +72,34 @@ class ByteReservation:
         """
         if self.try_resize(size):
             return
-        ledger, weight = self.account.ledger, STREAM_BYTES + held_bytes
-        is_short = size <= SMALL_BYTES and self._priority in (Priority.SMALL, Priority.URGENT)
-        factor = 2 if is_short and self.account.waiting_calls < _FEW_CALLS else 1
-        if (
-            self.account.role is Role.STRANGER
-            or size > ledger.max_client_bytes
-            or ledger.waiting_calls >= factor * MAX_WAITING_CALLS
-            or ledger.waiting_bytes + weight > factor * ledger.memory.reserve_bytes // 4
-        ):
+        if self.account.role is Role.STRANGER or size > self.account.ledger.max_client_bytes:
             raise self._refusal()
-        ledger.waiting_calls += 1
-        self.account.waiting_calls += 1
-        ledger.waiting_bytes += weight
         try:
-            async with asyncio.timeout(WAIT_SECONDS):
-                await wait_for_room(ledger.memory, lambda: self.try_resize(size), size - self.bytes, _GATHER_SECONDS)
+            async with asyncio.timeout(WAIT_SECONDS) as timeout:
+                await self._wait(size, STREAM_BYTES + held_bytes, timeout)
         except TimeoutError:
             raise self._refusal() from None
+
+    async def _wait(self, size: int, held_bytes: int, timeout: asyncio.Timeout) -> None:
+        ledger = self.account.ledger
+        is_short = size <= SMALL_BYTES and self._priority in (Priority.SMALL, Priority.URGENT)
+        queue = Queue(self.account, is_short, is_short and self._priority is Priority.URGENT)
+
+        def refuse() -> None:
+            if not timeout.expired():
+                timeout.reschedule(0)
+
+        def attempt() -> bool:
+            return self.try_resize(size, is_next=ledger.waiting.is_next(queue, refuse))
+
+        if not ledger.waiting.add(queue, refuse, held_bytes):
+            raise self._refusal()
+        self.account.waiting_calls += 1
+        try:
+            await wait_for_room(ledger.memory, attempt, size - self.bytes, _GATHER_SECONDS)
         finally:
-            ledger.waiting_calls -= 1
             self.account.waiting_calls -= 1
-            ledger.waiting_bytes -= weight
+            ledger.waiting.remove(queue, refuse)
 
     def _refusal(self) -> StatusError:
         self._load.refused_calls += 1

@@ -11,6 +11,7 @@ from typing import Final
 
 from raftkv.system.budget import MEASURED_BYTES, MemoryBudget
 from raftkv.transport.http.asgi import Scope
+from raftkv.transport.http.waiting_calls import WaitingCalls
 
 SMALL_BYTES: Final = 64 << 10
 """Size up to which a request may use the budget's reserve."""
@@ -29,14 +30,18 @@ class Role(Enum):
 
 
 class Priority(Enum):
-    """How much of the budget's reserve a call may use."""
+    """How much of the budget's reserve a call may use.
+
+    The last sixteenth for a small or urgent call is kept for one that has waited (`WaitingCalls.is_next`). Otherwise
+    the new calls of a flood would take all memory that is released.
+    """
 
     BULK = "bulk"
     """None of it: streams of requests, and large requests."""
     LASTING = "lasting"
     """An eighth: small calls that may never end, such as those that wait for a lock."""
     SMALL = "small"
-    """Three quarters, and another eighth if the connection has few calls in progress."""
+    """Seven eighths, but three quarters for a new call of a connection that has many in progress."""
     URGENT = "urgent"
     """All of it: renewals, deletions, compaction and health checks."""
 
@@ -53,9 +58,7 @@ class Ledger:
         self._unmeasured_bytes = 0
         self.strangers_bytes = 0
         self.strangers_fixed_bytes = 0
-        self.waiting_bytes = 0
-        """Memory of the calls that wait for more."""
-        self.waiting_calls = 0
+        self.waiting = WaitingCalls(memory.reserve_bytes // 2)
         self.min_strangers_bytes = memory.reserve_bytes // 4
         """Memory that strangers can use on a full member, because probes and new clients are among them."""
         self._max_strangers_bytes = max(min(memory.max_bytes // 4, MAX_STRANGERS_BYTES), self.min_strangers_bytes)
@@ -130,8 +133,8 @@ class Account:
         self.role = role
         self.on_request = self.on_credentials = None
 
-    def has_room(self, size: int, priority: Priority) -> bool:
-        """Return whether a call may take `size` more bytes."""
+    def has_room(self, size: int, priority: Priority, is_next: bool = False) -> bool:
+        """Return whether a call may take `size` more bytes. `Priority` explains `is_next`."""
         ledger = self.ledger
         memory = ledger.memory
         if self.role is Role.MEMBER:
@@ -143,16 +146,25 @@ class Account:
             return priority is not Priority.BULK or memory.has_room(size)
         if priority is Priority.BULK:
             return self.total_bytes + size <= ledger.max_client_bytes and memory.has_room(size)
-        eighths = 6 if priority is Priority.SMALL else 1 if priority is Priority.LASTING else 8
-        if priority is Priority.SMALL and self.total_bytes - self.fixed_bytes - self.lasting_bytes < SMALL_BYTES:
-            eighths = 7 if self.privileged_bytes <= SMALL_BYTES else 6
-        extra = memory.reserve_bytes * eighths // 8
+        extra = memory.reserve_bytes * self._sixteenths(priority, is_next) // 16
         if self.total_bytes + size > ledger.max_client_bytes + extra:
             return False
         if memory.has_room(size, essential=True) and size - extra <= memory.free_bytes:
             return True
         # The response to a write can exceed the budget. It must not take the reserve from other connections.
         return ledger.total_bytes + size <= extra
+
+    def _sixteenths(self, priority: Priority, is_next: bool) -> int:
+        """Return the share of the reserve that a call may use."""
+        if priority is Priority.LASTING:
+            return 2
+        if priority is Priority.URGENT:
+            return 16 if is_next else 15
+        if self.privileged_bytes > SMALL_BYTES:
+            return 12
+        if is_next:
+            return 14
+        return 13 if self.total_bytes - self.fixed_bytes - self.lasting_bytes < SMALL_BYTES else 12
 
     def count(self, change: int) -> None:
         """Count memory (bytes) that a call takes, or returns if `change` is negative."""

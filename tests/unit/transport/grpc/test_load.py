@@ -154,7 +154,7 @@ def test_streams_and_large_requests_wait_for_memory_while_small_calls_use_the_re
             world.release.set()
             stream, large = await wire.open(TOTAL, body=message(b"123"), end=True), await wire.open(SLOW)
             await wire.data(large, message(bytes(100_000)), end=True)
-            await until(lambda: world.ledger.waiting_calls == 2)
+            await until(lambda: world.ledger.waiting.calls == 2)
             assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
             assert (await wire.call(TRUSTED, message(b"12345"))).messages == [b"5"]
             world.load.memory.release(1 << 20)
