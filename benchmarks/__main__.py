@@ -5,7 +5,7 @@ import shlex
 import signal
 import sys
 
-from benchmarks.commands import backup_cost, compare, distant_reads, failover, fleet, kubernetes, outage, pairs, run
+from benchmarks.commands import backup_cost, cloud, compare, failover, fleet, kubernetes, outage, pairs, run
 
 PROGRAM = "python -m benchmarks"
 COMMANDS = {
@@ -15,7 +15,7 @@ COMMANDS = {
     "pairs": pairs,
     "failover": failover,
     "outage": outage,
-    "distant-reads": distant_reads,
+    "cloud": cloud,
     "kubernetes": kubernetes,
     "backup-cost": backup_cost,
 }

@@ -21,9 +21,6 @@ class LinkFaults:
         self.delays: list[tuple[Collection[Link], float, float]] = []
         """Links, their delay and its jitter (seconds)."""
         self.losses: list[float] = []
-        self.late_seconds = 0.0
-        """Total time by which delayed data was written after it was due."""
-        self.delayed_chunks = 0
         self._rng = rng
 
     def is_cut(self, source: str, target: str) -> bool:
@@ -100,13 +97,9 @@ class Pipe:
             self._timer.cancel()
         while self._queue and (self._ignores_cuts or not self._faults.is_cut(*self._link)):
             due, data = self._queue[0]
-            late = self._loop.time() - due
-            if late < 0 and self._faults.delay(*self._link):
+            if due > self._loop.time() and self._faults.delay(*self._link):
                 self._timer = self._loop.call_at(due, self.flush)
                 return
-            if any(_contains(links, *self._link) for links, _, _ in self._faults.delays):
-                self._faults.late_seconds += late
-                self._faults.delayed_chunks += 1
             self._queue.popleft()
             self._moved.set()
             self.write(data)

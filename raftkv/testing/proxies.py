@@ -115,20 +115,6 @@ class Proxies:
         """Delay each chunk of data by `seconds` and a random part of `jitter` seconds."""
         return self._add(self._faults.delays, (links, seconds, jitter))
 
-    def take_lateness(self) -> float:
-        """Return the mean time (seconds) by which delays were longer than requested, since the previous call.
-
-        The timers of an event loop are rounded up to milliseconds, and fire even later on a busy machine.
-        """
-
-        async def take() -> float:
-            faults = self._faults
-            mean = faults.late_seconds / max(1, faults.delayed_chunks)
-            faults.late_seconds, faults.delayed_chunks = 0.0, 0
-            return mean
-
-        return self._thread.run(take())
-
     def observe(self, observer: Selector) -> Undo:
         """Report all Raft messages."""
         return self._add(self._router.observers, observer)

@@ -52,6 +52,24 @@ def test_a_pair_is_measured_on_both_servers(capfd: pytest.CaptureFixture[str]) -
     assert elections == "0, 0"
 
 
+@needs_h2load
+@pytest.mark.etcd
+@pytest.mark.parametrize(
+    "flags", [["--scenarios=regions,disks"], pytest.param([], marks=pytest.mark.soak)], ids=["two", "all"]
+)
+def test_the_cloud_slows_the_disks_and_links_of_both_servers(
+    flags: list[str], capfd: pytest.CaptureFixture[str]
+) -> None:
+    status = python("-m", "benchmarks", "cloud", "--forms=plain", "--rounds=1", "--scale=0.1", *flags)
+    output, errors = capfd.readouterr()
+    if "namespaces need root" in errors:
+        pytest.skip(errors)
+    assert status == 0, errors
+    for row, least_ms in (("| `regions` | get at the leader", 50), ("| `disks` | put", 11)):
+        (line,) = (line for line in output.splitlines() if line.startswith(row))
+        assert all(float(cell.replace(",", "")) >= least_ms for cell in line.split(" | ")[2:4]), line
+
+
 @pytest.mark.soak
 @pytest.mark.skipif(WEED is None, reason="needs SeaweedFS: put weed in PATH")
 def test_the_requests_of_a_backup_are_counted(capfd: pytest.CaptureFixture[str]) -> None:
