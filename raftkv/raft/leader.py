@@ -86,7 +86,7 @@ class Leader:
         elif isinstance(message, HeartbeatResponse):
             self._heartbeat_answered(message)
         elif isinstance(message, ReadIndex):
-            self.read(message.context, message.sender)
+            self._read_requested(message)
         elif isinstance(message, Propose):
             with suppress(ProposalDropped):
                 self.propose(message.data)
@@ -426,6 +426,24 @@ class Leader:
         name = self._reads.add(read, self._id)
         if name is not None:
             self._send_heartbeats(self._confirmers or self._peers(), name)
+
+    def _read_requested(self, message: ReadIndex) -> None:
+        """Answer a follower at once if its request is the only confirmation that we need (docs/decisions/0046).
+
+        The request shows that its sender was still in our term after its own reads had arrived. It may have been
+        delayed since, so it never counts for a round, which other reads share.
+        """
+        if message.term == self._term and self._is_settled() and self._is_quorum_with(message.sender):
+            self._answer_read(Read(message.context, message.sender, self._log.commit))
+        else:
+            self.read(message.context, message.sender)
+
+    def _is_settled(self) -> bool:
+        """Whether an entry of this term is committed, and no newer configuration can be in force on another member."""
+        return self._log.term(self._log.commit) == self._term and self.may_change_conf
+
+    def _is_quorum_with(self, follower: NodeId) -> bool:
+        return self._members.current.has_quorum((self._id, follower))
 
     def _confirm_reads(self, name: bytes, follower: NodeId) -> None:
         """Count an acknowledgement of a round of reads.

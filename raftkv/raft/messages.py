@@ -208,7 +208,10 @@ class Propose:
 
 @dataclass(slots=True)
 class ReadIndex:
-    """A follower's request for a read index. `context` is never reused, and the term is 0."""
+    """A follower's request for a read index. `context` is never reused.
+
+    With a term, the request also confirms that term's leader, for the sender's own reads. Otherwise the term is 0.
+    """
 
     sender: NodeId
     to: NodeId

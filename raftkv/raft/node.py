@@ -249,7 +249,8 @@ class RaftNode:
     def read_index(self, context: bytes) -> None:
         """Request an index at which a read is linearizable. A later Ready returns it with the same context.
 
-        Messages may be lost, so repeat the request if there is no answer.
+        Messages may be lost, so repeat the request if there is no answer. The index is valid only for reads that
+        reached this node before the call.
 
         Raises:
             ProposalDropped: no leader is known.
@@ -259,7 +260,12 @@ class RaftNode:
         elif self.leader == NOBODY:
             raise ProposalDropped("no leader")
         else:
-            self._out.messages.append(ReadIndex(self.id, self.leader, 0, context))
+            self._out.messages.append(ReadIndex(self.id, self.leader, self._confirmed_term(), context))
+
+    def _confirmed_term(self) -> int:
+        """Return the term whose leader may count our `ReadIndex` as a confirmation; 0: none."""
+        counts = self.vote_is_durable and not self.recovering and self.id in self.conf_state.voters
+        return self.term if counts else 0
 
     @_guarded
     def sole_read_index(self) -> int | None:
@@ -701,7 +707,8 @@ class RaftNode:
             return True
         if message.term < self.term:
             self._answer_stale(message)
-            return False
+            # An outdated request for a read index confirms nothing, but still gets its round.
+            return isinstance(message, ReadIndex)
         if isinstance(message, RequestVote):
             if not message.transfer and self._in_lease():
                 return False

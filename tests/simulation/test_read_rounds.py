@@ -48,13 +48,13 @@ def measure(round_trip: float, *, on_leader: bool, pause: float, rounds: int = 4
 
 
 @pytest.mark.parametrize("pause", [0.01, 0.1, 1.0])
-@pytest.mark.parametrize(("on_leader", "limit"), [(True, 1.1), (False, 2.1)])
+@pytest.mark.parametrize(("on_leader", "limit"), [(True, 1.1), (False, 1.1)])
 def test_reads_over_long_links_do_not_wait_for_earlier_rounds(on_leader: bool, limit: float, pause: float) -> None:
     round_trips, _ = measure(0.040, on_leader=on_leader, pause=pause)
     assert limit - 0.1 <= round_trips <= limit
 
 
-@pytest.mark.parametrize(("on_leader", "messages"), [(True, 2), (False, 4)])
+@pytest.mark.parametrize(("on_leader", "messages"), [(True, 2), (False, 2)])
 def test_short_rounds_run_one_at_a_time(on_leader: bool, messages: int) -> None:
     """Every round then serves about half of the clients."""
     _, per_read = measure(0.002, on_leader=on_leader, pause=0.5)

@@ -381,3 +381,29 @@ def reads_wait_for_dead_leaders(original: Any) -> Any:
 def reads_before_applying(original: Any) -> Any:
     """A confirmed read does not wait until its read index is applied."""
     return lambda self, states, applied: original(self, states, 1 << 62)
+
+
+@staged("tests/simulation/test_follower_reads.py")
+@replaces(Leader, "_read_requested")
+def requests_confirm_other_reads(original: Any) -> Any:
+    """A follower's request for a read index also confirms the reads that wait on the leader."""
+
+    def requested(self: Leader, message: Any) -> None:
+        self._confirm_reads(self._reads.newest(), message.sender)
+        original(self, message)
+
+    return requested
+
+
+@staged("tests/simulation/test_follower_reads.py")
+@replaces(Leader, "_is_quorum_with")
+def any_follower_confirms_its_reads(original: Any) -> Any:
+    """A leader answers a follower at once, although the two are no majority."""
+    return lambda self, follower: True
+
+
+@staged("tests/simulation/test_follower_reads.py")
+@replaces(Leader, "_is_settled")
+def new_leaders_answer_followers(original: Any) -> Any:
+    """A leader answers a follower at once, before it has committed an entry of its term."""
+    return lambda self: True

@@ -35,8 +35,8 @@ class Mutant:
     found_by: Search | str | None = None
     """A search, or the path of a test that stages the situation because random faults do not reach it."""
 
-    def __call__(self) -> None:
-        setattr(self.owner, self.attribute, self.mutate(getattr(self.owner, self.attribute)))
+    def __call__(self, assign: Callable[[Any, str, Any], None] = setattr) -> None:
+        assign(self.owner, self.attribute, self.mutate(getattr(self.owner, self.attribute)))
 
 
 MUTANTS: dict[str, Mutant] = {}
