@@ -385,35 +385,39 @@ class AppendEntries(_message.Message):
     def __init__(self, prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., commit: _Optional[int] = ..., silent: bool = ...) -> None: ...
 
 class AppendEntriesResponse(_message.Message):
-    __slots__ = ("rejected", "index", "hint_index", "hint_term", "losses")
+    __slots__ = ("rejected", "index", "hint_index", "hint_term", "losses", "commit")
     REJECTED_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     HINT_INDEX_FIELD_NUMBER: _ClassVar[int]
     HINT_TERM_FIELD_NUMBER: _ClassVar[int]
     LOSSES_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
     rejected: bool
     index: int
     hint_index: int
     hint_term: int
     losses: int
-    def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
+    commit: int
+    def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., losses: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("commit", "context", "losses", "recovered", "commit_term")
+    __slots__ = ("commit", "context", "losses", "recovered", "commit_term", "replicated")
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     LOSSES_FIELD_NUMBER: _ClassVar[int]
     RECOVERED_FIELD_NUMBER: _ClassVar[int]
     COMMIT_TERM_FIELD_NUMBER: _ClassVar[int]
+    REPLICATED_FIELD_NUMBER: _ClassVar[int]
     commit: int
     context: bytes
     losses: int
     recovered: bool
     commit_term: int
-    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ..., commit_term: _Optional[int] = ...) -> None: ...
+    replicated: int
+    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ..., commit_term: _Optional[int] = ..., replicated: _Optional[int] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("context", "disk_ticks", "stalled_recently", "losses", "disk_full", "damaged", "max_index_bytes", "has_capacity")
+    __slots__ = ("context", "disk_ticks", "stalled_recently", "losses", "disk_full", "damaged", "max_index_bytes", "has_capacity", "room_bytes")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     DISK_TICKS_FIELD_NUMBER: _ClassVar[int]
     STALLED_RECENTLY_FIELD_NUMBER: _ClassVar[int]
@@ -422,6 +426,7 @@ class HeartbeatResponse(_message.Message):
     DAMAGED_FIELD_NUMBER: _ClassVar[int]
     MAX_INDEX_BYTES_FIELD_NUMBER: _ClassVar[int]
     HAS_CAPACITY_FIELD_NUMBER: _ClassVar[int]
+    ROOM_BYTES_FIELD_NUMBER: _ClassVar[int]
     context: bytes
     disk_ticks: int
     stalled_recently: bool
@@ -430,7 +435,8 @@ class HeartbeatResponse(_message.Message):
     damaged: bool
     max_index_bytes: int
     has_capacity: bool
-    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ..., losses: _Optional[int] = ..., disk_full: bool = ..., damaged: bool = ..., max_index_bytes: _Optional[int] = ..., has_capacity: bool = ...) -> None: ...
+    room_bytes: int
+    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ..., losses: _Optional[int] = ..., disk_full: bool = ..., damaged: bool = ..., max_index_bytes: _Optional[int] = ..., has_capacity: bool = ..., room_bytes: _Optional[int] = ...) -> None: ...
 
 class InstallSnapshot(_message.Message):
     __slots__ = ("metadata",)

@@ -61,7 +61,7 @@ from .messages import (
 )
 from .node import RaftNode
 from .progress import Progress, ProgressState
-from .ready import ReadState, Ready
+from .ready import Fetch, ReadState, Ready
 
 __all__ = [
     "NOBODY",
@@ -73,6 +73,7 @@ __all__ = [
     "DiskStatus",
     "Entry",
     "EntryKind",
+    "Fetch",
     "HardState",
     "Heartbeat",
     "HeartbeatResponse",

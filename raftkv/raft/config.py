@@ -35,6 +35,8 @@ class RaftConfig:
     max_apply_bytes: int = 16 << 20
     pre_vote: bool = True
     check_quorum: bool = True
+    fetches_entries: bool = False
+    """Whether a leader asks its driver for compacted entries (`Fetch`) before it resorts to a snapshot."""
 
     def __post_init__(self) -> None:
         if self.id == NOBODY:
@@ -59,3 +61,5 @@ class DiskStatus:
     """Whether neither the disk nor the state machine's index is full. Raft only passes this on to the leader."""
     max_index_bytes: int = 0
     """The state machine's limit on the memory of its index; 0: none. Raft only passes this on to the leader."""
+    room_bytes: int = 0
+    """Free space for entries that the node has missed. Raft only passes this on, in a `Fetch` of the leader."""

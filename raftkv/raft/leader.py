@@ -30,7 +30,7 @@ from .messages import (
 )
 from .progress import Progress, ProgressState
 from .read_only import Read, ReadRounds
-from .ready import Outbox, ReadState
+from .ready import Fetch, Outbox, ReadState
 
 
 class Leader:
@@ -205,6 +205,8 @@ class Leader:
 
     def beat(self) -> None:
         """Send heartbeats. They repeat the latest round of reads, in case its messages were lost."""
+        log = self._log
+        log.replicated = max(log.replicated, min(log.commit, *self.match_indexes().values()))
         newest = self._reads.newest()
         if newest:
             # The followers asked last may be gone. Ask all, and prefer those that respond first.
@@ -255,12 +257,12 @@ class Leader:
                 return
 
     def _append_from(self, peer: NodeId, progress: Progress, hi: int, *, ask: bool = False) -> bool:
-        """Send one append with the entries [next, hi). Return False if the follower needs a snapshot first. `ask`
+        """Send one append with the entries [next, hi). Return False if they have been compacted. `ask`
         requests a response even if there is nothing new."""
         prev = progress.next - 1
         prev_term = self._log.term(prev)
         if prev_term is None:
-            self._send_snapshot(peer, progress)
+            self._fetch(peer, progress, hi)
             return False
         entries = self._log.slice(progress.next, hi, self._config.max_message_bytes)
         silent = not (entries or ask) and progress.state is ProgressState.REPLICATE
@@ -269,6 +271,35 @@ class Leader:
         )
         progress.sent(prev + len(entries), _data_bytes(entries))
         return True
+
+    def _fetch(self, peer: NodeId, progress: Progress, hi: int) -> None:
+        """Ask the driver for the compacted entries [next, hi), or send a snapshot (docs/decisions/0047)."""
+        prev = progress.next - 1
+        # An empty follower needs a snapshot, because the state before the first entry need not be empty.
+        if not self._config.fetches_entries or not prev or progress.disk_full:
+            self._send_snapshot(peer, progress)
+        elif progress.has_capacity:
+            # A probe has no entries, because it is repeated with every heartbeat.
+            last = prev if progress.state is ProgressState.PROBE else min(hi - 1, self._log.snapshot_index)
+            self._out.fetches.append(Fetch(peer, prev, last, progress.room_bytes))
+        # Otherwise wait for the response to a heartbeat, which reports the follower's disk.
+
+    def fetched(self, fetch: Fetch, entries: list[Entry]) -> None:
+        """Send the result of a `Fetch`, if the follower still needs it. Committed entries are valid in any term."""
+        peer = fetch.peer
+        progress = self._progress.get(peer)
+        if progress is None or progress.state is ProgressState.SNAPSHOT:
+            return
+        if progress.next - 1 == fetch.first:
+            if not entries:
+                self._send_snapshot(peer, progress)
+                return
+            prev, new = entries[0], [] if progress.paused() else entries[1:]
+            self._out.messages.append(
+                AppendEntries(self._id, peer, self._term, prev.index, prev.term, new, self._log.commit)
+            )
+            progress.sent(prev.index + len(new), _data_bytes(new))
+        self._send_append(peer)
 
     def _send_snapshot(self, peer: NodeId, progress: Progress) -> None:
         if progress.active:
@@ -284,7 +315,17 @@ class Leader:
             commit = min(progress.match, self._log.commit)
             term = self._log.term(commit) or 0
             self._out.messages.append(
-                Heartbeat(self._id, peer, self._term, commit, context, progress.losses, progress.recovered(), term)
+                Heartbeat(
+                    self._id,
+                    peer,
+                    self._term,
+                    commit,
+                    context,
+                    progress.losses,
+                    progress.recovered(),
+                    term,
+                    self._log.replicated,
+                )
             )
 
     def _responder(self, peer: NodeId, losses: int) -> Progress | None:
@@ -308,6 +349,10 @@ class Leader:
         progress.active = True
         if message.rejected:
             hint, _ = self._log.newest_not_after(message.hint_index, message.hint_term)
+            if self._config.fetches_entries and min(message.hint_index, message.index - 1) < self._log.snapshot_index:
+                # The terms of compacted entries are not in memory, and a search on disk would be slow. If the
+                # follower's own hint does not match, its commit index does.
+                hint = message.hint_index if message.hint_index < message.index else message.commit
             if progress.rejected(message.index, hint):
                 self._send_append(message.sender)
         else:
@@ -347,6 +392,7 @@ class Leader:
         progress.disk_ticks, progress.stalled_recently = message.disk_ticks, message.stalled_recently
         progress.disk_full, progress.damaged = message.disk_full, message.damaged
         progress.has_capacity, progress.max_index_bytes = message.has_capacity, message.max_index_bytes
+        progress.room_bytes = message.room_bytes
         # A lost probe may be repeated now.
         progress.probe_sent = False
         if progress.match < self._log.last_index:

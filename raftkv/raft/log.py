@@ -63,6 +63,8 @@ class RaftLog:
         self.decided = commit
         """Commit index that the node writes to its disk. It is ahead of `commit` only while a leader makes the
         commitment of a membership change durable."""
+        self.replicated = 0
+        """Highest committed index that a leader has found on all members; 0: unknown. Safety never depends on it."""
         self.applied = self.applying = applied
         self.durable = self.writing = last
 

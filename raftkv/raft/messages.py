@@ -127,6 +127,7 @@ class AppendEntriesResponse:
 
     On acceptance, `index` is the last entry that matches the leader's log. On rejection, it is the refused
     `prev_log_index`, and the hint is the newest entry that may match. `losses` is the sender's `HardState.losses`.
+    A rejection also has the sender's `commit` index, up to which its log is certain to match.
     """
 
     sender: NodeId
@@ -137,6 +138,7 @@ class AppendEntriesResponse:
     hint_index: int
     hint_term: int
     losses: int = 0
+    commit: int = 0
 
 
 @dataclass(slots=True)
@@ -146,7 +148,7 @@ class Heartbeat:
     `losses` is the follower's `HardState.losses` as the leader knows it. `commit` and `recovered` are derived from the
     follower's acknowledgements, so they are valid only if that count is still current. `recovered` means that the
     follower again holds every entry that it may have lost. `commit_term` is the term of the entry at `commit`, or 0 if
-    the leader has compacted it.
+    the leader has compacted it. `replicated` is the leader's `RaftLog.replicated`.
     """
 
     sender: NodeId
@@ -157,6 +159,7 @@ class Heartbeat:
     losses: int = 0
     recovered: bool = False
     commit_term: int = 0
+    replicated: int = 0
 
 
 @dataclass(slots=True)
@@ -174,6 +177,7 @@ class HeartbeatResponse:
     damaged: bool = False
     max_index_bytes: int = 0
     has_capacity: bool = False
+    room_bytes: int = 0
 
 
 @dataclass(slots=True)

@@ -51,7 +51,7 @@ from .messages import (
     TimeoutNow,
 )
 from .progress import Progress
-from .ready import Outbox, ReadState, Ready
+from .ready import Fetch, Outbox, ReadState, Ready
 from .succession import Succession
 
 Method = TypeVar("Method", bound=Callable[..., Any])
@@ -338,6 +338,12 @@ class RaftNode:
             self._leading.snapshot_reported(peer, ok=ok)
 
     @_guarded
+    def report_fetched(self, fetch: Fetch, entries: list[Entry]) -> None:
+        """Deliver the entries of a `Fetch`. If there are none, the peer gets a snapshot."""
+        if self._leading is not None:
+            self._leading.fetched(fetch, entries)
+
+    @_guarded
     def applied_to(self, index: int) -> None:
         """Report that the state machine has applied all entries up to `index`."""
         self.log.applied_to(index)
@@ -397,6 +403,13 @@ class RaftNode:
         if not self._out.messages or self._has_more_than_messages():
             return []
         return self._take_messages()
+
+    def take_fetches(self) -> Sequence[Fetch]:
+        """Take the requests for compacted entries. The driver answers them with `report_fetched`."""
+        fetches = self._out.fetches
+        if fetches:
+            self._out.fetches = []
+        return fetches or ()
 
     def _take_messages(self) -> list[Message]:
         if self._leading is not None:
@@ -807,7 +820,10 @@ class RaftNode:
     def _answer_append(
         self, leader: NodeId, index: int = 0, hint_index: int = 0, hint_term: int = 0, *, rejected: bool = False
     ) -> None:
-        answer = AppendEntriesResponse(self.id, leader, self.term, rejected, index, hint_index, hint_term, self.losses)
+        commit = self.log.commit if rejected else 0
+        answer = AppendEntriesResponse(
+            self.id, leader, self.term, rejected, index, hint_index, hint_term, self.losses, commit
+        )
         self._out.messages_after_persist.append(answer)
 
     def _handle_heartbeat(self, message: Heartbeat) -> None:
@@ -820,6 +836,7 @@ class RaftNode:
             self.log.commit_acknowledged(message.commit, message.commit_term)
             if message.recovered:
                 self.recovering = False
+        self.log.replicated = max(self.log.replicated, message.replicated)
         disk = self.disk
         answer = HeartbeatResponse(
             self.id,
@@ -833,6 +850,7 @@ class RaftNode:
             disk.damaged,
             disk.max_index_bytes,
             disk.has_capacity,
+            disk.room_bytes,
         )
         # Only a durable term may be revealed. If it is durable, the response need not wait for entries that are being
         # written.

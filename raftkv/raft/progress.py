@@ -53,7 +53,7 @@ class Progress:
         """Whether the follower has responded recently."""
         self.silent_ticks = NEVER
         """Ticks since the follower last responded to a heartbeat."""
-        self.disk_ticks = self.max_index_bytes = 0
+        self.disk_ticks = self.max_index_bytes = self.room_bytes = 0
         self.stalled_recently = self.disk_full = self.damaged = self.has_capacity = False
         """The follower's `DiskStatus` according to its last heartbeat response."""
         self.probe_sent = False

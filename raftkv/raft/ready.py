@@ -15,6 +15,19 @@ class ReadState:
     index: int
 
 
+@dataclass(frozen=True, slots=True)
+class Fetch:
+    """A leader's request for the compacted entries from `first` to `last`, or as many as fit into one append.
+
+    The entry `first` precedes the append, and only its term is used. `room_bytes` is from the peer's `DiskStatus`.
+    """
+
+    peer: NodeId
+    first: int
+    last: int
+    room_bytes: int
+
+
 @dataclass(slots=True, kw_only=True)
 class Ready:
     """Work that has accumulated since the last Ready."""
@@ -46,3 +59,4 @@ class Outbox:
     messages: list[Message] = field(default_factory=list)
     messages_after_persist: list[Message] = field(default_factory=list)
     read_states: list[ReadState] = field(default_factory=list)
+    fetches: list[Fetch] = field(default_factory=list)

@@ -22,6 +22,9 @@ from raftkv.transport.peer.client import PeerClient
 
 LOG_WINDOWS = 4
 """Windows of the memory budget that may wait in the log to be committed, or applied."""
+CATCH_UP_ENTRIES = 5_000
+"""Default number of entries that stay in memory for slow followers. A lower setting asks for early snapshots, as in
+etcd, so followers are then not served from the log on disk."""
 APPLY_BUDGET = 500
 """Small operations applied in one event loop iteration: a few milliseconds. A busy follower may find thousands of small
 entries that expire leases with a million keys, and must answer heartbeats in between."""
@@ -92,7 +95,7 @@ class ReplicaOptions:
     """Requests that take longer are logged."""
     snapshot_count: int = 10_000
     """Entries after which the log is compacted."""
-    catch_up_entries: int = 5_000
+    catch_up_entries: int = CATCH_UP_ENTRIES
     """Entries that stay in the log for slow followers."""
     apply_budget: int = APPLY_BUDGET
     read_budget: int = READ_BUDGET

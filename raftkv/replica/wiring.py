@@ -41,6 +41,7 @@ from raftkv.replica.integrity.scrubber import Scrubber
 from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.integrity.value_fetcher import ValueFetcher
 from raftkv.replica.integrity.vote_exchange import VoteExchange
+from raftkv.replica.persistence.catch_up import EntryFetcher, RetiredLog
 from raftkv.replica.persistence.compaction import CompactionTask
 from raftkv.replica.persistence.disk_space import SNAPSHOT, DiskSpace
 from raftkv.replica.persistence.flush import Flusher
@@ -438,6 +439,8 @@ class _Persistence:
     space: DiskSpace
     compaction: CompactionTask
     outgoing: OutgoingSnapshots
+    fetcher: EntryFetcher
+    retired: RetiredLog
     writer: LogWriter
     flusher: Flusher
     reclaimer: Reclaimer
@@ -464,6 +467,16 @@ def _build_persistence(
         fetch_value=ValueFetcher(node, environment.peers).fetch_value,
         thread=environment.background_thread,
     )
+    fetcher = EntryFetcher(
+        node,
+        wal,
+        state.store,
+        jobs=runtime.jobs,
+        thread=environment.background_thread,
+        fail_stop=runtime.fail_stop,
+        wake=runtime.wakeup.set,
+    )
+    retired = RetiredLog(node, wal, state.store, space, jobs=runtime.jobs, thread=environment.reclaim_thread)
     retention = LogRetention(
         node,
         snapshot_count=options.snapshot_count,
@@ -477,13 +490,13 @@ def _build_persistence(
         send=environment.send,
         jobs=runtime.jobs,
         thread=environment.wal_thread,
-        reclaim_thread=environment.reclaim_thread,
         fail_stop=runtime.fail_stop,
         wakeup=runtime.wakeup,
         timer=runtime.disk.log,
         clock=environment.clock,
         on_synced=runtime.slow_requests.synced,
         on_compacted=state.membership.compact,
+        on_retired=retired.grown,
         take_identity_suffix=founding.take_identity_suffix,
     )
     flusher = Flusher(
@@ -530,7 +543,7 @@ def _build_persistence(
         timings=runtime.timings,
         clock=environment.clock,
     )
-    return _Persistence(quota, space, compaction, outgoing, writer, flusher, reclaimer, maintenance)
+    return _Persistence(quota, space, compaction, outgoing, fetcher, retired, writer, flusher, reclaimer, maintenance)
 
 
 @dataclass(frozen=True, slots=True)
@@ -676,6 +689,8 @@ def _build_loops(
             requests.reader.shared,
             persistence.quota,
             persistence.space,
+            persistence.fetcher,
+            persistence.retired,
             persistence.flusher,
             persistence.reclaimer,
             RecoveryLog(node),
@@ -703,5 +718,6 @@ def _build_loops(
         on_not_leading=persistence.outgoing.stop,
     )
     runtime.wakeup.subscribe(ready_loop.run)
+    runtime.wakeup.subscribe(persistence.fetcher.run)
     runtime.wakeup.subscribe(runtime.conditions.check)
     return ticker

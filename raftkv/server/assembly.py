@@ -14,7 +14,7 @@ from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind, HardState, RaftConfig, RaftNode, Role
 from raftkv.replica.driver.headers import HeaderEncoder
-from raftkv.replica.environment import LOG_WINDOWS, Environment, ReplicaOptions
+from raftkv.replica.environment import CATCH_UP_ENTRIES, LOG_WINDOWS, Environment, ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.replica.requests.replacement import ReplacementRefused, has_healthy_majority
 from raftkv.replica.state.membership import Membership, added_voter
@@ -80,6 +80,7 @@ def assemble(
         uncommitted_bytes = 2 * LOG_WINDOWS * environment.memory.window_bytes
         raft_config = replace(
             raft_config,
+            fetches_entries=options.catch_up_entries >= CATCH_UP_ENTRIES,
             max_inflight_bytes=min(raft_config.max_inflight_bytes, environment.memory.window_bytes),
             max_uncommitted_bytes=min(raft_config.max_uncommitted_bytes, uncommitted_bytes),
         )

@@ -16,7 +16,6 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.membership import encode_conf_state
 from raftkv.store.wal import Log, RecordGroup
-from raftkv.system.disk import File
 from raftkv.system.failpoints import failpoint
 
 logger = logging.getLogger(__name__)
@@ -44,13 +43,13 @@ class LogWriter:
         send: Callable[[Sequence[Message]], None],
         jobs: BackgroundJobs,
         thread: Blocking,
-        reclaim_thread: Blocking,
         fail_stop: FailStop,
         wakeup: Wakeup,
         timer: WriteTimer,
         clock: Callable[[], float],
         on_synced: Callable[[float], None],
         on_compacted: Callable[[int], None],
+        on_retired: Callable[[], None],
         take_identity_suffix: Callable[[], bytes] = bytes,
     ) -> None:
         """Create a writer with an empty queue.
@@ -62,13 +61,13 @@ class LogWriter:
             send: sends Raft messages to other members.
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: writes the log.
-            reclaim_thread: frees the space of removed segments.
             fail_stop: stops the member after an unexpected error.
             wakeup: runs the Ready loop after each write.
             timer: times each write, to detect a stalled disk.
             clock: returns monotonic time in seconds.
             on_synced: called with the duration of each write (seconds).
             on_compacted: called with the last index that was dropped from the log.
+            on_retired: called when the log has retired segments.
             take_identity_suffix: returns bytes to append to the log's identity with the next Ready, usually none.
         """
         self._node = node
@@ -77,13 +76,13 @@ class LogWriter:
         self._send = send
         self._jobs = jobs
         self._wal_thread = thread
-        self._reclaim_thread = reclaim_thread
         self._fail_stop = fail_stop
         self._wakeup = wakeup
         self._timer = timer
         self._clock = clock
         self._on_synced = on_synced
         self._on_compacted = on_compacted
+        self._on_retired = on_retired
         self._take_identity_suffix = take_identity_suffix
         self._unsynced: list[Unsynced] = []
         self._installation: tuple[Work, Callable[[], None]] | None = None
@@ -183,13 +182,13 @@ class LogWriter:
         self._node.compact(index)
         self._on_compacted(index)
         logger.info("compacted the log up to %d", index)
-        removed: list[File] = []
+        retired: list[bool] = []
 
-        def free_space() -> None:
-            for file in removed:
-                self._jobs.run(self._reclaim_thread, file.close, lambda: None)
+        def released() -> None:
+            if retired[0]:
+                self._on_retired()
 
-        self._jobs.run(self._wal_thread, lambda: removed.extend(self._wal.release(index)), free_space)
+        self._jobs.run(self._wal_thread, lambda: retired.append(self._wal.release(index)), released)
 
 
 def _recorded(point: SnapshotMetadata) -> tuple[int, int, bytes]:

@@ -6,7 +6,8 @@ The store's files:
     reclaimer           rewrites files to free the space of that history
     maintenance         hashes, backups and defragmentation
 
-Snapshots:
+Followers that are behind:
+    catch_up            keeps the compacted log on disk for them, and reads it
     snapshot_transfer   sends the store to a follower, and receives it
     snapshot_files      reads and writes the files of such a transfer
 

@@ -14,6 +14,7 @@ from functools import partial
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.store.mvcc import Store
+from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
@@ -70,6 +71,8 @@ class DiskSpace:
         """When the space was last taken to be enough. An attempt to delete files sets -inf, which ends the delay."""
         self._quarantined = True
         """Whether there may be quarantined files to delete. They are only created while no replica runs."""
+        self.retired_bytes = 0
+        """Size of the log's retired segments, as last reported. They are deleted before anything lacks space."""
         self.is_watched = volume is not None
         self.missing_bytes = dict.fromkeys(_WORDS, 0)
         """Space that was lacking at the last check, by purpose."""
@@ -133,6 +136,12 @@ class DiskSpace:
         """Whether the free space is below the threshold for clearing NOSPACE."""
         return not self.fits(self._margin_bytes)
 
+    @property
+    def room_bytes(self) -> int:
+        """Space that can be used before it `is_low`."""
+        free = self._measured_bytes
+        return UNLIMITED if free is None else max(0, free - self._needed_bytes(self._margin_bytes))
+
     def check_entries(self, *, is_voter: bool) -> bool:
         """Return whether there is room for entries. A disk that was full has none until `HEADROOM` is free.
 
@@ -169,8 +178,9 @@ class DiskSpace:
 
     @property
     def delays_alarm(self) -> bool:
-        """Whether space has become low so recently that NOSPACE must wait for the deletion of quarantined files."""
-        return self._quarantined and self.is_low and self._loop.time() - self._fitted_at < ALARM_DELAY_SECONDS
+        """Whether space has become low so recently that NOSPACE must wait for the deletion of expendable files."""
+        expendable = self._quarantined or self.retired_bytes > 0
+        return expendable and self.is_low and self._loop.time() - self._fitted_at < ALARM_DELAY_SECONDS
 
     def tick(self) -> None:
         """Delete quarantined files once the space `is_low`.
@@ -206,15 +216,18 @@ class DiskSpace:
     async def _free(self, volume: Volume, wanted_bytes: int, *, in_part: bool) -> int:
         """Try to get `wanted_bytes` of free space, and return the bytes that are still missing.
 
-        Quarantined files are deleted only if that frees enough, or if `in_part` is set.
+        Retired segments go first. Quarantined files are deleted only if that frees enough, or if `in_part` is set.
         """
         thread = self._run_blocking
         free = await in_thread(thread, volume.free_bytes)
         try:
+            if free < wanted_bytes:
+                await in_thread(thread, volume.delete_retired)
+                free = await in_thread(thread, volume.free_bytes)
             quarantined = await in_thread(thread, volume.quarantined_bytes) if free < wanted_bytes else 0
             if quarantined and (in_part or free + quarantined >= wanted_bytes) and await self._confirm():
                 await in_thread(thread, partial(volume.delete_quarantined, wanted_bytes))
                 free = await in_thread(thread, volume.free_bytes)
         except OSError as error:
-            logger.warning("cannot delete quarantined files: %s", error)
+            logger.warning("cannot delete files to free space: %s", error)
         return max(0, wanted_bytes - free)

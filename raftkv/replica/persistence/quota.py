@@ -160,6 +160,7 @@ class Quota:
             space.forget(REPAIR)
         full = not space.check_entries(is_voter=node.id in node.conf_state.voters)
         shortage = space.problem(SNAPSHOT) or space.problem(ENTRIES)
+        self._disk.room_bytes = space.room_bytes
         self._disk.report(full=full, damaged=damaged, shortage=shortage, has_capacity=not full)
 
     def _measure_index(self, *, reclaiming: bool) -> None:

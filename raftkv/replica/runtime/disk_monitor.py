@@ -73,6 +73,8 @@ class DiskMonitor:
         self._remembered_ticks = 0
         """Ticks until the last stall is forgotten."""
         self._full = self._damaged = self._has_capacity = False
+        self.room_bytes = 0
+        """Free space for entries that this member has missed. It is only passed on to the leader."""
         self.shortage = ""
         """Why the disk has no room to catch up with the leader; empty if it has."""
 
@@ -110,7 +112,9 @@ class DiskMonitor:
         self._remembered_ticks = memory if problem else max(0, self._remembered_ticks - 1)
         ticks = max(self.log.recent_ticks(memory), self.store.recent_ticks(memory))
         recently, limit = self._remembered_ticks > 0, self._max_index_bytes
-        return DiskStatus(ticks, bool(problem), recently, self._full, self._damaged, self._has_capacity, limit)
+        return DiskStatus(
+            ticks, bool(problem), recently, self._full, self._damaged, self._has_capacity, limit, self.room_bytes
+        )
 
     def _find_problem(self) -> str:
         limit = self._election_ticks

@@ -65,6 +65,9 @@ class Volume(Protocol):
     def quarantined_bytes(self) -> int:
         """Return the size of the quarantined files that `delete_quarantined` may delete."""
 
+    def delete_retired(self) -> None:
+        """Delete the segments of the log that are only kept for absent members."""
+
     def delete_quarantined(self, wanted_bytes: int) -> None:
         """Delete quarantined files until `wanted_bytes` are free.
 

@@ -78,7 +78,11 @@ class Config:
         kinds.MILLISECONDS,
     )
     snapshot_count: int = _setting(10_000, "Number of new log entries after which the log is compacted.")
-    snapshot_catchup_entries: int = _setting(5_000, "Number of log entries kept for slow followers.", kinds.COUNT)
+    snapshot_catchup_entries: int = _setting(
+        5_000,
+        "Number of log entries kept in memory for slow followers. Below 5000, none are kept on disk.",
+        kinds.COUNT,
+    )
     snapshot_send_bytes_per_second: int = _setting(
         64 << 20, "Maximum rate at which the store is sent to a follower.", kinds.BYTES
     )

@@ -2,6 +2,7 @@
 
 from raftkv.replica.persistence.disk_space import RESERVE_BYTES
 from raftkv.server.datadir.quarantine import Quarantine
+from raftkv.store.wal.retired import delete_retired
 from raftkv.system.disk import Disk
 
 
@@ -19,6 +20,9 @@ class DataVolume:
 
     def quarantined_bytes(self) -> int:
         return self._quarantine.expendable_bytes()
+
+    def delete_retired(self) -> None:
+        delete_retired(self._disk, f"{self._directory}/wal")
 
     def delete_quarantined(self, wanted_bytes: int) -> None:
         self._quarantine.make_room(wanted_bytes)

@@ -21,6 +21,7 @@ from raftkv.server.datadir.identity import DataLost
 from raftkv.server.datadir.quarantine import DIFFERED, LOST, Quarantine
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.repair import quarantine_differing_store
+from raftkv.store.wal.retired import delete_retired
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.peer.client import NoAnswer, PeerClient
@@ -104,6 +105,7 @@ def quarantine_old_files(disk: Disk, data_dir: DataDir, reason: str, known: Know
         OSError: the disk is full or not writable.
     """
     quarantine = Quarantine(disk, data_dir.path)
+    delete_retired(disk, data_dir.wal)
     # The new log needs a segment, and the store must still be able to flush.
     wanted_bytes = 2 * segment_bytes
     if known.healthy_majority:

@@ -8,14 +8,19 @@ Modules, in reading order:
 - `votes`: the two files with the term and vote.
 - `extent`: the file that records how far the log reaches.
 - `reader`: buffered reads of a segment.
+- `retired`: released segments, which are kept for absent members.
+- `cursor`: reads compacted entries for such members.
 - `dump`: the output of `raftkv wal dump`.
 """
 
+from raftkv.store.wal.cursor import Cursor, EntriesUnavailable
 from raftkv.store.wal.format import CorruptLog, LostVote, RefusedLog, UnsupportedLog, WalError
 from raftkv.store.wal.log import Log, RecordGroup, Wal, WalContents
 
 __all__ = [
     "CorruptLog",
+    "Cursor",
+    "EntriesUnavailable",
     "Log",
     "LostVote",
     "RecordGroup",

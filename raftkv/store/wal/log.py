@@ -25,8 +25,10 @@ from typing import Protocol
 
 from raftkv.store.wal import extent, votes
 from raftkv.store.wal import format as fmt
+from raftkv.store.wal.cursor import Cursor
 from raftkv.store.wal.format import CorruptLog, LogRecord, RecordType, SegmentHeader, WalError
 from raftkv.store.wal.reader import Reader
+from raftkv.store.wal.retired import delete_retired, retire
 from raftkv.system.disk import Disk, File
 
 SEGMENT_BYTES = 64 << 20
@@ -161,8 +163,14 @@ class Log(Protocol):
     def write(self, groups: Sequence[RecordGroup]) -> None:
         """Make groups durable, in the order of encoding; see `Wal.write`."""
 
-    def release(self, index: int) -> list[File]:
-        """Remove old segments with no entry after `index`, and return their open files; see `Wal.release`."""
+    def release(self, index: int) -> bool:
+        """Retire old segments with no entry after `index`; see `Wal.release`."""
+
+    def trim(self, keep_from: int, keep_bytes: int) -> int:
+        """Delete retired segments; see `Wal.trim`."""
+
+    def open_cursor(self, first: int) -> tuple[Cursor, int]:
+        """Begin to read compacted entries; see `Wal.open_cursor`."""
 
 
 class Wal:
@@ -224,6 +232,7 @@ class Wal:
         for name in disk.list(directory):
             if name.endswith(".tmp"):
                 disk.remove(f"{directory}/{name}")
+        delete_retired(disk, directory)
         wal._open_extent()
         wal._rotate(0)
         return wal
@@ -372,24 +381,35 @@ class Wal:
             return bytes(min(ZERO_AHEAD_BYTES - end % ZERO_AHEAD_BYTES, self._size - end))
         return b""
 
-    def release(self, index: int) -> list[File]:
-        """Remove segments that contain only entries up to `index`, except the last segment. Blocks, as `write`.
+    def release(self, index: int) -> bool:
+        """Retire segments that contain only entries up to `index`, except the last segment. Blocks, as `write`.
 
         A snapshot record of `index` or later must be durable, because the remaining entries continue from it.
 
-        Return the removed files, still open. Closing one frees its blocks, which can take 100 ms, so the caller does
-        that in another thread than the writes.
+        Return whether there were any. Their space stays in use until `trim`.
         """
-        removed = []
+        before = len(self._segments)
         while len(self._segments) > 1 and self._segments[0].last_index <= index:
-            path = self._segments.pop(0).path
+            segment = self._segments.pop(0)
             self._save_extent(sync=True)
             with suppress(FileNotFoundError):
-                removed.append(self._disk.open(path, writable=False))
-                self._disk.remove(path)
+                retire(self._disk, segment.path, segment.last_index)
             # Sync each removal before the next one. Otherwise a crash could leave a gap between two segments.
             self._disk.sync_directory(self._directory)
-        return removed
+        return len(self._segments) < before
+
+    def trim(self, keep_from: int, keep_bytes: int) -> int:
+        """Delete retired segments as `delete_retired` does, and return the bytes that stay. Blocks, in any thread."""
+        return delete_retired(self._disk, self._directory, keep_from=keep_from, keep_bytes=keep_bytes)
+
+    def open_cursor(self, first: int) -> tuple[Cursor, int]:
+        """Return a cursor at a compacted entry, and about how many bytes of the log follow it. Blocks, in any thread.
+
+        Raises:
+            EntriesUnavailable, OSError: the entry cannot be read.
+        """
+        cursor = Cursor(self._disk, self._directory, self._written.identity, first)
+        return cursor, cursor.bytes_until(self._segments[-1].sequence, self._position)
 
     def close(self) -> None:
         """Close the files."""
@@ -425,6 +445,8 @@ class Wal:
 
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
         size = max(self._segment_bytes, needed)
+        if self._disk.free_bytes(self._directory) < size + self._segment_bytes:
+            delete_retired(self._disk, self._directory)
         try:
             # Allocate a full segment only if as much space again stays free. The store must still be able to flush,
             # because only that lets the log release a segment.

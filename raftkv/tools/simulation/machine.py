@@ -501,6 +501,7 @@ class Process(SimulatedHost):
             max_inflight_bytes=drawn.inflight_bytes,
             max_uncommitted_bytes=drawn.uncommitted_bytes,
             max_apply_bytes=drawn.message_bytes,
+            fetches_entries=drawn.fetches_entries,
         )
         environment = self._environment()
         replica = assemble(identity, self.wal, contents, store, membership, environment, options, raft_config)

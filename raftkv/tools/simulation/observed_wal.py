@@ -4,9 +4,8 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from raftkv.store.wal import Wal, WalContents
+from raftkv.store.wal import Cursor, Wal, WalContents
 from raftkv.store.wal.log import EntryLike, RecordGroup
-from raftkv.system.disk import File
 
 
 class ObservedWal:
@@ -38,9 +37,17 @@ class ObservedWal:
                 self._terms[index] = term
                 self._last = index
 
-    def release(self, index: int) -> list[File]:
+    def release(self, index: int) -> bool:
         """Forward to `Wal.release`."""
         return self._wal.release(index)
+
+    def trim(self, keep_from: int, keep_bytes: int) -> int:
+        """Forward to `Wal.trim`."""
+        return self._wal.trim(keep_from, keep_bytes)
+
+    def open_cursor(self, first: int) -> tuple[Cursor, int]:
+        """Forward to `Wal.open_cursor`."""
+        return self._wal.open_cursor(first)
 
     def holds(self, index: int, term: int) -> bool:
         """Whether an entry is durable."""

@@ -94,6 +94,8 @@ class Options:
     election_ticks: int = 10
     snapshot_count: int = 10_000
     catch_up_entries: int = 5_000
+    fetches_entries: bool = False
+    """Whether followers are served from the log on disk, however low `catch_up_entries` is."""
     segment_bytes: int = 32 << 10
     reserve_bytes: int | None = None
     """Free disk space that members keep; None: they do not watch it."""
@@ -158,6 +160,7 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "election_ticks": (3, 5, 10, 10),
     "snapshot_count": (2, 10, 40, 10_000, 10_000, 10_000),
     "catch_up_entries": (0, 1, 5),
+    "fetches_entries": (False, True),
     "segment_bytes": (4 << 10, 16 << 10, 64 << 10),
     "apply_budget": (1, 10, APPLY_BUDGET),
     "large_keys": (1, 3, READ_BUDGET, READ_BUDGET),

@@ -44,9 +44,7 @@ class SpaceTrial(StallTrial):
         if len(self.voters()) < 3:
             return
         machine = cluster.machines[rng.choice([one for one in self.voters() if one != self.leader().number])]
-        size = min(self._reserve_bytes, cluster.options.pending_bytes // 2)
-        for number in range(STORE_RESERVES * self._reserve_bytes // size):
-            self._put(rpc_pb2.PutRequest(key=b"large%d" % number, value=rng.randbytes(size)))
+        self._fill(rng, STORE_RESERVES * self._reserve_bytes)
         self._expect(
             lambda: not any(one.replica.state.store.backend.pending_bytes for one in cluster.serving()),
             "the members do not flush",
@@ -64,11 +62,19 @@ class SpaceTrial(StallTrial):
             f"member {machine.number} does not catch up although it has room again",
         )
 
+    def _fill(self, rng: random.Random, total_bytes: int) -> None:
+        size = min(self._reserve_bytes, self._cluster.options.pending_bytes // 2)
+        for number in range(total_bytes // size):
+            self._put(rpc_pb2.PutRequest(key=b"large%d" % number, value=rng.randbytes(size)))
+
     def _fall_behind(self, rng: random.Random, machine: Machine) -> None:
         cluster, disk = self._cluster, machine.disk
         assert machine.process is not None
         own = machine.process.replica.state.store.backend.files.generation
         self._stop_until_compacted(machine)
+        if cluster.options.fetches_entries:
+            # The missed entries must not fit either.
+            self._fill(rng, self._reserve_bytes)
         free = rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes))
         disk.leave_free(free)
         cluster.start(machine.number)

@@ -12,11 +12,11 @@ from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.replica.driver.log_writer import LogWriter
 from raftkv.server.member import starter
-from raftkv.store.wal import Wal
+from raftkv.store.wal import Cursor, Wal
 from raftkv.store.wal import format as wal_format
 from raftkv.store.wal import log as wal_log
 from raftkv.store.wal.votes import VoteFiles
-from tests.simulation.mutants.registry import replaces, searched
+from tests.simulation.mutants.registry import replaces, searched, staged
 
 # Durability
 
@@ -255,3 +255,12 @@ def trusts_the_extent_after_reboots(original: Any) -> Any:
 def log_stays_behind_store(original: Any) -> Any:
     """A shortened log is used although the store has applied entries that it lacks."""
     return lambda wal, contents, store: None
+
+
+@staged("tests/simulation/test_absence.py")
+@replaces(Cursor, "_replay")
+def sends_replaced_entries(original: Any) -> Any:
+    """A leader takes every entry in its old segments as committed, although a later record may replace it."""
+    return lambda self, record, position: (
+        original(self, record, position) or (self._spans[-1].last if self._spans else 0)
+    )

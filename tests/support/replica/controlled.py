@@ -99,6 +99,9 @@ class FixedVolume:
     def quarantined_bytes(self) -> int:
         return 0
 
+    def delete_retired(self) -> None:
+        pass
+
     def delete_quarantined(self, wanted_bytes: int) -> None:
         raise AssertionError("there are no quarantined files")
 

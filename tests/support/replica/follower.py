@@ -135,7 +135,7 @@ def new_writer(one: Follower, directory: Path, thread: Thread) -> LogWriter:
         send=lambda messages: None,
         jobs=one.jobs,
         thread=thread.run,
-        reclaim_thread=thread.run,
+        on_retired=lambda: None,
         fail_stop=one.fail_stop,
         wakeup=one.wakeup,
         timer=WriteTimer(),

@@ -29,7 +29,7 @@ class Voter:
             send=self.sent.extend,
             jobs=BackgroundJobs(self.fail_stop),
             thread=self.thread.run,
-            reclaim_thread=self.thread.run,
+            on_retired=lambda: None,
             fail_stop=self.fail_stop,
             wakeup=Wakeup(self.fail_stop),
             timer=WriteTimer(),

@@ -98,9 +98,10 @@ def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tmp_path
         await replica.components.flusher.flushed()
         for _ in range(2):
             await replica.api.consensus.propose("put", put)
-        assert any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))
+        assert list(tmp_path.glob("wal/*.retired"))
         for job in held:
             at_once(*job)
+        assert not list(tmp_path.glob("wal/*.retired"))
         assert not any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))
         store.backend.close()
         wal.close()

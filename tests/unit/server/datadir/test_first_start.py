@@ -30,8 +30,7 @@ def test_committed_entries_stay_if_the_store_ends_with_a_removed_segment_and_wit
         (last,) = sorted(Path(directory).glob("*.wal"))[1:]
         without_snapshot = last.read_bytes()
         wal.write([wal.encode(None, (), snapshot=(1, 1, b""))])
-        for file in wal.release(1):
-            file.close()
+        wal.release(1)
     last.write_bytes(without_snapshot)
     with contextlib.closing(Backend(str(tmp_path / "store"))) as backend:
         store = Store(backend)

@@ -18,7 +18,6 @@ def test_a_suffix_outlasts_the_segment_of_its_record(tmp_path: Path) -> None:
             wal.repair()
             entry = Entry(1, index, EntryKind.NORMAL, bytes(3000))
             wal.write([wal.encode((1, 0, index), [entry], snapshot=(index - 1, 1, b""), identity_suffix=suffix)])
-            for file in wal.release(index - 1):
-                file.close()
+            wal.release(index - 1)
         expected += suffix
     assert len(list(tmp_path.glob("*.wal"))) == 1

@@ -1,0 +1,163 @@
+"""Catching up from the log on disk: a member that was absent gets only the entries it lacks (docs/decisions/0047)."""
+
+import logging
+from collections.abc import Callable
+
+from raftkv.raft import Entry, EntryKind, Fetch, NodeId, RaftNode
+from raftkv.replica.persistence.disk_space import DiskSpace
+from raftkv.replica.runtime.background import BackgroundJobs, Blocking
+from raftkv.replica.runtime.fail_stop import FailStop
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Cursor, EntriesUnavailable, Log
+
+logger = logging.getLogger(__name__)
+
+
+class EntryFetcher:
+    """Reads the compacted entries that the leader asks for, one append at a time for each follower."""
+
+    def __init__(
+        self,
+        node: RaftNode,
+        wal: Log,
+        store: Store,
+        *,
+        jobs: BackgroundJobs,
+        thread: Blocking,
+        fail_stop: FailStop,
+        wake: Callable[[], None],
+    ) -> None:
+        """Start without any read.
+
+        Args:
+            node: the Raft node, which asks for entries and receives them.
+            wal: the write-ahead log.
+            store: the store, which is sent instead if it is smaller than the entries.
+            jobs: tracks work in threads, so that shutdown can wait for it.
+            thread: reads the log.
+            fail_stop: shows whether the member has stopped.
+            wake: wakes the Ready loop.
+        """
+        self._node = node
+        self._wal = wal
+        self._store = store
+        self._jobs = jobs
+        self._read_thread = thread
+        self._fail_stop = fail_stop
+        self._wake = wake
+        self._reading: set[NodeId] = set()
+        self._cursors: dict[NodeId, Cursor] = {}
+        """The cursors that are not in use by the thread."""
+
+    def run(self) -> None:
+        """Begin the reads that Raft asks for. It asks again after each, so requests during a read are dropped."""
+        for fetch in self._node.take_fetches():
+            if fetch.peer not in self._reading:
+                self._begin(fetch)
+
+    def tick(self) -> None:
+        """Drop the cursors of members that have caught up, are silent, or no longer follow this one."""
+        node = self._node
+        for peer in list(self._cursors):
+            progress = node.followers().get(peer)
+            follows = progress is not None and progress.silent_ticks < node.config.election_ticks
+            if not follows or node.match_indexes()[peer] >= node.log.snapshot_index:
+                del self._cursors[peer]
+
+    def _begin(self, fetch: Fetch) -> None:
+        cursor = self._cursors.pop(fetch.peer, None)
+        store_bytes, max_bytes = self._store.backend.size_bytes, self._node.config.max_message_bytes
+        entries: list[Entry] = []
+
+        def read() -> None:
+            nonlocal cursor
+            try:
+                if cursor is None or fetch.first < cursor.first:
+                    cursor = self._open(fetch, store_bytes)
+                found = cursor.read(fetch.first, fetch.last, max_bytes)
+                entries.extend([Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found])
+            except (EntriesUnavailable, OSError) as error:
+                logger.info("member %x needs a snapshot: %s", fetch.peer, error)
+                cursor = None
+
+        def done() -> None:
+            self._reading.remove(fetch.peer)
+            if cursor is not None:
+                self._cursors[fetch.peer] = cursor
+            if not self._fail_stop.stopped:
+                self._node.report_fetched(fetch, entries)
+                self._wake()
+
+        self._reading.add(fetch.peer)
+        self._jobs.run(self._read_thread, read, done)
+
+    def _open(self, fetch: Fetch, store_bytes: int) -> Cursor:
+        """Return a cursor, unless a snapshot serves the follower better. Blocks."""
+        cursor, size = self._wal.open_cursor(fetch.first)
+        if size > store_bytes:
+            raise EntriesUnavailable(f"it lacks {size} bytes of the log, but the store has only {store_bytes}")
+        # Entries take space twice, in the log and in the store. A snapshot that does not fit is refused without harm.
+        if 2 * size > fetch.room_bytes:
+            raise EntriesUnavailable(f"its disk has no room for the {size} bytes of the log that it lacks")
+        logger.info("sending member %x %d bytes of the log on disk, after entry %d", fetch.peer, size, fetch.first)
+        return cursor
+
+
+class RetiredLog:
+    """Decides which retired segments stay. Followers keep them too, because any voter may become the leader."""
+
+    def __init__(
+        self, node: RaftNode, wal: Log, store: Store, space: DiskSpace, *, jobs: BackgroundJobs, thread: Blocking
+    ) -> None:
+        """Assume that an earlier process has left retired segments.
+
+        Args:
+            node: the Raft node, which is only read.
+            wal: the write-ahead log.
+            store: the store, whose size limits that of the segments.
+            space: the free space of the disk.
+            jobs: tracks work in threads, so that shutdown can wait for it.
+            thread: deletes segments. That can take 100 ms each, so it is not the log's thread.
+        """
+        self._node = node
+        self._wal = wal
+        self._store = store
+        self._space = space
+        self._jobs = jobs
+        self._delete_thread = thread
+        self._deleting = False
+        self._decided_by: tuple[int, bool] | None = None
+        """The oldest needed entry at the last deletion, and whether any could stay; None: a deletion is due."""
+
+    def grown(self) -> None:
+        """Record that the log has retired segments."""
+        self._decided_by = None
+        self.tick()
+
+    def tick(self) -> None:
+        """Delete the segments that no member needs, that exceed the store's size, or whose space is needed."""
+        if self._deleting or not (self._decided_by is None or self._space.retired_bytes):
+            return
+        store_bytes, needed = self._store.backend.size_bytes, self._node.log.replicated
+        # Leave room for a second store: rewrites, repairs and the verification of backups need up to that much.
+        keeps = self._node.config.fetches_entries and self._space.room_bytes > store_bytes
+        if self._decided_by != (needed, keeps):
+            self._decided_by = needed, keeps
+            self._delete(needed, store_bytes if keeps else 0)
+
+    def _delete(self, keep_from: int, keep_bytes: int) -> None:
+        kept: list[int] = []
+
+        def delete() -> None:
+            try:
+                kept.append(self._wal.trim(keep_from, keep_bytes))
+            except OSError as error:
+                logger.warning("cannot delete retired segments of the log: %s", error)
+
+        def done() -> None:
+            self._deleting = False
+            if kept:
+                self._space.retired_bytes = kept[0]
+
+        self._deleting = True
+        self._jobs.run(self._delete_thread, delete, done)

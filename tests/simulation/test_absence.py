@@ -1,0 +1,185 @@
+"""An absent member gets what it lacks from the log on disk, or else a snapshot (docs/decisions/0047)."""
+
+import contextlib
+from collections.abc import Iterator
+
+import pytest
+
+from raftkv.pb import rpc_pb2
+from raftkv.raft import AppendEntries, Message
+from raftkv.replica.state.alarms import NOSPACE
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.machine import Machine
+from raftkv.tools.simulation.options import Options
+from tests.simulation.calls import PUT, begin, call, put, wait_serving
+from tests.simulation.mutants import MUTANTS
+
+VALUE_BYTES = 4000
+SEGMENT_BYTES = 16 << 10
+HELD, MISSED = 60, 20
+"""Numbers of values."""
+
+
+class Absence:
+    """Three members with a store, of which one will be absent."""
+
+    def __init__(self) -> None:
+        options = Options(
+            seed=1,
+            snapshot_count=2,
+            catch_up_entries=1,
+            fetches_entries=True,
+            segment_bytes=SEGMENT_BYTES,
+            reserve_bytes=SEGMENT_BYTES,
+            message_bytes=3 * VALUE_BYTES,
+            inflight_messages=2,
+        )
+        self.sent_bytes = 0
+        self.cluster = cluster = SimulatedCluster(options, self._count)
+        for number in range(3):
+            cluster.start(number)
+        wait_serving(cluster)
+        self.write(HELD)
+        self.leader = cluster.leader().machine
+        self.absent, self.other = (machine for machine in cluster.machines if machine is not self.leader)
+
+    def _count(self, message: Message) -> None:
+        if isinstance(message, AppendEntries):
+            self.sent_bytes += sum(len(entry.data) for entry in message.entries)
+
+    def write(self, count: int) -> None:
+        """Put values, and wait until the logs are compacted."""
+        for number in range(count):
+            put(self.cluster, self.cluster.leader().number, b"%d" % number, b"v" * VALUE_BYTES)
+        self.cluster.run_for(3.0)
+
+    def leave(self) -> None:
+        self.cluster.kill(self.absent.number, power=False)
+        self.write(MISSED)
+        assert retired(self.leader)
+        assert retired(self.other)
+
+    def come_back(self) -> int:
+        """Let the absent member catch up, and return the number of snapshots that it has needed."""
+        self.sent_bytes = 0
+        self.cluster.start(self.absent.number)
+        commit = self.cluster.leader().replica.node.log.commit
+        assert self.cluster.run_until(lambda: self.absent.process.replica.state.index >= commit, 10.0)
+        return self.absent.snapshots
+
+    def alarmed(self) -> bool:
+        return bool(self.leader.process.replica.state.alarms.get(NOSPACE))
+
+
+def retired(machine: Machine) -> list[str]:
+    directory = machine.data_dir.wal
+    return [f"{directory}/{name}" for name in machine.disk.list(directory) if name.endswith(".retired")]
+
+
+@pytest.fixture
+def absence() -> Iterator[Absence]:
+    staged = Absence()
+    with contextlib.closing(staged.cluster):
+        yield staged
+
+
+def test_it_gets_only_what_it_lacks_and_then_nothing_is_kept(absence: Absence) -> None:
+    assert not any(map(retired, absence.cluster.machines))
+    absence.leave()
+    assert absence.come_back() == 0
+    assert absence.sent_bytes < 1.2 * MISSED * VALUE_BYTES
+    absence.cluster.run_for(3.0)
+    assert not any(map(retired, absence.cluster.machines))
+
+
+def test_another_leader_serves_it_after_a_power_failure(absence: Absence) -> None:
+    cluster = absence.cluster
+    absence.leave()
+    for machine in (absence.leader, absence.other):
+        cluster.kill(machine.number, power=True)
+    cluster.start(absence.other.number)
+    cluster.run_for(1.0)
+    log = absence.other.process.replica.node.log
+    assert log.last_index - log.snapshot_index < 5, "a start loads no retired entries"
+    cluster.start(absence.absent.number)
+    assert cluster.run_until(lambda: cluster.leader() is not None, 10.0)
+    assert absence.come_back() == 0
+
+
+def write_in_vain(absence: Absence) -> None:
+    """Let the leader append entries that nobody receives, and stop it. The others elect a successor."""
+    cluster, leader = absence.cluster, absence.leader.number
+    cluster.network.cuts.update((leader, other) for other in range(3))
+    for _ in range(8):
+        lost = begin(
+            cluster, leader, PUT, rpc_pb2.PutRequest(key=b"lost", value=bytes(VALUE_BYTES)).SerializeToString(), 1.0
+        )
+        lost.add_done_callback(lambda task: task.exception())
+        cluster.run_for(0.05)
+    cluster.kill(leader, power=False)
+    cluster.run_for(0.1)
+    cluster.network.cuts.clear()
+    # Return before the successor's first entry reaches anyone.
+    assert cluster.run_until(lambda: cluster.leader() is not None, 10.0, step=0.0002)
+
+
+def test_a_former_leader_with_uncommitted_entries_needs_no_snapshot(absence: Absence) -> None:
+    write_in_vain(absence)
+    absence.absent = absence.leader
+    absence.write(MISSED)
+    assert absence.come_back() == 0
+
+
+@pytest.mark.parametrize("mutated", [False, pytest.param(True, marks=pytest.mark.plain_python("replaces a method"))])
+def test_replaced_entries_are_not_sent(absence: Absence, mutated: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = absence.cluster
+    write_in_vain(absence)
+    successor = cluster.leader().machine
+    (absence.absent,) = {absence.absent, absence.other} - {successor}
+    cluster.kill(absence.absent.number, power=False)
+    cluster.start(absence.leader.number)
+    absence.write(MISSED)
+    request = rpc_pb2.MoveLeaderRequest(targetID=absence.leader.process.replica.node.id)
+    call(cluster, successor.number, "/etcdserverpb.Maintenance/MoveLeader", request.SerializeToString())
+    if mutated:
+        MUTANTS["sends-replaced-entries"](monkeypatch.setattr)
+    with pytest.raises(Violation) if mutated else contextlib.nullcontext():
+        assert absence.come_back() == 0
+
+
+def test_a_damaged_segment_costs_only_a_snapshot(absence: Absence) -> None:
+    absence.leave()
+    absence.leader.disk.flip(retired(absence.leader)[2], VALUE_BYTES, 0)
+    assert absence.come_back() == 1
+    assert absence.cluster.stops == 0
+
+
+def test_no_more_than_the_size_of_the_store_is_kept(absence: Absence) -> None:
+    absence.leave()
+    request = rpc_pb2.DeleteRangeRequest(key=b"k" * VALUE_BYTES).SerializeToString()
+    for _ in range(2 * HELD):
+        call(absence.cluster, absence.leader.number, "/etcdserverpb.KV/DeleteRange", request)
+    absence.write(1)
+    store_bytes = absence.leader.process.replica.state.store.backend.size_bytes
+    assert (len(retired(absence.leader)) - 1) * SEGMENT_BYTES < store_bytes
+    assert absence.come_back() == 1
+
+
+@pytest.mark.parametrize("free_bytes", [0, HELD * VALUE_BYTES])
+def test_the_kept_log_gives_way_without_an_alarm(absence: Absence, free_bytes: int) -> None:
+    absence.leave()
+    absence.leader.disk.leave_free(free_bytes)
+    assert not absence.cluster.run_until(absence.alarmed, 3.0, step=0.005)
+    assert not retired(absence.leader)
+    assert absence.come_back() == 1
+
+
+def test_entries_that_do_not_fit_are_not_sent(absence: Absence) -> None:
+    absence.leave()
+    absence.absent.disk.leave_free(MISSED * VALUE_BYTES)
+    absence.cluster.start(absence.absent.number)
+    assert not absence.cluster.run_until(absence.alarmed, 2.0, step=0.005)
+    assert absence.absent.process.replica.components.space.problem("snapshot")
+    absence.absent.disk.size_bytes = None
+    assert absence.come_back() == 0
