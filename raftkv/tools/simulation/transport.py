@@ -5,10 +5,11 @@ and the member's own removal. Unlike the real one, it does not repeat the report
 """
 
 import asyncio
-import hashlib
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Protocol
+
+import google_crc32c
 
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
@@ -290,7 +291,7 @@ class SimulatedTransport:
         parts = [
             peer_pb2.SnapshotPart(message=codec.encode(message), size=copy.size_bytes, index_bytes=copy.index_bytes)
         ]
-        digest = hashlib.sha256()
+        digest = google_crc32c.Checksum()
         offset = 0
         while offset < copy.size_bytes:
             data = await read(offset, SNAPSHOT_CHUNK_BYTES)

@@ -3,14 +3,16 @@
 The stream has its own connection, so that messages never wait behind it, and a limited rate, so that it does not
 saturate the network. Both sides buffer little: memory use does not depend on the size of the store. If a transfer is
 interrupted, the current leader starts it again from the beginning.
+
+The checksum is CRC-32C, as in the store's files. It runs in the event loop, where SHA-256 would take ten times as long.
 """
 
 import asyncio
-import hashlib
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from typing import Protocol
 from urllib.parse import urlsplit
 
+import google_crc32c
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2
@@ -24,7 +26,7 @@ from raftkv.transport.peer.paths import SNAPSHOT
 
 CHUNK_BYTES = 256 << 10
 MAX_READ_BYTES = 4 << 20
-"""Maximum size of one read from the file. Hashing and sending it takes about 10 ms."""
+"""Maximum size of one read from the file."""
 INSTALL_SECONDS = 600.0
 """Time for the receiver to load a complete store. Pings detect a dead receiver earlier."""
 
@@ -81,7 +83,7 @@ async def _send_data(
     bytes_per_second: float,
 ) -> None:
     rate = ByteRate(bytes_per_second, asyncio.get_running_loop().time, catches_up=True)
-    digest = hashlib.sha256()
+    digest = google_crc32c.Checksum()
     offset = 0
     # Send smaller chunks at a low rate, or the pause after each could exceed the receiver's `SILENCE_SECONDS`.
     least = max(1, int(min(CHUNK_BYTES, bytes_per_second * SILENCE_SECONDS / 10)))
@@ -141,7 +143,7 @@ async def receive_snapshot(
     sink = begin(message)
     try:
         await sink.reserve(head.size, head.index_bytes)
-        digest = hashlib.sha256()
+        digest = google_crc32c.Checksum()
         left = head.size
         while (encoded := await _next_part(stream)) is not None:
             part = peer_pb2.SnapshotPart.FromString(encoded)
