@@ -291,14 +291,14 @@ class SimulatedTransport:
         parts = [
             peer_pb2.SnapshotPart(message=codec.encode(message), size=copy.size_bytes, index_bytes=copy.index_bytes)
         ]
-        digest = google_crc32c.Checksum()
+        checksum = 0
         offset = 0
         while offset < copy.size_bytes:
             data = await read(offset, SNAPSHOT_CHUNK_BYTES)
             offset += len(data)
-            digest.update(data)
+            checksum = google_crc32c.extend(checksum, data)
             parts.append(peer_pb2.SnapshotPart(data=data))
-        parts.append(peer_pb2.SnapshotPart(hash=digest.digest()))
+        parts.append(peer_pb2.SnapshotPart(hash=checksum.to_bytes(4)))
         try:
             await self._call(message.to, SNAPSHOT, [part.SerializeToString() for part in parts], SNAPSHOT_SECONDS)
         except StatusError as error:

@@ -83,7 +83,7 @@ async def _send_data(
     bytes_per_second: float,
 ) -> None:
     rate = ByteRate(bytes_per_second, asyncio.get_running_loop().time, catches_up=True)
-    digest = google_crc32c.Checksum()
+    checksum = 0
     offset = 0
     # Send smaller chunks at a low rate, or the pause after each could exceed the receiver's `SILENCE_SECONDS`.
     least = max(1, int(min(CHUNK_BYTES, bytes_per_second * SILENCE_SECONDS / 10)))
@@ -92,7 +92,7 @@ async def _send_data(
         # leader. With reads of a fixed size, its log could grow faster than the store is sent.
         data = await read(offset, min(max(rate.overdue_bytes(), least), MAX_READ_BYTES))
         offset += len(data)
-        digest.update(data)
+        checksum = google_crc32c.extend(checksum, data)
         for start in range(0, len(data), CHUNK_BYTES):
             call.write(peer_pb2.SnapshotPart(data=data[start : start + CHUNK_BYTES]).SerializeToString())
         while call.congested and not call.ended.done():
@@ -100,7 +100,7 @@ async def _send_data(
             await writable.wait()
         if pause := rate.pause_after(len(data)):
             await asyncio.sleep(pause)
-    call.write(peer_pb2.SnapshotPart(hash=digest.digest()).SerializeToString())
+    call.write(peer_pb2.SnapshotPart(hash=checksum.to_bytes(4)).SerializeToString())
 
 
 class Sink(Protocol):
@@ -143,19 +143,19 @@ async def receive_snapshot(
     sink = begin(message)
     try:
         await sink.reserve(head.size, head.index_bytes)
-        digest = google_crc32c.Checksum()
+        checksum = 0
         left = head.size
         while (encoded := await _next_part(stream)) is not None:
             part = peer_pb2.SnapshotPart.FromString(encoded)
             if part.hash:
-                if left or part.hash != digest.digest():
+                if left or part.hash != checksum.to_bytes(4):
                     raise StatusError(Code.DATA_LOSS, "raftkv: the snapshot was damaged in transit")
                 await sink.finish()
                 return peer_pb2.SnapshotInstalled().SerializeToString()
             left -= len(part.data)
             if left < 0:
                 break
-            digest.update(part.data)
+            checksum = google_crc32c.extend(checksum, part.data)
             await sink.write(part.data)
     except DecodeError as error:
         raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed snapshot") from error
