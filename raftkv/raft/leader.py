@@ -249,12 +249,15 @@ class Leader:
         """Send the entries that a follower lacks, as far as its window allows. An empty append still carries the commit
         index."""
         progress = self._progress[peer]
-        if progress.disk_full and peer in self._members.current.learners:
-            # Send nothing to a learner whose disk is nearly full. No commit depends on it, so it can wait for space.
+        if self._waits_for_space(peer, progress):
             return
         while not progress.paused():
             if not self._append_from(peer, progress, self._log.last_index + 1) or progress.next > self._log.last_index:
                 return
+
+    def _waits_for_space(self, peer: NodeId, progress: Progress) -> bool:
+        """Whether this is a learner whose disk is nearly full. It gets nothing, because no commit depends on it."""
+        return progress.disk_full and peer in self._members.current.learners
 
     def _append_from(self, peer: NodeId, progress: Progress, hi: int, *, ask: bool = False) -> bool:
         """Send one append with the entries [next, hi). Return False if they have been compacted. `ask`
@@ -393,12 +396,13 @@ class Leader:
         progress.disk_full, progress.damaged = message.disk_full, message.damaged
         progress.has_capacity, progress.max_index_bytes = message.has_capacity, message.max_index_bytes
         progress.room_bytes = message.room_bytes
-        # A lost probe may be repeated now.
-        progress.probe_sent = False
+        probing, progress.probe_sent = progress.probe_sent, False
         if progress.match < self._log.last_index:
             all_sent = progress.full() or progress.next > self._log.last_index
-            if progress.state is ProgressState.REPLICATE and all_sent:
-                # Appends or their responses may have been lost. The response to an empty append will show that.
+            streaming = progress.state is ProgressState.REPLICATE and all_sent
+            if streaming or (probing and not self._waits_for_space(message.sender, progress)):
+                # Appends or their responses may have been lost. The response to an empty append will show that. They
+                # may also just be slow, and a copy of their entries for every heartbeat would fill the link.
                 self._append_from(message.sender, progress, progress.next, ask=True)
             else:
                 self._send_append(message.sender)
