@@ -305,6 +305,7 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
         leadership,
         runtime.fail_stop,
         runtime.wakeup,
+        max_delay_ticks=round(options.request_seconds / options.tick_seconds),
         max_unapplied_bytes=LOG_WINDOWS * environment.memory.window_bytes,
         memory=environment.memory,
     )
@@ -685,6 +686,7 @@ def _build_loops(
             inputs.reads,
             requests.availability,
             inputs.leadership,
+            inputs.inbox,
             requests.leases,
             requests.reader.shared,
             persistence.quota,

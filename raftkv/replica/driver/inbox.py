@@ -27,6 +27,7 @@ class Inbox:
         wakeup: Wakeup,
         *,
         max_unapplied_bytes: int = UNLIMITED,
+        max_delay_ticks: int = UNLIMITED,
         memory: MemoryBudget | None = None,
     ) -> None:
         """Create the inbox of a node.
@@ -38,10 +39,14 @@ class Inbox:
             wakeup: wakes the Ready loop.
             max_unapplied_bytes: the size of the committed entries that wait to be applied, above which no further
                 entries are accepted.
+            max_delay_ticks: the time after which nobody waits for a forwarded proposal any more.
             memory: counts the forwarded proposals that wait for room in the log.
         """
         self._memory = memory or MemoryBudget()
-        self._delayed: deque[Propose] = deque()
+        self._delayed: deque[tuple[int, Propose]] = deque()
+        """Forwarded proposals that wait for room in the log, each with the tick at which it is dropped."""
+        self._ticks = 0
+        self._max_delay_ticks = max_delay_ticks
         self._delayed_memory = Holding(self._memory)
         self._max_unapplied_bytes = max_unapplied_bytes
         self._unchecked_bytes = 0
@@ -57,10 +62,8 @@ class Inbox:
 
     def _step(self, messages: Sequence[Message]) -> None:
         # A leader needs no other trigger: the proposer answers its entries and heartbeats.
-        while self._delayed and self._has_room(self._delayed[0]):
-            oldest = self._delayed.popleft()
-            self._delayed_memory.resize(self._delayed_memory.size_bytes - sum(map(len, oldest.data)))
-            self._node.step(oldest)
+        while self._delayed and self._has_room(self._delayed[0][1]):
+            self._node.step(self._take_delayed())
         for message in messages:
             # Skip InstallSnapshot: `offer_snapshot` processes it once the snapshot's data has arrived.
             if not isinstance(message, InstallSnapshot):
@@ -75,8 +78,19 @@ class Inbox:
         """Keep a forwarded proposal if memory allows, because it is sent only once."""
         size, held = sum(map(len, message.data)), self._delayed_memory.size_bytes
         if held < self._max_unapplied_bytes or self._memory.has_room(size):
-            self._delayed.append(message)
+            self._delayed.append((self._ticks + self._max_delay_ticks, message))
             self._delayed_memory.resize(held + size)
+
+    def _take_delayed(self) -> Propose:
+        _, oldest = self._delayed.popleft()
+        self._delayed_memory.resize(self._delayed_memory.size_bytes - sum(map(len, oldest.data)))
+        return oldest
+
+    def tick(self) -> None:
+        """Drop the forwarded proposals whose calls have timed out. They would only delay those that can succeed."""
+        self._ticks += 1
+        while self._delayed and self._delayed[0][0] <= self._ticks:
+            self._take_delayed()
 
     def _has_room(self, message: Message) -> bool:
         """Return False for a message that would add entries while too many wait to be applied.

@@ -33,12 +33,14 @@ WINDOW_PARTS = 4
 should fit into the leader's log together."""
 MAX_SUBMITTED_BYTES = 8 << 20
 """Upper limit on that part, because the leader may have less memory than this member."""
+PROBE_SECONDS = 1.0
+"""Interval at which one proposal is submitted beyond that limit. If the earlier ones were lost, its result shows it."""
 
 
 class _Call:
     """A call that waits for its proposal."""
 
-    __slots__ = ("deadline", "future", "proposal", "submitted", "term")
+    __slots__ = ("deadline", "future", "offset", "proposal", "submitted", "term")
 
     def __init__(self, proposal: Proposal, future: asyncio.Future[list[bytes]], deadline: float) -> None:
         self.proposal = proposal
@@ -46,6 +48,8 @@ class _Call:
         self.deadline = deadline
         self.term = 0
         """Term of the leader that has the proposal; 0 while it is queued."""
+        self.offset = 0
+        """The value of `Proposals._submitted_bytes` after this proposal was submitted."""
         self.submitted = 0.0
         """When the leader got it (loop time, seconds)."""
 
@@ -56,7 +60,7 @@ class Proposals:
     Invariants:
     1. `_waiting` holds exactly the calls that have not been answered, by ID and in the order of their deadlines.
     2. `_queued` holds the waiting calls that have not been submitted to a leader, and calls that have ended.
-    3. `pending_bytes` is the size of all proposals in `_waiting`, and `_submitted_bytes` of those that have a term.
+    3. `pending_bytes` is the size of all proposals in `_waiting`.
     """
 
     def __init__(
@@ -83,6 +87,10 @@ class Proposals:
         """
         self._memory = memory or MemoryBudget()
         self._submitted_bytes = 0
+        """Size of all proposals that were ever submitted."""
+        self._settled_bytes = 0
+        """The highest offset of a call that has ended. Proposals keep their order, so none before it is on its way."""
+        self._probe_at = 0.0
         self._loop = loop
         self._timings = timings or Timings()
         self.timeout_seconds = timeout_seconds
@@ -153,8 +161,9 @@ class Proposals:
 
     @property
     def throttled(self) -> bool:
-        """Whether no more proposals are submitted until earlier ones have ended."""
-        return self._submitted_bytes > min(self._memory.window_bytes // WINDOW_PARTS, MAX_SUBMITTED_BYTES)
+        """Whether only probes are submitted until earlier proposals have ended."""
+        in_flight = self._submitted_bytes - self._settled_bytes
+        return in_flight > min(self._memory.window_bytes // WINDOW_PARTS, MAX_SUBMITTED_BYTES)
 
     def submit_batch(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
         """Submit the queued proposals to the leader of `term`, in batches.
@@ -163,8 +172,8 @@ class Proposals:
 
         If `propose` raises ProposalDropped, the remaining proposals stay queued.
         """
-        while self._queued and not self.throttled:
-            batch = self._take_batch(max_bytes)
+        while self._queued and (not self.throttled or self._loop.time() >= self._probe_at):
+            batch = self._take_batch(0 if self.throttled else max_bytes)
             if not batch:
                 continue
             proposals = [call.proposal for call in batch]
@@ -175,9 +184,11 @@ class Proposals:
                 self._queued.extendleft(reversed(batch))
                 return
             self._submitted.append((data, proposals))
-            self._submitted_bytes += len(data)
             now = self._loop.time()
+            self._probe_at = now + PROBE_SECONDS
             for call in batch:
+                self._submitted_bytes += len(call.proposal.framed)
+                call.offset = self._submitted_bytes
                 call.term = term
                 call.submitted = now
 
@@ -209,7 +220,7 @@ class Proposals:
         lost = [call for call in self._waiting.values() if 0 < call.term < term]
         for call in lost:
             call.term = 0
-            self._submitted_bytes -= len(call.proposal.framed)
+            self._settled_bytes = max(self._settled_bytes, call.offset)
         self._queued.extendleft(reversed(lost))
 
     # Answers
@@ -244,7 +255,7 @@ class Proposals:
         if call is not None:
             size = len(call.proposal.framed)
             self.pending_bytes -= size
-            self._submitted_bytes -= size if call.term else 0
+            self._settled_bytes = max(self._settled_bytes, call.offset)
             self._memory.release(COPIES * size)
             seconds = self._loop.time() - call.deadline + self.timeout_seconds
             self._timings.requests[call.proposal.operation, answered].observe(seconds)

@@ -66,3 +66,20 @@ async def test_forwarded_proposals_wait_for_room_in_the_log(free_bytes: int, kep
         inbox.receive()
     assert [entry.data for entry in leader.log.slice(first + 1, leader.log.last_index + 1)] == batches[:kept]
     assert memory.own_bytes == 0
+
+
+@in_virtual_time
+async def test_a_delayed_proposal_is_dropped_when_its_call_has_timed_out() -> None:
+    one, group = Follower(), Group(3)
+    group.elect(1)
+    leader, memory = group.nodes[1], MemoryBudget(1000, limited=True)
+    parts = one.leadership, one.fail_stop, one.wakeup
+    inbox = Inbox(leader, *parts, max_unapplied_bytes=10, max_delay_ticks=2, memory=memory)
+    for data in (bytes(100), b"expires", b"waits"):
+        inbox.receive(Propose(2, 1, leader.term, (data,)))
+        inbox.tick()
+    assert memory.own_bytes == len(b"waits")
+    group.take(1)
+    group.settle()
+    inbox.receive()
+    assert [entry.data for entry in leader.log.slice(2, leader.log.last_index + 1)] == [bytes(100), b"waits"]

@@ -8,7 +8,7 @@ import pytest
 from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
-from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.driver.proposals import MAX_SUBMITTED_BYTES, PROBE_SECONDS, Proposals
 from raftkv.replica.driver.ready_loop import BATCH_BYTES
 from raftkv.replica.environment import LOG_WINDOWS
 from raftkv.replica.state.entries import encode_proposal
@@ -145,3 +145,20 @@ async def test_the_smallest_leader_has_room_for_what_a_member_without_a_limit_su
         proposals.add(proposals.prepare("put", put(bytes(1_000_000))))
     proposals.submit_batch(1, BATCH_BYTES, sent.append)
     assert 0 < sum(map(len, sent)) <= LOG_WINDOWS * memory_budget(MIN_LIMIT_BYTES).window_bytes
+
+
+@in_virtual_time
+async def test_lost_proposals_hold_up_later_ones_only_until_a_probe_is_applied() -> None:
+    proposals, sent = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=7.0), list[bytes]()
+    lost, probe, later = (proposals.prepare("put", put(key)) for key in (bytes(MAX_SUBMITTED_BYTES), b"a", b"b"))
+    for proposal in (lost, probe, later):
+        proposals.add(proposal)
+    proposals.submit_batch(1, BATCH_BYTES, sent.append)
+    assert len(sent) == 1
+    await asyncio.sleep(1.1 * PROBE_SECONDS)
+    proposals.submit_batch(1, BATCH_BYTES, sent.append)
+    assert sent[1:] == [probe.framed]
+    proposals.resolve(probe.id, [])
+    proposals.submit_batch(1, BATCH_BYTES, sent.append)
+    assert sent[2:] == [later.framed]
+    assert proposals.awaits(lost.id)
