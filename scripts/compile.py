@@ -50,7 +50,7 @@ MODULES = (
     "transport/http/connection transport/http/frames transport/http/hpack transport/http/http2 transport/http/limits",
     "transport/http/requests transport/http/stream transport/http/unread_responses",
     "transport/http/account transport/http/pacer transport/http/tls_transport",
-    "transport/peer/codec transport/peer/connection transport/peer/transport",
+    "transport/peer/codec transport/peer/connection transport/peer/lanes transport/peer/transport",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute
 named `_thread`, which is not a valid name in C. `unsafe` finds other problems."""

@@ -30,6 +30,9 @@ STREAM_WINDOW_BYTES = 4 << 20
 """Flow-control window of a request: bytes accepted before the application reads them."""
 CONNECTION_WINDOW_BYTES = 16 * STREAM_WINDOW_BYTES
 """Flow-control window of a connection. If it were as small as a stream's, one unread request would block all others."""
+PROGRESS_SECONDS = 1.0
+"""Interval at which a member gets a WINDOW_UPDATE while its data arrives. On a slow link its pings wait behind that
+data, so it could not otherwise tell a slow connection from a dead one."""
 MAX_STREAMS = (1 << 32) - 1
 ITERATION_WORK = 128
 """Work units that a connection may use in the event-loop iteration that receives its data. A header block costs one
@@ -130,6 +133,7 @@ class Connection(StreamOwner):
         self._running: set[Stream] = set()
         self._receive_window = CONNECTION_WINDOW_BYTES
         self._unacknowledged = 0
+        self._progress_due = self._loop.time() + PROGRESS_SECONDS
         self._unread: UnreadResponses | None = None
         self.new_requests: list[Stream] = []
         """Requests that the application has not seen yet, in the order of their stream IDs."""
@@ -153,6 +157,10 @@ class Connection(StreamOwner):
         if self.closed:
             return
         self._received = self._received + data if self._received else data
+        if self.account.role is Role.MEMBER and self._loop.time() >= self._progress_due:
+            self._progress_due = self._loop.time() + PROGRESS_SECONDS
+            # An update cannot be empty, so return a byte in advance if no frame is complete yet.
+            self._return_window(max(1, self._unacknowledged))
         pacer = self.load.scheduler.pacer
         if self._deferred:
             self._update_reading()
@@ -496,9 +504,12 @@ class Connection(StreamOwner):
         if self.account.input_bytes:
             self.account.set_input(max(0, self.account.input_bytes - size))
         if self._unacknowledged >= CONNECTION_WINDOW_BYTES // 2:
-            self._receive_window += self._unacknowledged
-            self.write_frames(frames.number_frame(frames.WINDOW_UPDATE, 0, self._unacknowledged))
-            self._unacknowledged = 0
+            self._return_window(self._unacknowledged)
+
+    def _return_window(self, size: int) -> None:
+        self._receive_window += size
+        self._unacknowledged -= size
+        self.write_frames(frames.number_frame(frames.WINDOW_UPDATE, 0, size))
 
     def response_sent(self, stream: Stream) -> None:
         """Close a stream whose response is complete, and tell the client to stop sending the request."""

@@ -1,14 +1,16 @@
-"""Messages between members: one ordered gRPC stream per direction, and unary calls beside them.
+"""Messages between members: two ordered gRPC streams per direction, and unary calls beside them.
 
 In reading order:
 
     transport, codec      the streams of Raft messages, and their wire format
+    lanes                 the queues of urgent messages and of entries
     authentication        the check of a call's cluster, sender and recipient
     addresses             where responses go when a member has moved
     snapshot              the transfer of a whole store
     client, unary         calls that are not part of consensus, and their connections
     paths                 the gRPC paths of all methods
     connection, resolver  the gRPC client that all of these use, and its name lookups
+    happy_eyeballs        the choice among several addresses
 """
 
 from raftkv.transport.peer.authentication import PeerAuthenticator

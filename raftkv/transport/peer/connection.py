@@ -5,9 +5,11 @@ the number of concurrent streams, which members do not set for each other.
 """
 
 import asyncio
+import socket
 import ssl
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import cast
 from urllib.parse import unquote, urlsplit
 
@@ -21,6 +23,7 @@ from raftkv.transport.http.http2 import Http2Connection, SendQueue, unpadded
 from raftkv.transport.http.requests import MAX_HEADER_BYTES
 from raftkv.transport.http.revocations import CertificateRefused, Revocations
 from raftkv.transport.http.tls import DialTls, untrusted
+from raftkv.transport.peer.happy_eyeballs import first_connected, open_socket
 from raftkv.transport.peer.resolver import Resolver
 
 CONNECT_SECONDS = 5.0
@@ -172,8 +175,8 @@ class PeerConnection(Http2Connection[PeerStream]):
         self._judge()
 
     def _judge(self) -> None:
-        """End the connection if nothing was received since the last check. Any data counts, because the response to a
-        ping may be queued behind a long response to a call."""
+        """End the connection if nothing was received since the last check. Any data counts, because a ping or its
+        response may be queued behind much data. A member confirms that data is still arriving (`PROGRESS_SECONDS`)."""
         if self._silent:
             self._end(f"nothing received for {PONG_SECONDS:g} s")
         else:
@@ -334,6 +337,8 @@ class Dialer:
         self._tls = tls or DialTls()
         self._revocations = None if self._tls.revoked is None else Revocations(self._tls.revoked)
         self._resolver = Resolver()
+        self._preferred: dict[str, str] = {}
+        """The address of each host that last accepted a connection."""
 
     async def connect(self, url: str, connection: PeerConnection) -> None:
         """Connect to a URL, and wait until requests can be sent.
@@ -342,11 +347,30 @@ class Dialer:
             OSError: the member is unreachable or does not respond in time, its certificate is not valid, or it does not
                 speak HTTP/2.
         """
+        await self.handshake(url, await self.open_socket(url), connection)
+
+    async def open_socket(self, url: str) -> socket.socket:
+        """Open a TCP connection to the first address of a URL that accepts. Raise OSError if none does."""
         parts = urlsplit(url)
-        secure, host = parts.scheme == "https", parts.hostname or ""
-        port = parts.port or (443 if secure else 80)
+        host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
         try:
-            await self._open(host, port, self._tls.context() if secure else None, connection)
+            addresses = await self._resolver.addresses(host)
+        except ValueError as error:
+            # Name resolution rejects names with empty or overlong labels before any request.
+            raise ConnectionError(f"{host} is not a valid host name: {error}") from error
+        preferred = self._preferred.get(host)
+        addresses = sorted(addresses, key=lambda one: one != preferred)
+        connect = partial(open_socket, host=host, port=port, seconds=CONNECT_SECONDS)
+        address, opened = await first_connected(addresses, connect)
+        self._preferred[host] = address
+        return opened
+
+    async def handshake(self, url: str, opened: socket.socket, connection: PeerConnection) -> None:
+        """Take over a socket from `open_socket`, and wait until requests can be sent. Errors are those of `connect`."""
+        parts = urlsplit(url)
+        secure = parts.scheme == "https"
+        try:
+            await self._attach(opened, parts.hostname if secure else None, connection)
             problem = await within(CONNECT_SECONDS, connection.ready)
         except TimeoutError:
             raise ConnectionError(f"no response within {CONNECT_SECONDS:g} s") from None
@@ -359,9 +383,6 @@ class Dialer:
             if "WRONG_VERSION_NUMBER" in str(error):
                 raise ConnectionError("WRONG_VERSION_NUMBER: the URL has https, but that port has no TLS") from error
             raise
-        except UnicodeError as error:
-            # Name resolution rejects names with empty or overlong labels before any request.
-            raise ConnectionError(f"{host} is not a valid host name: {error}") from error
         except ValueError as error:
             raise ConnectionError(str(error)) from error
         if problem.startswith(_LOST):
@@ -372,22 +393,14 @@ class Dialer:
         if problem:
             raise ConnectionError(problem)
 
-    async def _open(self, host: str, port: int, context: ssl.SSLContext | None, connection: PeerConnection) -> None:
-        """Connect to the first address of a host that accepts. Raise the error of the last one if none does."""
+    async def _attach(self, opened: socket.socket, tls_name: str | None, connection: PeerConnection) -> None:
+        try:
+            context = None if tls_name is None else self._tls.context()
+        except Exception:
+            opened.close()
+            raise
         create = asyncio.get_running_loop().create_connection
-        name = None if context is None else host
-        addresses = await self._resolver.addresses(host)
-        for number, address in enumerate(addresses, 1):
-            try:
-                opening = create(lambda: connection, address, port, ssl=context, server_hostname=name)
-                transport, _ = await within(CONNECT_SECONDS, opening)
-                if context is not None and self._revocations is not None and not connection.closed:
-                    self._revocations.admit(transport)
-                return
-            except OSError as error:
-                if isinstance(error, ssl.SSLError) or address == host:
-                    raise
-                if number == len(addresses):
-                    # Name the address, because DNS may be out of date.
-                    reason = str(error) or f"no response within {CONNECT_SECONDS:g} s"
-                    raise ConnectionError(f"{reason} (at {address})") from error
+        opening = create(lambda: connection, sock=opened, ssl=context, server_hostname=tls_name)
+        transport, _ = await within(CONNECT_SECONDS, opening)
+        if context is not None and self._revocations is not None and not connection.closed:
+            self._revocations.admit(transport)

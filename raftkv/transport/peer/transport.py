@@ -1,26 +1,23 @@
-"""Raft messages between members: one gRPC stream per peer and direction.
+"""Raft messages between members: two gRPC streams per peer and direction, one for each of the `lanes`.
 
-The messages of one `send` are batched per peer. A stream has two queues, called lanes: `bulk` for messages with log
-entries and `urgent` for all others. The urgent lane is sent first, so a heartbeat waits for one batch at most. Each
-lane keeps its order: Raft tolerates any order, but rejects an append that overtakes another, which costs a round trip.
+The urgent stream decides whether a peer is reachable. The bulk stream follows it to the same URL and ends with it, but
+is replaced alone if it fails alone.
 
-Sending never blocks, and memory use is limited. A full lane drops the newest message, so that the remaining ones are
-contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
-because only the latest heartbeat or vote request matters. A failed attempt to connect empties the bulk lane, including
-forwarded writes, unless the peer has opened its own stream meanwhile. A loss is reported to `on_unreachable` once, and
-again only after messages have flowed. If messages from the peer arrive during the outage, the report is repeated when
-the peer's stream ends or ours reconnects.
+A failed attempt to connect empties the bulk lane, including forwarded writes, unless the peer has opened its own stream
+meanwhile. A loss is reported to `on_unreachable` once, and again only after messages have flowed. If messages from the
+peer arrive during the outage, the report is repeated when the peer's stream ends or ours reconnects.
 
 A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
 one (answered only if it is rejected) with the new commit index. The next entry carries that index as well, so during
 such a series the silent append waits up to `COMMIT_DELAY_SECONDS` for it. It does not wait if the follower forwards
 writes, and any other message to the follower ends the wait.
 
-A peer counts as down when its own stream has ended and the attempt to open ours has failed. Its last messages have been
-delivered by then. Any failure counts, because a proxy accepts the connection to a dead process and then closes it.
+A peer counts as down when its urgent stream has ended and the attempt to open ours has failed. Any failure counts,
+because a proxy accepts the connection to a dead process and then closes it. Its bulk stream is ended before the report,
+so no message follows that.
 
 Both sides name the cluster, the sender and the recipient; other callers are refused. Responses to a caller that is not
-at its listed address travel on a second stream (`raftkv.transport.peer.addresses`).
+at its listed address travel on separate streams (`raftkv.transport.peer.addresses`).
 
 A founder opens its streams before it knows its history. It sends the ID on the open streams once it has learned it,
 because opening them again could lose proposals. Every batch is checked against the receiver's current history.
@@ -32,7 +29,7 @@ import logging
 import math
 import random
 import time
-from collections import Counter, defaultdict, deque
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
@@ -46,6 +43,7 @@ from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.system.backoff import Backoff
 from raftkv.system.histogram import Histogram, doubling
 from raftkv.transport.grpc import Context, Requests
+from raftkv.transport.grpc.inflight import within
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.transport.peer.authentication import (
@@ -62,16 +60,13 @@ from raftkv.transport.peer.authentication import (
     same_history,
 )
 from raftkv.transport.peer.connection import ClientStream, Dialer, Metadata
+from raftkv.transport.peer.happy_eyeballs import first_connected
+from raftkv.transport.peer.lanes import BULK_HEADER, Lane, is_bulk
 from raftkv.transport.peer.paths import MESSAGES
 
 logger = logging.getLogger(__name__)
 
 
-MAX_BULK_BYTES = 64 << 20
-MAX_URGENT_MESSAGES = 4096
-MAX_WAITING_MESSAGES = 16
-"""Maximum number of messages in each lane while there is no connection."""
-MAX_BATCH_BYTES = 1 << 20
 BACKOFF_SECONDS = (0.05, 1.0)
 LEAVE_SECONDS = 2.0
 """How long streams to and from a removed member stay open, so that it can learn of its removal."""
@@ -82,8 +77,6 @@ FORWARDING_SECONDS = 1.0
 ACCEPTED_SECONDS = 1.0
 """Time without a refusal after which a retried stream is logged as connected. Peers do not confirm a stream."""
 
-_BULK = (AppendEntries, Propose)
-
 
 @dataclass(slots=True)
 class _Caller:
@@ -93,6 +86,7 @@ class _Caller:
     address: str
     announced: Announcement
     history: str
+    bulk: bool
 
 
 class PeerTransport:
@@ -223,9 +217,13 @@ class PeerTransport:
 
     def _retire(self, stream: "_Stream") -> None:
         if stream.task is not None:
-            stream.task.cancel()
-            self._closing.add(stream.task)
-            stream.task.add_done_callback(self._closing.discard)
+            self.cancel(stream.task)
+
+    def cancel(self, task: asyncio.Task[None]) -> None:
+        """Cancel the task of a stream, and let `close` wait for its end."""
+        task.cancel()
+        self._closing.add(task)
+        task.add_done_callback(self._closing.discard)
 
     def metadata(self, peer: NodeId) -> Metadata:
         """Return the metadata of a stream to a peer."""
@@ -237,7 +235,7 @@ class PeerTransport:
         return {peer: self.is_connected(peer) for peer in self._streams}
 
     def is_connected(self, peer: NodeId) -> bool:
-        """Whether there is a stream to the listed address of a peer."""
+        """Whether both lanes have a stream to the listed address of a peer."""
         stream = self._streams.get(peer)
         return stream is not None and stream.connected and not stream.to_stranger
 
@@ -323,14 +321,16 @@ class PeerTransport:
             sender = await self.admit(context)
         finally:
             self._waiting.remove(waiting)
-        # Bitnami's scripts look for this phrase of etcd as proof of membership. It is logged for incoming streams,
-        # because an outgoing one may still be refused after it has connected.
-        logger.info("established TCP streaming connection with remote peer %x", sender)
-        caller = _Caller(sender, context.peer, announcement(context), claimed_history(context))
+        bulk = BULK_HEADER in context.metadata
+        if not bulk:
+            # Bitnami's scripts look for this phrase of etcd as proof of membership. It is logged for incoming streams,
+            # because an outgoing one may still be refused after it has connected.
+            logger.info("established TCP streaming connection with remote peer %x", sender)
+        caller = _Caller(sender, context.peer, announcement(context), claimed_history(context), bulk)
         reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, caller)))
         self._incoming[reader] = caller
         self._route_responses()
-        if sender in self._streams:
+        if sender in self._streams and not bulk:
             self._streams[sender].peer_is_up()
         if self._closed:
             reader.cancel()
@@ -353,8 +353,16 @@ class PeerTransport:
     def check_down(self, peer: NodeId) -> None:
         """Call `on_down` if a peer has no stream to this member and has refused ours."""
         stream = self._streams.get(peer)
-        if stream is not None and stream.refused and all(caller.member != peer for caller in self._incoming.values()):
+        if stream is None or not stream.refused:
+            return
+        readers = {reader: caller.bulk for reader, caller in self._incoming.items() if caller.member == peer}
+        if not readers:
             self._on_down(peer)
+        elif all(readers.values()):
+            # The kernel of a dead leader keeps sending its entries, for seconds on a slow link, and each would postpone
+            # the election. The end of the stream repeats this check.
+            for reader in readers:
+                reader.cancel()
 
     def _take_batch(self, batch: bytes, caller: _Caller) -> None:
         sender, address = caller.member, caller.address
@@ -379,12 +387,11 @@ class PeerTransport:
 
 
 class _Stream:
-    """The outgoing stream to one peer.
+    """The outgoing streams to one peer.
 
     Invariants:
-    1. `_bulk_bytes` is the size of the messages in `_bulk`; both lanes are limited.
-    2. A message passed to a connection is never sent again.
-    3. `_reported` is true from the first loss until a connection has taken everything that is queued.
+    1. The bulk lane has a connection only while the urgent lane has one.
+    2. `_reported` is true from the first loss until the connections have taken everything that is queued.
     """
 
     def __init__(self, transport: PeerTransport, peer: NodeId, urls: tuple[str, ...]) -> None:
@@ -393,10 +400,8 @@ class _Stream:
         self.urls = urls
         self.url: str | None = None
         self.task: asyncio.Task[None] | None = None
-        self._urgent: deque[bytes] = deque()
-        self._bulk: deque[bytes] = deque()
-        self._bulk_bytes = 0
-        self._call: ClientStream | None = None
+        self._urgent = Lane(bulk=False)
+        self._bulk = Lane(bulk=True)
         self._reported = False
         self._received_at_report = 0
         """Number of bytes received from the peer when the last loss was reported."""
@@ -409,8 +414,6 @@ class _Stream:
         """Whether the peer accepted the last connection but refused the stream."""
         self.to_stranger = False
         """Whether the peer has refused the stream as that of a stranger, and has not accepted one since."""
-        self._sent_history = ""
-        """This member's history ID, as the peer knows it from the current stream."""
         self.forwarded_at = self._committed_at = -math.inf
         """Times of the last write that the peer forwarded, and of the last silent append (monotonic, seconds)."""
         self._in_series = False
@@ -423,7 +426,7 @@ class _Stream:
 
     @property
     def connected(self) -> bool:
-        return self._call is not None
+        return self._bulk.call is not None
 
     def peer_is_up(self) -> None:
         """Reconnect now, because the peer has opened its own stream. An election should not wait for the backoff."""
@@ -470,54 +473,17 @@ class _Stream:
 
     def put(self, message: Message) -> None:
         """Queue a message, unless its lane is full."""
-        is_bulk = isinstance(message, _BULK)
-        lane = self._bulk if is_bulk else self._urgent
-        if not self.connected:
-            full = len(lane) >= MAX_WAITING_MESSAGES
-        elif is_bulk:
-            # The new message's size is left out: one that alone exceeds the limit must still reach the follower.
-            full = self._bulk_bytes >= MAX_BULK_BYTES
-        else:
-            full = len(lane) >= MAX_URGENT_MESSAGES
-        if full:
+        lane = self._bulk if is_bulk(message) else self._urgent
+        if not lane.put(message):
             self._report()
-            if is_bulk or self.connected:
-                return
-            lane.popleft()
-        chunk = codec.encode_framed(message)
-        lane.append(chunk)
-        if is_bulk:
-            self._bulk_bytes += len(chunk)
 
     def flush(self) -> None:
-        """Pass queued messages to the connection until it is congested."""
-        call = self._call
-        if call is None:
-            return
-        if not self._sent_history and self._transport.authenticator.history:
-            self._sent_history = self._transport.authenticator.history
-            self._write(call, peer_pb2.MessageBatch(history=self._sent_history).SerializeToString())
-        while (self._urgent or self._bulk) and not call.congested:
-            self._write(call, self._take())
-        if not call.congested:
+        """Pass queued messages to the connections until they are congested."""
+        history = self._transport.authenticator.history
+        if sent := self._urgent.flush(history) + self._bulk.flush(history):
+            self._transport.sent_bytes[self.peer] += sent
+        if self._reported and self._urgent.writable and self._bulk.writable:
             self._reported = False
-
-    def _write(self, call: ClientStream, batch: bytes) -> None:
-        self._transport.sent_bytes[self.peer] += len(batch)
-        call.write(batch)
-
-    def _take(self) -> bytes:
-        """Remove one batch from the front of the lanes: as many messages as fit, and at least one."""
-        taken: list[bytes] = []
-        size = 0
-        for lane in (self._urgent, self._bulk):
-            while lane and (not taken or size + len(lane[0]) <= MAX_BATCH_BYTES):
-                chunk = lane.popleft()
-                taken.append(chunk)
-                size += len(chunk)
-                if lane is self._bulk:
-                    self._bulk_bytes -= len(chunk)
-        return b"".join(taken)
 
     def _report(self) -> None:
         if not self._reported:
@@ -526,27 +492,26 @@ class _Stream:
             asyncio.get_running_loop().call_soon(self._transport.on_unreachable, self.peer)
 
     async def _run(self) -> None:
-        transport, attempt = self._transport, 0
+        transport, first = self._transport, 0
         backoff = Backoff(*BACKOFF_SECONDS)
         last_problems: dict[str, str] = {}
         while True:
-            url = self.url = self.urls[attempt % len(self.urls)]
-            target = urlsplit(url).netloc
-            attempt += 1
+            self.url = self.urls[first]
             began = time.monotonic()
             self._called.clear()
             try:
-                problem = await self._connect_and_send(url, target)
+                problem = await self._connect_and_send(self.urls[first:] + self.urls[:first])
             except Exception as error:
                 # Keep trying after any error: without a stream this member would be cut off.
                 logger.warning("the stream to member %x failed", self.peer, exc_info=True)
                 problem = str(error)
-            was_connected, self._call = self.connected, None
+            url, was_connected = self.url, self._urgent.call is not None
+            first = (self.urls.index(url) + 1) % len(self.urls)
             # Log at INFO whenever the problem changes: a peer that was down may return with another problem, such as a
             # wrong certificate.
             level = logging.INFO if was_connected or last_problems.get(url) != problem else logging.DEBUG
             last_problems[url] = problem
-            logger.log(level, "no stream to member %x at %s: %s", self.peer, target, problem)
+            logger.log(level, "no stream to member %x at %s: %s", self.peer, urlsplit(url).netloc, problem)
             transport.failures[self.peer] += 1
             self._report()
             if was_connected:
@@ -561,7 +526,7 @@ class _Stream:
                 if self.refused:
                     # Drop the queued entries. A peer that restarts would conclude from old entries that it needs no
                     # snapshot.
-                    self._forget_bulk()
+                    self._bulk.reset()
                 transport.check_down(self.peer)
                 pause = backoff.next_delay() * transport.rng.uniform(0.5, 1.5)
             if pause > 0:
@@ -570,32 +535,34 @@ class _Stream:
     async def _pause(self, seconds: float) -> None:
         """Wait before the next attempt, but only until the peer calls."""
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._called.wait(), seconds)
+            # Python 3.11's `wait_for` would swallow a cancellation that coincides with the peer's call.
+            await within(seconds, self._called.wait())
 
     def _forget(self) -> None:
-        """Drop messages queued for a lost connection. They are outdated, and Raft repeats them."""
-        self._urgent.clear()
-        self._forget_bulk()
+        self._urgent.reset()
+        self._bulk.reset()
 
-    def _forget_bulk(self) -> None:
-        self._bulk.clear()
-        self._bulk_bytes = 0
-
-    async def _connect_and_send(self, url: str, target: str) -> str:
-        """Send over one connection until it ends, and return the reason."""
+    async def _connect_and_send(self, urls: tuple[str, ...]) -> str:
+        """Send to the first URL that responds, until the urgent stream ends. Return the reason."""
         transport = self._transport
-        observe = transport.round_trips[self.peer].observe
-        call = ClientStream(MESSAGES, target, transport.metadata(self.peer), self.flush, observe)
-        self._sent_history = opened_with = transport.authenticator.history
         doubtful, self._turned_away = self._turned_away or self.to_stranger, False
         try:
-            await transport.dial.connect(url, call)
+            url, opened = await first_connected(urls, transport.dial.open_socket)
+        except OSError as error:
+            return str(error)
+        self.url, target = url, urlsplit(url).netloc
+        observe = transport.round_trips[self.peer].observe
+        call = ClientStream(MESSAGES, target, transport.metadata(self.peer), self.flush, observe)
+        self._urgent.sent_history = opened_with = transport.authenticator.history
+        bulk: asyncio.Task[None] | None = None
+        try:
+            await transport.dial.handshake(url, opened, call)
             if not call.ended.done():
                 self.repeat_report()
-                self._call = call
+                self._urgent.call = call
                 self.refused = False
                 self.flush()
-                transport.on_connected()
+                bulk = asyncio.ensure_future(self._run_bulk(url))
                 if doubtful:
                     # Otherwise this line would follow the reason of a lasting refusal, once for each attempt.
                     await asyncio.wait((call.ended,), timeout=ACCEPTED_SECONDS)
@@ -607,9 +574,10 @@ class _Stream:
             return str(error)
         finally:
             call.close()
+            if bulk is not None:
+                transport.cancel(bulk)
         if code in (Code.FAILED_PRECONDITION, Code.UNAVAILABLE):
             # The peer is reachable but refuses the stream, perhaps only for now: try again, less and less often.
-            self._call = None
             self._turned_away = True
             self._forget()
         if (code, details) == (Code.FAILED_PRECONDITION, REMOVED):
@@ -618,9 +586,42 @@ class _Stream:
                 transport.on_removed()
         elif code == Code.FAILED_PRECONDITION:
             self._note_refusal(target, details)
-        if code == Code.OK:
-            return "the member closed it, as members do when they stop"
-        return details if code is None else f"{Code(code).name}: {details}"
+        return _reason(code, details)
+
+    async def _run_bulk(self, url: str) -> None:
+        """Keep a stream for the bulk lane, until the end of the urgent stream cancels this."""
+        backoff = Backoff(*BACKOFF_SECONDS)
+        while True:
+            problem = await self._send_bulk(url)
+            if self.connected:
+                backoff.reset()
+            self._bulk.reset()
+            self._report()
+            # Pause first: if the peer has stopped, the urgent stream ends meanwhile, and reports that.
+            await asyncio.sleep(backoff.next_delay())
+            self._transport.failures[self.peer] += 1
+            if self._refusals.allows((url, problem)):
+                logger.info("replacing the connection for entries to member %x: %s", self.peer, problem)
+
+    async def _send_bulk(self, url: str) -> str:
+        """Send the bulk lane over one connection until it ends, and return the reason."""
+        transport = self._transport
+        metadata = (*transport.metadata(self.peer), (BULK_HEADER, "1"))
+        call = ClientStream(MESSAGES, urlsplit(url).netloc, metadata, self.flush)
+        self._bulk.sent_history = transport.authenticator.history
+        try:
+            await transport.dial.connect(url, call)
+            if not call.ended.done():
+                self._bulk.call = call
+                self.flush()
+                transport.on_connected()
+            code, details = await call.ended
+            return _reason(code, details)
+        except Exception as error:
+            # Keep trying after any error: without this stream the peer would get no entries.
+            return str(error)
+        finally:
+            call.close()
 
     def _note_refusal(self, target: str, details: str) -> None:
         other_history = details.startswith(STRANGER)
@@ -631,3 +632,10 @@ class _Stream:
             remedy = f". {STRANGER_REMEDY}" if other_history else f"; {OTHER_CLUSTER_REMEDY}"
         if self._refusals.allows((target, details)):
             logger.warning("member %x at %s refuses this member's messages: %s%s", self.peer, target, details, remedy)
+
+
+def _reason(code: int | None, details: str) -> str:
+    """Describe the end of a stream."""
+    if code == Code.OK:
+        return "the member closed it, as members do when they stop"
+    return details if code is None else f"{Code(code).name}: {details}"

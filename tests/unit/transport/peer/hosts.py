@@ -114,7 +114,8 @@ def heartbeat(sender: int, to: int, number: int = 0) -> Heartbeat:
 
 async def connect(a: Host, b: Host) -> None:
     """Send heartbeats until one arrives, as Raft does, and then discard all received messages."""
-    while not b.received:
+    assert a.transport is not None
+    while not b.received or not a.transport.is_connected(b.member_id):
         a.send(heartbeat(a.member_id, b.member_id))
         b.arrived.clear()
         with contextlib.suppress(TimeoutError):
@@ -122,4 +123,6 @@ async def connect(a: Host, b: Host) -> None:
     # Once this last heartbeat arrives, all earlier ones have arrived as well.
     a.send(heartbeat(a.member_id, b.member_id, 999_999))
     await b.until(lambda: isinstance(b.received[-1], Heartbeat) and b.received[-1].commit == 999_999)
+    a.send(last := append(a.member_id, b.member_id, 999_999))
+    await b.until(lambda: last in b.received)
     b.received.clear()

@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.transport.grpc import App
 from raftkv.transport.http import HttpServer, listen
-from raftkv.transport.peer import connection, resolver
+from raftkv.transport.peer import happy_eyeballs, resolver
 from raftkv.transport.peer.connection import Dialer, UnaryConnection
 from raftkv.transport.peer.resolver import Resolver
 
@@ -62,20 +62,12 @@ def test_the_previous_addresses_are_used_only_while_a_lookup_is_slow(
     run(scenario)
 
 
-def test_the_time_to_connect_excludes_the_lookup_and_applies_to_each_address(
+def test_a_silent_address_is_not_waited_for_and_is_tried_last_afterwards(
     names: NameServer, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        create_connection = loop.create_connection
-
-        def connect(factory: Any, address: str, *arguments: Any, **options: Any) -> Any:
-            if address == "127.0.0.1":
-                # The attempt that must succeed may take as long as the machine needs.
-                monkeypatch.setattr(connection, "CONNECT_SECONDS", WAIT_SECONDS)
-            return create_connection(factory, address, *arguments, **options)
-
-        monkeypatch.setattr(loop, "create_connection", connect)
+        dial = Dialer()
         listener = listen("127.0.0.1", 0)
         port = listener.getsockname()[1]
         server = HttpServer(App({}), listener, grace_seconds=1.0)
@@ -88,9 +80,12 @@ def test_the_time_to_connect_excludes_the_lookup_and_applies_to_each_address(
         ):
             loop.call_later(0.1, names.answers.put, ["127.0.0.3", "127.0.0.2", "127.0.0.1"])
             try:
-                await asyncio.wait_for(Dialer().connect(f"http://peer:{port}", opened), WAIT_SECONDS)
+                await asyncio.wait_for(dial.connect(f"http://peer:{port}", opened), WAIT_SECONDS)
+                monkeypatch.setattr(happy_eyeballs, "ATTEMPT_DELAY_SECONDS", 3600.0)
+                names.answers.put(["127.0.0.2", "127.0.0.1"])
+                (await asyncio.wait_for(dial.open_socket(f"http://peer:{port}"), WAIT_SECONDS)).close()
             finally:
                 await server.stop()
 
-    monkeypatch.setattr(connection, "CONNECT_SECONDS", 0.05)
+    assert happy_eyeballs.ATTEMPT_DELAY_SECONDS < 0.3
     run(scenario)

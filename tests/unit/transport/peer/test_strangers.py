@@ -15,7 +15,7 @@ def test_founders_that_learn_the_same_history_keep_their_streams() -> None:
                 learner.history = "founded-1"
             await connect(a, b)
             await connect(b, a)
-            assert (a.admitted, b.admitted) == ([2], [1])
+            assert (a.admitted, b.admitted) == ([2, 2], [1, 1])
 
     run(scenario())
 
@@ -35,8 +35,8 @@ def test_both_streams_end_if_the_histories_turn_out_to_differ(idle: bool) -> Non
                 await until(lambda: a.transport.authenticator.strangers())
                 b.send(heartbeat(2, 1))
             await until(lambda: not (a.transport.is_connected(2) or b.transport.is_connected(1)))
-            await until(lambda: min(one.transport.authenticator.refused_strangers for one in (a, b)) > 1)
+            await until(lambda: min(one.transport.authenticator.refused_strangers for one in (a, b)) > 2)
             assert a.received == b.received == []
-            assert (a.admitted, b.admitted) == ([2], [1])
+            assert (a.admitted, b.admitted) == ([2, 2], [1, 1])
 
     run(scenario())

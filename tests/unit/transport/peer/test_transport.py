@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, HeartbeatResponse, Message, Propose, RequestVote
-from raftkv.transport.peer import PeerTransport, transport
+from raftkv.transport.peer import PeerTransport, lanes, transport
 from raftkv.transport.peer.addresses import AddressBook, Announcement
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO
 from raftkv.transport.peer.paths import MESSAGES
@@ -38,7 +38,7 @@ def test_three_members_exchange_messages_in_order() -> None:
 
 
 def test_a_message_larger_than_a_batch_and_the_queue_limit_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "MAX_BULK_BYTES", 1 << 20)
+    monkeypatch.setattr(lanes, "MAX_BULK_BYTES", 1 << 20)
 
     async def scenario() -> None:
         async with hosts(1, 2) as (a, b):
@@ -56,7 +56,7 @@ def test_heartbeats_overtake_queued_entries_but_entries_keep_their_order() -> No
             await connect(a, b)
             a.send(*(append(1, 2, number, 600 << 10) for number in range(20)), heartbeat(1, 2, 5))
             await b.until(lambda: len(b.received) == 21)
-            # All 21 were queued in one event loop iteration, so the heartbeat is the first message of the first batch.
+            # All 21 were queued in one event loop iteration, so the heartbeat is sent first.
             assert b.received[0] == heartbeat(1, 2, 5)
             assert b.received[1:] == [append(1, 2, number, 600 << 10) for number in range(20)]
 
@@ -118,7 +118,7 @@ def test_a_lasting_refusal_is_not_followed_by_reports_of_a_connection(
         try:
             await reluctant.start({})
             await caller.start({2: [reluctant.url]})
-            while len(reluctant.admitted) < 3:
+            while len(reluctant.admitted) < 6:
                 await asyncio.sleep(0.01)
         finally:
             await caller.stop()
@@ -188,7 +188,7 @@ def test_after_an_outage_only_the_newest_urgent_messages_are_sent() -> None:
             await a.until(lambda: a.unreachable == [2])
             b = Host(2, port=port)
             await b.start({})
-            await b.until(lambda: len(b.received) == transport.MAX_WAITING_MESSAGES)
+            await b.until(lambda: len(b.received) == lanes.MAX_WAITING_MESSAGES)
             assert b.received == [heartbeat(1, 2, number) for number in range(984, 1000)]
         finally:
             await asyncio.gather(a.stop(), b.stop())
@@ -219,8 +219,8 @@ def test_entries_do_not_wait_for_a_peer_that_is_down() -> None:
 def test_the_queue_of_a_paused_peer_is_limited_and_drops_the_newest_messages(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(transport, "MAX_BULK_BYTES", 4 << 20)
-    monkeypatch.setattr(transport, "MAX_URGENT_MESSAGES", 100)
+    monkeypatch.setattr(lanes, "MAX_BULK_BYTES", 4 << 20)
+    monkeypatch.setattr(lanes, "MAX_URGENT_MESSAGES", 100)
 
     async def scenario() -> None:
         gate = asyncio.Event()
@@ -243,13 +243,14 @@ def test_the_queue_of_a_paused_peer_is_limited_and_drops_the_newest_messages(
             while not a.unreachable:
                 a.send(append(1, 2, number, 256 << 10))
                 number += 1
-                assert stream._bulk_bytes <= (4 << 20) + (257 << 10)
+                assert stream._bulk._queued_bytes <= (4 << 20) + (257 << 10)
                 await asyncio.sleep(0)
             a.send(*(heartbeat(1, 2, beat) for beat in range(200)))
-            assert len(stream._urgent) == 100
             kept = number - 1
             gate.set()
             await b.until(lambda: sum(isinstance(m, AppendEntries) for m in seen) == kept)
+            await b.until(lambda: len(seen) >= kept + 100)
+            assert len(seen) == kept + 100
             received = [m.prev_log_index for m in seen if isinstance(m, AppendEntries)]
             assert received == list(range(kept))
             assert a.unreachable == [2]

@@ -1,0 +1,100 @@
+"""The two queues of messages to a peer, each with a connection of its own (docs/decisions/0044).
+
+The bulk lane carries appends and forwarded writes, and the urgent lane all other messages. Each lane keeps its order:
+Raft tolerates any order, but rejects an append that overtakes another, which costs a round trip.
+
+Sending never blocks, and memory use is limited. A full lane drops the newest message, so that the remaining ones are
+contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
+because only the latest heartbeat or vote request matters.
+"""
+
+from collections import deque
+
+from raftkv.pb import peer_pb2
+from raftkv.raft import AppendEntries, Message, Propose
+from raftkv.transport.peer import codec
+from raftkv.transport.peer.connection import ClientStream
+
+BULK_HEADER = "x-raftkv-bulk"
+"""Request header that marks the stream of a bulk lane."""
+MAX_BULK_BYTES = 80 << 20
+"""Capacity of the bulk lane. It exceeds `RaftConfig.max_inflight_bytes`, so that a slow link loses no entries."""
+MAX_URGENT_MESSAGES = 4096
+MAX_WAITING_MESSAGES = 16
+"""Maximum number of messages in a lane while it has no connection."""
+MAX_BATCH_BYTES = 64 << 10
+"""Maximum size of a batch of several messages. None of them is delivered before the last byte has arrived."""
+
+
+def is_bulk(message: Message) -> bool:
+    """Return whether a message travels in the bulk lane. An empty append does, because it must not overtake entries."""
+    return isinstance(message, (AppendEntries, Propose))
+
+
+class Lane:
+    """A limited queue of encoded messages. A message that was passed to a connection is never sent again."""
+
+    def __init__(self, *, bulk: bool) -> None:
+        self._bulk = bulk
+        self._queue: deque[bytes] = deque()
+        self._queued_bytes = 0
+        self.call: ClientStream | None = None
+        self.sent_history = ""
+        """This member's history ID, as the peer knows it from `call`."""
+
+    @property
+    def writable(self) -> bool:
+        """Whether a message would be passed to the kernel at once."""
+        return self.call is not None and not self.call.congested
+
+    def put(self, message: Message) -> bool:
+        """Queue a message. Return False if the lane is full, so that this message or the oldest one is lost."""
+        full = self._is_full()
+        if full:
+            if self._bulk or self.call is not None:
+                return False
+            self._queued_bytes -= len(self._queue.popleft())
+        chunk = codec.encode_framed(message)
+        self._queue.append(chunk)
+        self._queued_bytes += len(chunk)
+        return not full
+
+    def _is_full(self) -> bool:
+        if self.call is None:
+            return len(self._queue) >= MAX_WAITING_MESSAGES
+        if self._bulk:
+            # The new message's size is left out: one that alone exceeds the limit must still reach the follower.
+            return self._queued_bytes >= MAX_BULK_BYTES
+        return len(self._queue) >= MAX_URGENT_MESSAGES
+
+    def flush(self, history: str) -> int:
+        """Send a newly learned history ID, then messages until the connection is congested. Return the bytes sent."""
+        call, sent = self.call, 0
+        if call is None:
+            return 0
+        if history and not self.sent_history:
+            self.sent_history = history
+            batch = peer_pb2.MessageBatch(history=history).SerializeToString()
+            call.write(batch)
+            sent += len(batch)
+        while self._queue and not call.congested:
+            batch = self._take()
+            call.write(batch)
+            sent += len(batch)
+        return sent
+
+    def _take(self) -> bytes:
+        """Remove one batch from the front: as many messages as fit, and at least one."""
+        taken = [self._queue.popleft()]
+        size = len(taken[0])
+        while self._queue and size + len(self._queue[0]) <= MAX_BATCH_BYTES:
+            taken.append(self._queue.popleft())
+            size += len(taken[-1])
+        self._queued_bytes -= size
+        return b"".join(taken)
+
+    def reset(self) -> None:
+        """Forget the connection and the queued messages. They are outdated, and Raft repeats them."""
+        self.call = None
+        self._queue.clear()
+        self._queued_bytes = 0
