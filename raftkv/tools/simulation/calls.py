@@ -16,6 +16,7 @@ from raftkv.tools.simulation.scheduler import ProcessLoop
 from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.peer.paths import SNAPSHOT
 
 WINDOW_BYTES = 64 << 10
 """Size of the flow-control window for the responses of one call."""
@@ -65,7 +66,7 @@ class Exchange:
         self._metadata = metadata
         self._on_message = on_message
         self._on_end = on_end
-        self._up = Channel(caller.network, (caller.endpoint, target))
+        self._up = Channel(caller.network, (caller.endpoint, target), bulk=path == SNAPSHOT)
         self._down = Channel(caller.network, (target, caller.endpoint))
         self._deframer = Deframer(b"", _MAX_BYTES)
         self._inbox: asyncio.Queue[MutableMapping[str, Any]] = asyncio.Queue()
@@ -85,7 +86,8 @@ class Exchange:
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Send a request message."""
         body = _PREFIX.pack(0, len(message)) + message
-        self._to_server(self._inbox.put_nowait, {"type": "http.request", "body": body, "more_body": not last})
+        event = {"type": "http.request", "body": body, "more_body": not last}
+        self._up.put(self._in_server, self._inbox.put_nowait, event, size_bytes=len(body))
 
     def close(self) -> None:
         """Cancel the call. The server learns of it when the network delivers the cancellation."""

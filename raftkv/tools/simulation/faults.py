@@ -16,6 +16,7 @@ from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.deployment.scenarios import SCENARIOS
 from raftkv.tools.simulation.hardware import SYNC_SECONDS
 from raftkv.tools.simulation.machine import Process
+from raftkv.tools.simulation.network import Bottleneck
 from raftkv.tools.simulation.options import (
     ADDRESS_CHANGES,
     BACKUP,
@@ -27,7 +28,7 @@ from raftkv.tools.simulation.options import (
     Options,
     generator,
 )
-from raftkv.tools.simulation.scheduler import ITERATION_NS
+from raftkv.tools.simulation.scheduler import ITERATION_NS, SECOND
 from raftkv.tools.simulation.staged import FAULTS, fault
 
 STATIC = frozenset(
@@ -113,6 +114,7 @@ class Nemesis(ArchiveFaults):
         cluster.invariants.on_leader.disarm()
         cluster.network.cuts.clear()
         cluster.network.held.clear()
+        cluster.network.bottlenecks.clear()
         cluster.network.calm()
         for process in list(self._held_bytes):
             self._end_pressure(process)
@@ -311,6 +313,16 @@ class Nemesis(ArchiveFaults):
     def slow_network(self, rng: random.Random, seconds: float) -> int:
         """Delay messages."""
         return self._disturb(seconds, late=rng.choice((0.05, 0.3, 1.0)), late_seconds=rng.choice((0.05, 0.5, 3.0)))
+
+    @fault
+    def thin_links(self, rng: random.Random, seconds: float) -> int:
+        """Limit the bandwidth of a member's links, so that its entries fall seconds behind its heartbeats."""
+        cluster, number = self._cluster, self._any(rng)
+        rate, queue_ns = rng.choice((1_000, 4_000, 30_000)), rng.choice((5_000_000, 50_000_000))
+        until = cluster.scheduler.now + int(2 * seconds * SECOND)
+        for link in self._links(number):
+            cluster.network.bottlenecks[link] = Bottleneck(rate, queue_ns, until)
+        return number
 
     def _disturb(self, seconds: float, **conditions: float) -> int:
         """Change the conditions of all links."""

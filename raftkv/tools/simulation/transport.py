@@ -22,6 +22,7 @@ from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.transport.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata
+from raftkv.transport.peer.lanes import is_bulk
 from raftkv.transport.peer.paths import MESSAGES, SNAPSHOT
 
 SNAPSHOT_CHUNK_BYTES = 16 << 10
@@ -91,6 +92,8 @@ class SimulatedTransport:
         """The members whose messages are accepted."""
         self._disconnected: set[NodeId] = set()
         """Members whose connection is known to be broken."""
+        self._down_at: set[int] = set()
+        """The machines that have found this process down, and so have ended its bulk stream."""
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
 
@@ -167,9 +170,13 @@ class SimulatedTransport:
             # duplicate other messages.
             once = type(message) is Propose
             deliver = partial(self._deliver, target, message, self._addresses.own)
-            self._network.post((self._number, target), deliver, partial(self._lost, message), once=once)
+            link, lost = (self._number, target), partial(self._lost, message)
+            size = len(codec.encode_framed(message)) if link in self._network.bottlenecks else 0
+            self._network.post(link, deliver, lost, once=once, bulk=is_bulk(message), size_bytes=size)
 
     def _deliver(self, target: int, message: Message, announced: Announcement) -> None:
+        if target in self._down_at and is_bulk(message) and self._network.conditions.ordered:
+            return
         other = self._peers.transport(target)
         if other is None or not self._is_admitted(other, message.to):
             self._lost(message)
@@ -226,6 +233,7 @@ class SimulatedTransport:
     def _refuse_connection(self, caller: int) -> None:
         other = self._peers.transport(caller)
         if other is not None and self._peers.transport(self._number) is None:
+            self._down_at.add(caller)
             self._network.post((self._number, caller), partial(other.report_down, self.authenticator.member_id))
 
     def report_down(self, peer: NodeId) -> None:

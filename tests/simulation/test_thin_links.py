@@ -1,0 +1,74 @@
+"""Links with little bandwidth, in virtual time."""
+
+import contextlib
+from collections.abc import Iterator
+
+import pytest
+
+from raftkv.pb import rpc_pb2
+from raftkv.tools.simulation import transport
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.network import Bottleneck
+from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.scheduler import SECOND
+from tests.simulation.calls import PUT, begin, get, put
+
+RATE = 20_000
+"""Bytes per second of a thin link."""
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with contextlib.closing(SimulatedCluster(Options(seed=1))) as made:
+        for number in range(3):
+            made.start(number)
+        put(made, 0, b"a", b"1")
+        made.run_for(1.0)
+        yield made
+
+
+def limit(cluster: SimulatedCluster, followers: int) -> list[int]:
+    """Make the links from the leader to some followers thin. Return the numbers of the leader and of those."""
+    leader = cluster.leader().number
+    slow = [number for number in range(3) if number != leader][:followers]
+    for number in slow:
+        cluster.network.bottlenecks[leader, number] = Bottleneck(RATE, SECOND // 20, 1000 * SECOND)
+    return [leader, *slow]
+
+
+def begin_import(cluster: SimulatedCluster, member: int, seconds: int):
+    return begin(cluster, member, PUT, rpc_pb2.PutRequest(key=b"b", value=bytes(seconds * RATE)).SerializeToString(), 9)
+
+
+@pytest.mark.parametrize("lanes", [2, pytest.param(1, marks=pytest.mark.plain_python("replaces is_bulk"))])
+def test_an_import_costs_an_election_only_with_a_single_lane(
+    cluster: SimulatedCluster, lanes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if lanes == 1:
+        monkeypatch.setattr(transport, "is_bulk", lambda message: True)
+    term = cluster.leader().replica.node.term
+    write = begin_import(cluster, limit(cluster, 2)[0], 4)
+    cluster.run_for(3.9)
+    assert not write.done()
+    assert (cluster.leader().replica.node.term == term) == (lanes == 2)
+
+
+def test_a_slow_probe_is_sent_once(cluster: SimulatedCluster) -> None:
+    leader, follower = limit(cluster, 1)
+    cluster.leader().replica.node.report_unreachable(cluster.process(follower).replica.node.id)
+    put(cluster, leader, b"b", bytes(2 * RATE))
+    cluster.run_for(3.0)
+    assert cluster.network.bottlenecks[leader, follower].busy_until < cluster.scheduler.now + SECOND // 10
+    assert get(cluster, follower, b"b") == bytes(2 * RATE)
+
+
+def test_a_power_failure_loses_no_write_that_heartbeats_have_overtaken(cluster: SimulatedCluster) -> None:
+    leader, follower = limit(cluster, 1)
+    put(cluster, leader, b"b", bytes(4 * RATE))
+    cluster.run_for(1.0)
+    for number in range(3):
+        cluster.kill(number, power=True)
+    for number in {0, 1, 2} - {leader}:
+        cluster.start(number)
+    cluster.run_for(5.0)
+    assert get(cluster, follower, b"b") == bytes(4 * RATE)
