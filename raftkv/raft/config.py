@@ -29,10 +29,13 @@ class RaftConfig:
     election_ticks: int = 10
     heartbeat_ticks: int = 1
     max_message_bytes: int = 1 << 20
-    max_inflight_messages: int = 256
+    max_inflight_messages: int = 4096
+    """Maximum number of unacknowledged appends. A follower whose disk stalls serves its clients until it is reached."""
     max_inflight_bytes: int = 64 << 20
     max_uncommitted_bytes: int = 256 << 20
     max_apply_bytes: int = 16 << 20
+    max_early_bytes: int = 16 << 20
+    """Maximum size of the entries that are applied but not durable here, each with `log.ENTRY_OVERHEAD_BYTES`."""
     pre_vote: bool = True
     check_quorum: bool = True
     fetches_entries: bool = False

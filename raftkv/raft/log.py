@@ -2,21 +2,26 @@
 
     snapshot_index               durable        writing         last_index
           ├─────────────────────────┼──────────────┼────────────────┤
-          ├───────────┼─────────────┼──────────┤
-                   applied      applying     commit
+          ├───────────┼──────────────────┼──────────────┤
+                   applied           applying         commit
 
 A snapshot point (index and term) represents the log up to `snapshot_index`. Durability and commitment are independent:
-an entry may be committed before it is durable here, and is not applied until it is.
+the other members may commit an entry before it is durable here. It is then applied *early*, so that one slow disk
+delays no client (docs/decisions/0045). The state machine must not persist anything beyond `durable`.
 """
 
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
 from operator import attrgetter
+from typing import Final
 
-from .messages import ConflictingHistories, Entry, InvariantViolation, LostEntries
+from .messages import ConflictingHistories, Entry, EntryKind, InvariantViolation, LostEntries
 
 _TERM = attrgetter("term")
+
+ENTRY_OVERHEAD_BYTES: Final = 512
+"""Allowance for the memory of an entry that waits for the disk, besides its data."""
 
 
 class RaftLog:
@@ -27,10 +32,19 @@ class RaftLog:
     2. `applied <= applying <= commit <= decided <= last_index` and `durable <= writing <= last_index`.
     3. Entries up to `decided` never change.
     4. `_writes` holds, for each write in progress, the last index of it that has not been replaced.
+    5. `durable < snapshot_index` only while a received snapshot is not durable.
+    6. `_early_bytes` is the size of the entries in (`durable`, `applying`], and at most `_max_early_bytes`.
     """
 
     def __init__(
-        self, entries: Sequence[Entry], *, snapshot_index: int, snapshot_term: int, commit: int, applied: int
+        self,
+        entries: Sequence[Entry],
+        *,
+        snapshot_index: int,
+        snapshot_term: int,
+        commit: int,
+        applied: int,
+        max_early_bytes: int,
     ) -> None:
         """Rebuild the log from durable state.
 
@@ -40,6 +54,7 @@ class RaftLog:
             snapshot_term: term of that entry.
             commit: the commit index.
             applied: index of the last entry that the state machine has applied.
+            max_early_bytes: maximum size of the entries that are applied before they are durable.
 
         Raises:
             InvariantViolation: the entries have a gap or a decreasing term, or the indexes are out of order.
@@ -48,6 +63,8 @@ class RaftLog:
         self.snapshot_term = snapshot_term
         self._entries = list(entries)
         self._writes: deque[int] = deque()
+        self._max_early_bytes = max_early_bytes
+        self._early_bytes = 0
         term = snapshot_term
         for place, entry in enumerate(self._entries, snapshot_index + 1):
             if entry.index != place or entry.term < term:
@@ -154,21 +171,47 @@ class RaftLog:
         appended again later, because a write that is queued in between will first remove it from the disk.
         """
         self.durable = max(self.durable, self._writes.popleft())
+        if self._early_bytes:
+            self._early_bytes = sum([_size(entry) for entry in self.slice(self.durable + 1, self.applying + 1)])
+
+    def snapshot_persisted(self, index: int) -> None:
+        """Record that the received snapshot of `index` is durable."""
+        self.durable = max(self.durable, index)
 
     def has_work(self) -> bool:
         """Whether there are entries to persist or to apply."""
         # Called for every message, so it avoids `last_index` and `min`.
         if self.writing < self.snapshot_index + len(self._entries):
             return True
-        return (self.commit if self.commit < self.durable else self.durable) > self.applying
+        if self.commit <= self.applying:
+            return False
+        return self.durable > self.applying or self._may_apply_early(self._entries[self.applying - self.snapshot_index])
+
+    def _may_apply_early(self, entry: Entry) -> bool:
+        """Whether the next committed entry may be applied although it is not durable here."""
+        return (
+            # A restart must not take us back to voters that the cluster has since replaced.
+            entry.kind is EntryKind.NORMAL
+            # A durable entry of the same term proves that the term is durable, and that no snapshot is pending.
+            and entry.term == self.term(self.durable)
+            and self._early_bytes + _size(entry) <= self._max_early_bytes
+        )
 
     def take_to_apply(self, max_bytes: int) -> list[Entry]:
-        """Return committed entries that are durable here, in order and each once."""
-        limit = min(self.commit, self.durable)
-        if limit <= self.applying:
-            return []
-        entries = self.slice(self.applying + 1, limit + 1, max_bytes)
-        self.applying = entries[-1].index
+        """Return the next committed entries that may be applied: at least one, and then up to `max_bytes` of data."""
+        entries: list[Entry] = []
+        size = 0
+        while self.applying < self.commit:
+            entry = self._entries[self.applying - self.snapshot_index]
+            size += len(entry.data)
+            if entries and size > max_bytes:
+                break
+            if entry.index > self.durable:
+                if not self._may_apply_early(entry):
+                    break
+                self._early_bytes += _size(entry)
+            entries.append(entry)
+            self.applying = entry.index
         return entries
 
     def applied_to(self, index: int) -> None:
@@ -244,23 +287,31 @@ class RaftLog:
         return index
 
     def compact(self, index: int) -> None:
-        """Drop the entries up to `index`, which must have been applied.
+        """Drop the entries up to `index`, which must be applied and durable.
 
         Raises:
-            InvariantViolation: the entry at `index` has not been applied.
+            InvariantViolation: the entry at `index` has not been applied, or is not durable.
         """
         if index > self.applied:
             raise InvariantViolation(f"compact to {index} beyond applied {self.applied}")
         if index <= self.snapshot_index:
             return
+        if index > self.durable:
+            raise InvariantViolation(f"compact to {index} beyond durable {self.durable}")
         term = self.term(index)
         assert term is not None
         del self._entries[: index - self.snapshot_index]
         self.snapshot_index, self.snapshot_term = index, term
 
     def restore(self, index: int, term: int) -> None:
-        """Replace the log with a snapshot point."""
+        """Replace the log with a snapshot point. It counts as durable after `snapshot_persisted`."""
+        self.durable = min(self.durable, self.commit)
+        self._early_bytes = 0
         self._entries = []
         self._cut_writes(0)
         self.snapshot_index, self.snapshot_term = index, term
-        self.commit = self.decided = self.applied = self.applying = self.writing = self.durable = index
+        self.commit = self.decided = self.applied = self.applying = self.writing = index
+
+
+def _size(entry: Entry) -> int:
+    return len(entry.data) + ENTRY_OVERHEAD_BYTES

@@ -128,7 +128,12 @@ class RaftNode:
         self.id = config.id
         commit = max(hard_state.commit, applied, snapshot_index)
         self.log = RaftLog(
-            entries, snapshot_index=snapshot_index, snapshot_term=snapshot_term, commit=commit, applied=applied
+            entries,
+            snapshot_index=snapshot_index,
+            snapshot_term=snapshot_term,
+            commit=commit,
+            applied=applied,
+            max_early_bytes=config.max_early_bytes,
         )
         if self.log.last_term > hard_state.term:
             raise InvariantViolation(f"last entry of term {self.log.last_term}, but term is {hard_state.term}")
@@ -464,6 +469,8 @@ class RaftNode:
             self._durable_vote = (state.term, state.voted_for)
             if self.role is Role.CANDIDATE and self._durable_vote == (self.term, self.id):
                 self._count_vote(self.id, granted=True, recovering=self.recovering)
+        if ready.snapshot is not None:
+            self.log.snapshot_persisted(ready.snapshot.index)
         if ready.entries:
             self.log.persisted()
             if self._leading is not None:

@@ -41,7 +41,7 @@ class Ready:
     messages_after_persist: Sequence[Message]
     """May be sent once this Ready and all earlier ones are durable."""
     committed: Sequence[Entry]
-    """Entries to apply."""
+    """Entries to apply. They are durable on a majority, but perhaps not here: see `RaftLog`."""
     read_states: Sequence[ReadState]
     leader: NodeId | None
     """The new leader, `NOBODY` if there is none any more; None: unchanged."""

@@ -86,9 +86,11 @@ class Replica:
         failed = self.fail_stop.failed
         # Flush a diverged store too: it will be quarantined, and should hold everything that was applied.
         if not failed.done() or isinstance(failed.result(), StateDiffers):
+            components.writer.finish(self.state.index)
+            await components.jobs.until_idle()
             components.flusher.begin()
             await components.jobs.until_idle()
-        # Release the remaining waiters: a flush that still waits for the end of an entry will never begin.
+        # Release the remaining waiters: a flush that waits for the end of an entry or for the log will never begin.
         components.flusher.stop()
 
     def _abort(self) -> None:

@@ -111,6 +111,7 @@ class Components:
     compaction: CompactionTask
     applier: Applier
     watches: Watches
+    writer: LogWriter
     flusher: Flusher
     reclaimer: Reclaimer
     installer: SnapshotInstaller
@@ -206,6 +207,7 @@ def connect(
         compaction=persistence.compaction,
         applier=appliers.applier,
         watches=appliers.watches,
+        writer=persistence.writer,
         flusher=persistence.flusher,
         reclaimer=persistence.reclaimer,
         installer=appliers.installer,
@@ -502,6 +504,7 @@ def _build_persistence(
     )
     flusher = Flusher(
         state,
+        when_durable=writer.when_durable,
         on_flushed=lambda index: writer.compact(index, disk_full=space.is_full, sending=outgoing.holding(index)),
         jobs=runtime.jobs,
         thread=environment.flush_thread,
@@ -636,7 +639,9 @@ def _build_integrity(
 ) -> _Integrity:
     """Build `integrity/`, which compares the state with other members and starts repairs."""
     node, state, environment = runtime.node, core.state, runtime.environment
-    hashes = StateHashes(state, persistence.maintenance, core.consensus.propose, runtime.conditions.until)
+    hashes = StateHashes(
+        state, persistence.maintenance, core.consensus.propose, runtime.conditions.until, lambda: node.log.durable
+    )
     consistency_checker = ConsistencyChecker(
         node,
         state.alarms,

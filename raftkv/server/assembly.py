@@ -82,6 +82,7 @@ def assemble(
             raft_config,
             fetches_entries=options.catch_up_entries >= CATCH_UP_ENTRIES,
             max_inflight_bytes=min(raft_config.max_inflight_bytes, environment.memory.window_bytes),
+            max_early_bytes=min(raft_config.max_early_bytes, environment.memory.window_bytes),
             max_uncommitted_bytes=min(raft_config.max_uncommitted_bytes, uncommitted_bytes),
         )
     found = contents or WalContents(b"")

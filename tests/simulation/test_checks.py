@@ -141,7 +141,7 @@ def forgotten_term(simulation: Simulation) -> None:
 
 
 def lower_commit_index(simulation: Simulation) -> None:
-    process = leader(simulation)
+    process = follower(simulation)
     log = process.replica.node.log
     append(simulation, process, log.last_term)
     log.commit_to(log.last_index)

@@ -10,7 +10,7 @@ from raftkv.raft import NOBODY, Message, Role, TimeoutNow
 from raftkv.replica.replica import Replica
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.stalls import GRANT, PUT, Probe, StallTrial
+from raftkv.tools.simulation.stalls import GRANT, KEEP_ALIVE, LEASE_ID, PUT, Probe, StallTrial
 
 TRANSFER_SECONDS = 1.8
 """An election timeout, a few ticks, and the pause between two requests of a probe."""
@@ -116,6 +116,37 @@ def test_a_stalled_leader_transfers_leadership_and_stays_a_follower(
     ]
 
 
+@pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
+def test_no_client_notices_a_short_stall_of_one_disk(start: Start, leads: bool) -> None:
+    """The writers send several hundred batches, which the stalled member does not acknowledge."""
+    stage = start()
+    stalled = stage.first if leads else stage.others[0]
+    stage.stall(stalled, 0.8)
+    put, get = rpc_pb2.PutRequest(key=b"k", value=bytes(1000)), rpc_pb2.RangeRequest(key=b"k")
+    renewal = rpc_pb2.LeaseKeepAliveRequest(ID=LEASE_ID)
+    probes = [
+        *(Probe(stage.cluster, number, PUT, put.SerializeToString(), 0.0) for number in range(3)),
+        Probe(stage.cluster, stalled, "/etcdserverpb.KV/Range", get.SerializeToString(), 0.02),
+        Probe(stage.cluster, stage.others[1], KEEP_ALIVE, renewal.SerializeToString(), 0.02),
+    ]
+    stage.run_for(0.75)
+    log = stage.replica(stalled).node.log
+    assert log.applied - log.durable > 300
+    assert max(probe.stop() for probe in probes) < 0.05
+
+
+def test_proposals_still_share_entries_if_all_disks_are_slow(start: Start) -> None:
+    stage = start()
+    for machine in stage.cluster.machines:
+        machine.set_sync_seconds(0.05)
+    state, put = stage.replica(stage.first).state, rpc_pb2.PutRequest(key=b"k").SerializeToString()
+    index, revision = state.index, state.store.revision
+    for number in range(20):
+        Probe(stage.cluster, stage.first, PUT, put, 0.002 * number)
+    stage.run_for(1.0)
+    assert state.store.revision - revision > 5 * (state.index - index)
+
+
 def test_a_single_write_does_not_end_the_renewals_of_an_idle_cluster(start: Start) -> None:
     """The write is the leader's own: the expiry of another lease."""
     stage = start()
@@ -179,7 +210,7 @@ def test_leadership_stays_where_it_is_when_all_disks_stall_during_a_write_withou
     stage = start()
     stage.stall_during_membership_change(20.0)
     for number in stage.others:
-        stage.stall(number, 19.0)
+        stage.stall(number, 19.9)
     stage.run_for(25.0)
     assert stage.elections() == 0
 

@@ -87,6 +87,10 @@ class LogWriter:
         self._unsynced: list[Unsynced] = []
         self._installation: tuple[Work, Callable[[], None]] | None = None
         self._started_at = 0.0
+        self._waiting: list[tuple[int, Callable[[], None]]] = []
+        """The calls of `when_durable` that wait."""
+        self._final_index = 0
+        """Index up to which `finish` has made the log durable. The node does not learn of that."""
         self.writing = False
         """Whether a write is in progress."""
 
@@ -136,6 +140,37 @@ class LogWriter:
         self._jobs.run(self._wal_thread, partial(self._write, groups, move), partial(self._written, batch))
         return False
 
+    def when_durable(self, index: int, then: Callable[[], None]) -> None:
+        """Call `then` as soon as the committed entry at `index` is durable here, or a snapshot that contains it."""
+        if index <= max(self._node.log.durable, self._final_index):
+            then()
+        else:
+            self._waiting.append((index, then))
+
+    def finish(self, applied: int) -> None:
+        """Start a last write if the log is not durable up to `applied`. The member has stopped, and no job runs.
+
+        Nothing is written after a failed write, or while a snapshot is being installed.
+        """
+        if applied <= self._node.log.durable or self.writing or self._node.installing:
+            return
+
+        def written() -> None:
+            self._final_index = applied
+            self._release_waiting()
+
+        batch, self._unsynced = self._unsynced, []
+        if groups := [group for _, group in batch if group is not None]:
+            self.writing = True
+            self._jobs.run(self._wal_thread, partial(self._write, groups, None), written)
+        else:
+            written()
+
+    def _release_waiting(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for index, then in waiting:
+            self.when_durable(index, then)
+
     def _encode(self, ready: Ready, identity_suffix: bytes) -> RecordGroup:
         state = ready.hard_state
         group = self._wal.encode(
@@ -176,6 +211,8 @@ class LogWriter:
             self._node.advance(ready)
             if ready.messages_after_persist:
                 self._send(ready.messages_after_persist)
+        if self._waiting:
+            self._release_waiting()
 
     def _drop_entries(self, index: int) -> None:
         failpoint("log-point-recorded")

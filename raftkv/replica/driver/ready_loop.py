@@ -2,8 +2,8 @@
 
 Inputs (ticks, messages, proposals, reads) only change memory and wake the Ready loop, which then runs once for all of
 them. It submits the waiting proposals and reads, takes what Raft has ready, sends messages, and passes entries to the
-log writer and to the applier. Everything that arrives during an fsync becomes one append, one fsync and one message per
-follower. Messages that are safe to send go out before the fsync.
+log writer and to the applier. Proposals that arrive while a batch is neither synced nor committed become one entry, and
+one message per follower. Messages that are safe to send go out before the fsync.
 """
 
 from collections.abc import Callable, Sequence
@@ -61,6 +61,8 @@ class ReadyLoop:
         self._send = send
         self._is_connected = is_connected
         self._on_not_leading = on_not_leading
+        self._batch_index = 0
+        """End of the log after the last submission. On a leader, that is the index of its own latest batch."""
 
     def run(self) -> None:
         """Submit the queued proposals and reads, handle every available Ready, and start the next log write."""
@@ -70,7 +72,7 @@ class ReadyLoop:
     def _run_once(self) -> bool:
         """Return whether applying has made room for queued proposals. Nothing else would submit them before a tick."""
         if self._proposals.queued and self._may_submit():
-            self._proposals.submit_batch(self._node.term, BATCH_BYTES, lambda batch: self._node.propose([batch]))
+            self._proposals.submit_batch(self._node.term, BATCH_BYTES, self._propose)
         throttled = self._proposals.queued and self._proposals.throttled
         self._reads.start_round()
         messages = self._node.take_messages()
@@ -82,10 +84,15 @@ class ReadyLoop:
             self._handle_readys()
         return throttled and not self._proposals.throttled
 
+    def _propose(self, batch: bytes) -> None:
+        self._node.propose([batch])
+        self._batch_index = self._node.log.last_index
+
     def _may_submit(self) -> bool:
         if self._node.role is Role.LEADER:
-            # Proposals accumulate during an fsync: they become one entry.
-            return not self._writer.writing
+            # Proposals accumulate during an fsync: they become one entry. But if the followers commit the previous
+            # batch first, they set the pace.
+            return not self._writer.writing or self._node.log.commit >= self._batch_index
         # A forwarded proposal is sent only once, so it waits for a stream to the leader.
         return bool(self._node.leader) and self._is_connected(self._node.leader)
 

@@ -1,9 +1,10 @@
 """A leader whose disk is stalled transfers its leadership to a member with a much faster one.
 
-Such a leader still sends heartbeats, so no follower starts an election. But it applies nothing, and therefore cannot
-confirm the renewal of a lease or answer its own clients. The transfer needs no write on its disk. It does need the
-votes of a quorum of the others, so the leader stays unless their disks work: an election on slow disks only adds an
-outage. docs/decisions/0016-a-stalled-leader-transfers-leadership.md has the reasons for each rule.
+Such a leader still sends heartbeats, so no follower starts an election. But it cannot change the members or flush its
+store, and it applies only a limited amount of entries. After that it cannot confirm the renewal of a lease or answer
+its own clients. The transfer needs no write on its disk. It does need the votes of a quorum of the others, so the
+leader stays unless their disks work: an election on slow disks only adds an outage.
+docs/decisions/0016-a-stalled-leader-transfers-leadership.md has the reasons for each rule.
 """
 
 import logging

@@ -5,6 +5,7 @@ Members apply entries at different times, so they can be compared only at an ind
 """
 
 import asyncio
+from collections.abc import Callable
 from contextlib import closing
 
 from raftkv.protocol.status import Code, StatusError
@@ -23,7 +24,14 @@ KEPT_CHECKS = 8
 class StateHashes:
     """Proposes state checks, and hashes on demand the state at the last `KEPT_CHECKS` that were applied here."""
 
-    def __init__(self, state: ReplicatedState, maintenance: Maintenance, propose: Proposer, until: Until) -> None:
+    def __init__(
+        self,
+        state: ReplicatedState,
+        maintenance: Maintenance,
+        propose: Proposer,
+        until: Until,
+        durable: Callable[[], int],
+    ) -> None:
         """Subscribe to the checks of `state`.
 
         Args:
@@ -31,11 +39,13 @@ class StateHashes:
             maintenance: provides a view of the store, and the thread that hashes it.
             propose: replicates an operation through the log.
             until: waits for a condition.
+            durable: returns the index up to which this member's log is durable.
         """
         self._state = state
         self._maintenance = maintenance
         self._propose = propose
         self._until = until
+        self._durable = durable
         self._checks: dict[int, Tables | asyncio.Task[StateHash | None]] = {}
         """By index: the tables until the hash is first needed, and then its computation."""
         self._applied = asyncio.Event()
@@ -55,7 +65,7 @@ class StateHashes:
         *_, encoded = await self._propose("state_check", b"", MEMBER)
         index = int.from_bytes(encoded, "big")
         # Wait for the end of the entry, which may hold further proposals after the check.
-        await self._wait_for(index)
+        await self._until(lambda: self._state.index >= index, BEHIND_SECONDS)
         return index
 
     async def next_check(self) -> int:
@@ -68,19 +78,17 @@ class StateHashes:
         """Return the hash of the state as of the state check at this log index.
 
         Raises:
-            StatusError: this member has not applied the check, has forgotten it, has compacted its history since, or
-                has stopped.
+            StatusError: this member has not applied the check or made it durable, has forgotten it, has compacted its
+                history since, or has stopped.
         """
-        await self._wait_for(index)
-        check = self._checks.get(index)
+        # A damaged member leaves once a majority of the others gives a hash, so a hash must prove that our disk works.
+        reached = await self._until(lambda: min(self._state.index, self._durable()) >= index, BEHIND_SECONDS)
+        check = self._checks.get(index) if reached else None
         if isinstance(check, Tables):
             check = self._checks[index] = asyncio.get_running_loop().create_task(self._hash(check, index))
         if check is None or (found := await asyncio.shield(check)) is None:
             raise StatusError(Code.UNAVAILABLE, f"raftkv: this member has no hash at index {index}")
         return found
-
-    async def _wait_for(self, index: int) -> None:
-        await self._until(lambda: self._state.index >= index, BEHIND_SECONDS)
 
     async def _hash(self, tables: Tables, index: int) -> StateHash | None:
         try:

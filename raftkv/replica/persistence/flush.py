@@ -1,5 +1,8 @@
 """Flushing the store to disk, one flush at a time.
 
+The state may contain entries that are not in this member's log on disk yet. A flush freezes the state at once, and
+writes it only when they are. Snapshots, base backups, rewrites and the compaction of the log all depend on a flush.
+
 The disk may be full. A failed flush is then repeated: the log still has the entries, and keeps them until the store has
 them durably.
 """
@@ -9,6 +12,7 @@ import contextlib
 import errno
 import logging
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from raftkv import errors
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
@@ -36,12 +40,14 @@ class Flusher:
     Invariants:
     1. At most one flush is in progress.
     2. A flush belongs to the store that was current when its state was frozen.
+    3. The store's files are never ahead of the durable log.
     """
 
     def __init__(
         self,
         state: ReplicatedState,
         *,
+        when_durable: Callable[[int, Callable[[], None]], None],
         on_flushed: Callable[[int], None],
         jobs: BackgroundJobs,
         thread: Blocking,
@@ -53,6 +59,7 @@ class Flusher:
 
         Args:
             state: the replicated state to flush.
+            when_durable: calls a function as soon as the log is durable up to an index.
             on_flushed: called with the index up to which the store is durable.
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: writes the files.
@@ -62,6 +69,7 @@ class Flusher:
         """
         self._max_bytes = max_bytes
         self._state = state
+        self._when_durable = when_durable
         self._on_flushed = on_flushed
         self._jobs = jobs
         self._flush_thread = thread
@@ -73,7 +81,7 @@ class Flusher:
         self.completed = 0
         """Number of flushes that have ended."""
         self._writing = False
-        """Whether a flush is running in its thread, and has not found the disk full."""
+        """Whether a flush waits for the log or runs in its thread, and has not found the disk full."""
         self._postponed = False
         self._waiters: list[asyncio.Future[None]] = []
         self._after_write: list[Callable[[], None]] = []
@@ -119,9 +127,16 @@ class Flusher:
     def _write(self) -> None:
         self._began_at = self._loop.time()
         self._writing = True
-        self._attempt(*self._state.snapshot())
+        applied, backend, flush = self._state.snapshot()
+        self._when_durable(applied, partial(self._attempt, applied, backend, flush))
 
     def _attempt(self, applied: int, backend: Backend, flush: Flush) -> None:
+        if backend is not self._state.store.backend:
+            # A snapshot has replaced the store while this flush waited.
+            self._end_write()
+            self.busy = False
+            self._wake()
+            return
         # These functions must not form a reference cycle, which would keep the flush's values and files.
         full: list[str] = []
 
@@ -135,9 +150,7 @@ class Flusher:
 
         def written() -> None:
             self._disk.store.end()
-            self._writing = False
-            while self._after_write:
-                self._after_write.pop()()
+            self._end_write()
             current = backend is self._state.store.backend
             if full and current:
                 logger.error("cannot write the store, retrying in %g s: %s", FULL_SECONDS, full.pop())
@@ -155,11 +168,13 @@ class Flusher:
         self._jobs.run(self._flush_thread, write, written)
 
     def _retry(self, applied: int, backend: Backend, flush: Flush) -> None:
-        if backend is not self._state.store.backend:
-            self.busy = False
-            self._wake()
-        elif not self._fail_stop.stopped:
+        if not self._fail_stop.stopped:
             self._attempt(applied, backend, flush)
+
+    def _end_write(self) -> None:
+        self._writing = False
+        while self._after_write:
+            self._after_write.pop()()
 
     def _wake(self, error: type[errors.EtcdError] | None = None) -> None:
         """End every wait for a flush."""

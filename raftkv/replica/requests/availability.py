@@ -45,7 +45,7 @@ class Availability:
         self._silent_ticks = 0
         """Ticks since the last sign of a quorum."""
         self._awaited_index = self._awaited_ticks = 0
-        """A committed entry, and the ticks for which it has not been applied."""
+        """A committed entry, and the ticks for which it has not been both applied and durable here."""
 
     def subscribe(self, listener: Callable[[Outage | None], None]) -> None:
         """Call `listener` whenever `outage` changes."""
@@ -100,8 +100,11 @@ class Availability:
 
     def _is_left_behind(self) -> bool:
         """Whether the disk is stalled and the others make progress without it."""
-        node, applied, write_ticks = self._node, self._applied(), self._disk.log.current_ticks
-        if applied >= self._awaited_index:
+        node, write_ticks = self._node, self._disk.log.current_ticks
+        # Entries that were applied early do not count. The leader soon stops sending more, and the member would then
+        # seem to be up to date.
+        reached = min(self._applied(), node.log.durable)
+        if reached >= self._awaited_index:
             self._awaited_index, self._awaited_ticks = node.log.commit, 0
         else:
             self._awaited_ticks += 1
@@ -112,5 +115,5 @@ class Availability:
         # An election during our stalled write also proves progress. The commit index cannot show it: a new leader sends
         # that only after our first acknowledgement, which waits for the disk.
         elected_without_us = bool(node.leader) and node.term > self._term_before_write and write_ticks >= self._limit
-        still_behind = self.outage is Outage.STALLED and applied < node.log.commit
+        still_behind = self.outage is Outage.STALLED and reached < node.log.commit
         return self._awaited_ticks >= self._limit or elected_without_us or still_behind

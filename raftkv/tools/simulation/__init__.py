@@ -38,7 +38,8 @@ Faults:
 
 Checks:
 
-    invariants      the safety properties of Raft; `observed_wal` records which entries are durable
+    invariants      the safety properties of Raft
+    durability      what members do with entries that their disks lack, according to `observed_wal`
     replay          the expected state, which follows from the committed log
     liveness        the rule that says when a cluster must recover by itself
     rejoin_checks   when a leader may replace a member

@@ -72,7 +72,14 @@ class SimulatedHost:
 
     def hold_flushes(self, seconds: float) -> None:
         """Keep flushes from finishing for `seconds` from now, replacing any earlier hold. Other threads continue."""
-        self._threads[list(THREADS).index("flush")].held_until = self.loop.scheduler.now + int(seconds * SECOND)
+        self._hold("flush", seconds)
+
+    def hold_log(self, seconds: float) -> None:
+        """Keep writes of the log from finishing, as `hold_flushes` does for flushes."""
+        self._hold("wal", seconds)
+
+    def _hold(self, thread: str, seconds: float) -> None:
+        self._threads[list(THREADS).index(thread)].held_until = self.loop.scheduler.now + int(seconds * SECOND)
 
     async def look_up(self, name: str) -> list[str]:
         return [name]

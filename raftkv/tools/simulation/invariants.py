@@ -25,6 +25,7 @@ from raftkv.replica.state.changes import EntryChanges, hash_state
 from raftkv.store.engine import META
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.disk import FaultyDisk
+from raftkv.tools.simulation.durability import DurabilityChecks
 from raftkv.tools.simulation.machine import Process
 from raftkv.tools.simulation.repair_checks import mark_of
 from raftkv.tools.simulation.scheduler import Scheduler
@@ -60,6 +61,7 @@ class Invariants:
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
+        self._durability = DurabilityChecks()
         self.on_leader: Trigger[int] = Trigger()
         """Fires with the machine number of each new leader."""
         self.committed: list[Entry] = []
@@ -102,6 +104,7 @@ class Invariants:
         Raises:
             Violation: the member suspects a lost log tail, although its disk has had no power failure or damage.
         """
+        self._durability.started(process)
         disk, node = process.machine.disk, process.replica.node
         before = self._last_start.get(node.id)
         self._last_start[node.id] = disk, disk.mishaps, node.losses
@@ -168,6 +171,8 @@ class Invariants:
         applied = before.applied if replica.state.applying else replica.state.index
         now = CheckedPosition(node.term, log.last_index, log.last_term, log.commit, applied, node.role, node.recovering)
         failed = replica.fail_stop.failed
+        if not failed.done():
+            self._durability.check_disk(process)
         if now == before or (failed.done() and isinstance(failed.result(), InvariantViolation)):
             return
         self._progress[node.id] = now
@@ -312,6 +317,7 @@ class Invariants:
             self._committed_in.append(replica.node.term)
             self.committed_at.append(self._scheduler.now)
         if new:
+            self._durability.check_commit(replica, new[-1])
             for leader in self._leading.values():
                 if (
                     leader.node.role is Role.LEADER
@@ -321,14 +327,11 @@ class Invariants:
                     self._check_complete(leader)
 
     def _check_applied(self, process: Process) -> None:
-        """Check that applied entries are durable, and that members with equal applied indexes have equal states."""
+        """Check the entries applied early, and that members with equal applied indexes have equal states."""
         replica = process.replica
         node, applied, store, leases = replica.node, replica.state, replica.state.store, replica.state.leases
         index = applied.index
-        if index > node.log.snapshot_index and not process.wal.holds(index, applied.term):
-            raise Violation(
-                f"I9: {node.id:x} has applied entry {index} of term {applied.term}, which is not on its disk"
-            )
+        self._durability.check_applied(process, self.committed)
         conf_state = replica.state.membership.conf_state
         # Raft uses the configuration of a snapshot before the store is installed.
         if node.conf_state != conf_state and not node.installing:

@@ -46,6 +46,27 @@ class LogFaults(StoreFaults):
         return -1
 
     @fault
+    def stalled_log(self, rng: random.Random, seconds: float) -> int:
+        """Stall only the log of a member, so that it applies entries that its disk lacks, and let it flush its store.
+
+        Then the log continues, or the member loses power, or also the end of its log, or all members lose power.
+        """
+        cluster, number = self._cluster, self._any(rng)
+        process, held = cluster.process(number), rng.choice((0.3, 0.7, 1.5))
+        if process is None:
+            return -1
+        components = process.replica.components
+        process.hold_log(held)
+        process.loop.call_later(0.6 * held, components.fail_stop.run, components.flusher.begin)
+        which = rng.random()
+        if which < 0.2:
+            self._later(0.9 * held, self._lose_tail, rng, number)
+        elif which < 0.6:
+            for victim in cluster.in_service if which < 0.3 else [number]:
+                self._later(0.9 * held, cluster.kill_and_restart, victim, rng.choice((0.02, seconds)))
+        return number
+
+    @fault
     def lost_tail(self, rng: random.Random, seconds: float) -> int:
         """Stop one member or all, and damage the end of their logs. Some crash or lose their tail again at once."""
         cluster = self._cluster

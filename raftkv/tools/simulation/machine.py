@@ -500,6 +500,7 @@ class Process(SimulatedHost):
             max_inflight_messages=drawn.inflight_messages,
             max_inflight_bytes=drawn.inflight_bytes,
             max_uncommitted_bytes=drawn.uncommitted_bytes,
+            max_early_bytes=drawn.early_bytes,
             max_apply_bytes=drawn.message_bytes,
             fetches_entries=drawn.fetches_entries,
         )

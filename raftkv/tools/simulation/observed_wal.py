@@ -13,9 +13,13 @@ class ObservedWal:
 
     def __init__(self, wal: Wal, contents: WalContents | None) -> None:
         self._wal = wal
-        self._encoded: deque[list[tuple[int, int]]] = deque()
+        self._encoded: deque[tuple[int, list[tuple[int, int]]]] = deque()
+        """For each group that waits: the index of its snapshot or 0, and the index and term of its entries."""
+        self._snapshot_index = 0 if contents is None else contents.snapshot[0]
         self._terms = {index: term for term, index, _, _ in contents.entries} if contents is not None else {}
         self._last = max(self._terms, default=0)
+        self.written = set(self._terms.items())
+        """Index and term of every entry that has been durable, even if it was replaced later."""
         self._point = contents.snapshot[0] if contents is not None else 0
 
     def encode(
@@ -26,14 +30,18 @@ class ObservedWal:
             # Otherwise this would show only if the member restarted before its next compaction.
             assert snapshot[0] >= self._point, f"the start of the log moves back from {self._point} to {snapshot[0]}"
             self._point = snapshot[0]
-        self._encoded.append([(entry.index, entry.term) for entry in entries])
+        snapshot = options.get("snapshot")
+        self._encoded.append((snapshot[0] if snapshot else 0, [(entry.index, entry.term) for entry in entries]))
         return self._wal.encode(hard_state, entries, **options)
 
     def write(self, groups: Sequence[RecordGroup]) -> None:
         """Write groups durably. Their entries replace all entries with the same or a higher index."""
         self._wal.write(groups)
         for _ in groups:
-            for index, term in self._encoded.popleft():
+            snapshot_index, entries = self._encoded.popleft()
+            self._snapshot_index = max(self._snapshot_index, snapshot_index)
+            self.written.update(entries)
+            for index, term in entries:
                 self._terms[index] = term
                 self._last = index
 
@@ -50,5 +58,5 @@ class ObservedWal:
         return self._wal.open_cursor(first)
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether an entry is durable."""
-        return index <= self._last and self._terms.get(index) == term
+        """Whether an entry is durable, or a snapshot that contains it."""
+        return index <= self._snapshot_index or (index <= self._last and self._terms.get(index) == term)

@@ -118,9 +118,11 @@ class Options:
     """Maximum size of a member's proposals waiting to be committed."""
     uncommitted_bytes: int = 256 << 20
     """Maximum size of uncommitted entries in a leader's log."""
+    early_bytes: int = 16 << 20
+    """Maximum size of the entries that a member applies before they are on its own disk."""
     memory_reserve_bytes: int | None = None
     """Reserve of each member's memory budget; None: it has no limit."""
-    inflight_messages: int = 256
+    inflight_messages: int = 4096
     inflight_bytes: int = 64 << 20
     """Maximum number and size of unacknowledged appends to a follower."""
     conditions: LinkConditions = field(default_factory=LinkConditions)
@@ -165,6 +167,7 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "apply_budget": (1, 10, APPLY_BUDGET),
     "large_keys": (1, 3, READ_BUDGET, READ_BUDGET),
     "message_bytes": (1, 2000, 1 << 20),
+    "early_bytes": (1500, 16 << 20, 16 << 20),
     "check_seconds": (0.7, 3.0),
     "scan_seconds": (0.5, 2.0, 8.0),
     "on_wire": (True, *[False] * 9),

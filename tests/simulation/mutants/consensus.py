@@ -196,7 +196,7 @@ def succession_ignores_logs(original: Any) -> Any:
 @searched("I27", seeds=20, faults="long-stall")
 @replaces(StalledLeaderPolicy, "tick")
 def stalled_leaders_keep_leading(original: Any) -> Any:
-    """A leader whose disk is stalled keeps sending heartbeats, and confirms no renewal (etcd #13527)."""
+    """A leader whose disk is stalled keeps sending heartbeats, and soon confirms no renewal (etcd #13527)."""
     return lambda self, blocked_ticks: None
 
 

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from raftkv.raft import RaftNode, RequestVoteResponse
+from raftkv.raft import AppendEntriesResponse, Entry, EntryKind, RaftNode, RequestVoteResponse
 from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
@@ -127,6 +127,80 @@ def refuses_torn_writes(original: Any) -> Any:
 def counts_replaced_writes(original: Any) -> Any:
     """A completed write makes the entries durable that have since replaced those it contains (raft 897e1cf)."""
     return lambda self, standing: None
+
+
+# Applying entries early
+
+
+@searched("I9", seeds=10, faults="stalled-log")
+@replaces(LogWriter, "when_durable")
+def flushes_beyond_the_log(original: Any) -> Any:
+    """The store is flushed with entries that are not in the durable log (TiKV #16796)."""
+    return lambda self, index, then: then()
+
+
+@searched("I9", seeds=30, faults="stalled-log,member-changes")
+@replaces(RaftLog, "_may_apply_early")
+def applies_changes_early(original: Any) -> Any:
+    """A membership change is applied before it is in the member's durable log."""
+    return lambda self, entry: original(self, Entry(entry.term, entry.index, EntryKind.NORMAL, entry.data))
+
+
+@searched("I9", seeds=30, faults="stalled-log")
+@replaces(RaftLog, "_may_apply_early")
+def applies_new_terms_early(original: Any) -> Any:
+    """An entry is applied although the member's disk has none of its term."""
+    return lambda self, entry: original(self, Entry(self.term(self.durable) or 0, entry.index, entry.kind, entry.data))
+
+
+@searched("I9", seeds=20, faults="stalled-log")
+@replaces(RaftLog, "_may_apply_early")
+def applies_early_without_limit(original: Any) -> Any:
+    """The limit on entries that are applied early holds for each one, but not for their sum."""
+
+    def may_apply_early(self: RaftLog, entry: Entry) -> Any:
+        self._early_bytes = 0
+        return original(self, entry)
+
+    return may_apply_early
+
+
+@searched("I9", seeds=10, faults="stalled-log")
+@replaces(Leader, "_maybe_commit")
+def counts_own_unsynced_copy(original: Any) -> Any:
+    """The leader counts its own copy of an entry while it is still being written."""
+
+    def maybe_commit(self: Leader) -> Any:
+        self._progress[self._id].accepted(self._log.writing)
+        return original(self)
+
+    return maybe_commit
+
+
+@searched("I24", "I32", seeds=20, faults="stalled-log")
+@replaces(RaftNode, "applied_to")
+def acknowledges_applied_entries(original: Any) -> Any:
+    """A follower acknowledges an entry once it is applied, as if that proved it durable."""
+
+    def applied_to(self: RaftNode, index: int) -> None:
+        original(self, index)
+        if self.leader not in (0, self.id) and self.log.term(index) == self.term:
+            answer = AppendEntriesResponse(self.id, self.leader, self.term, False, index, 0, 0, self.losses)
+            self._out.messages.append(answer)
+
+    return applied_to
+
+
+@searched("I9", seeds=30, faults="stalled-log")
+@replaces(RaftLog, "restore")
+def counts_pending_snapshots(original: Any) -> Any:
+    """A snapshot counts as durable as soon as it is accepted, which releases flushes and later entries."""
+
+    def restore(self: RaftLog, index: int, term: int) -> None:
+        original(self, index, term)
+        self.snapshot_persisted(index)
+
+    return restore
 
 
 # Recovery of the log

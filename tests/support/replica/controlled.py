@@ -113,7 +113,7 @@ class Follower:
         self.directory = directory / "store"
         self.disk = ColdDisk()
         self.store = Store(open_backend(self.directory, self.disk))
-        self.reads, self.flushes, self.rewrites = Thread(), Thread(), Thread()
+        self.log, self.reads, self.flushes, self.rewrites = Thread(), Thread(), Thread(), Thread()
         self._sent: list[Message] = []
         self._index = 0
         membership, rng = Membership(self.store), random.Random(1)
@@ -127,7 +127,7 @@ class Follower:
             environment=make_environment(
                 rng,
                 send=self._sent.extend,
-                wal_thread=Thread().run,
+                wal_thread=self.log.run,
                 background_thread=Thread().run,
                 read_threads=self.reads.run,
                 flush_thread=self.flushes.run,
@@ -190,7 +190,7 @@ async def follower(directory: Path, *, fails: bool = False, **options: Any) -> A
     member = Follower(directory, **options)
     with closing(member.store.backend):
         yield member
-        for thread in (member.reads, member.flushes, member.rewrites):
+        for thread in (member.log, member.reads, member.flushes, member.rewrites):
             thread.resume()
         await member.replica.close()
         member.store.backend.close()

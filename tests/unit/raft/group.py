@@ -314,7 +314,10 @@ class Group:
         for entry in ready.committed:
             log = self.applied[node]
             assert entry.index == len(log) + 1, f"{node} applied {entry.index} after {len(log)}"
-            assert durable[entry.index - 1 : entry.index] == [entry], f"{node} applied {entry} before it was durable"
+            if durable[entry.index - 1 : entry.index] != [entry]:
+                assert entry.kind is EntryKind.NORMAL, f"{node} applied {entry} before it was durable"
+                assert entry.term in {one.term for one in durable}, f"{node} applied {entry} of a term that it lacks"
+                assert not self.nodes[node].installing, f"{node} applied {entry} before its snapshot was durable"
             assert self.committed[entry.index - 1 : entry.index] in ([], [entry]), (
                 f"state machines differ at {entry.index}"
             )

@@ -21,6 +21,7 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
     state, fail_stop, thread, flushed = new_state(Store(backend)), FailStop(1), Thread(), list[int]()
     flusher = Flusher(
         state,
+        when_durable=lambda _, then: then(),
         on_flushed=flushed.append,
         jobs=BackgroundJobs(fail_stop),
         thread=thread.run,
@@ -47,7 +48,14 @@ async def test_a_memory_limit_starts_a_flush_and_then_pauses_applying(tmp_path: 
     state, fail_stop, thread = new_state(Store(backend)), FailStop(1), Thread()
     disk, jobs = DiskMonitor(election_ticks=10, tick_seconds=0.1), BackgroundJobs(fail_stop)
     flusher = Flusher(
-        state, on_flushed=lambda _: None, jobs=jobs, thread=thread.run, fail_stop=fail_stop, disk=disk, max_bytes=1000
+        state,
+        when_durable=lambda _, then: then(),
+        on_flushed=lambda _: None,
+        jobs=jobs,
+        thread=thread.run,
+        fail_stop=fail_stop,
+        disk=disk,
+        max_bytes=1000,
     )
     thread.held = True
     seen = []

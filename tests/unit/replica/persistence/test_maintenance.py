@@ -23,7 +23,13 @@ from tests.support.replica.threads import Thread
 async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
     one = Follower()
     flusher = Flusher(
-        one.state, on_flushed=pytest.fail, jobs=one.jobs, thread=pytest.fail, fail_stop=one.fail_stop, disk=one.disk
+        one.state,
+        when_durable=lambda _, then: then(),
+        on_flushed=pytest.fail,
+        jobs=one.jobs,
+        thread=pytest.fail,
+        fail_stop=one.fail_stop,
+        disk=one.disk,
     )
     reclaimer = Reclaimer(
         one.state.store,
