@@ -35,6 +35,8 @@ BOOL = GoType("bool", golang.parse_bool)
 INT = GoType("int", golang.parse_int)
 UINT = GoType("uint", golang.parse_uint)
 DURATION = GoType("duration", partial(parse_duration, signed=True))
+_GLOBAL_TYPES = {"": BOOL, "FILE": click.Path(readable=False), "DIR": click.Path(readable=False)}
+"""Types of global flags by their metavar. The shell completes paths, and the session checks them."""
 
 
 def switch(*names: str, help: str, default: bool | None = False) -> Callable[[F], F]:
@@ -60,7 +62,7 @@ class GlobalOption(click.Option):
         default = f"  [default: {setting.default}]" if setting.default not in ("", "false") else ""
         super().__init__(
             [f"--{name}", *([f"-{setting.short}"] if setting.short else [])],
-            type=click.STRING if setting.metavar else BOOL,
+            type=_GLOBAL_TYPES.get(setting.metavar, click.STRING),
             multiple=True,
             metavar=setting.metavar,
             help=setting.help + default,

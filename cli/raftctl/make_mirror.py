@@ -51,6 +51,7 @@ _TRANSIENT = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED,
     default=None,
     help="Use http:// if DESTINATION has no scheme; false: https://.  [default: true]",
 )
+@click.option("--dest-credentials", metavar="DIR", help="Folder from `raftctl cluster` for the destination.")
 @click.option("--dest-cacert", metavar="FILE", help="CA bundle (PEM) used to verify the destination.")
 @click.option("--dest-cert", metavar="FILE", help="Client certificate (PEM); requires --dest-key.")
 @click.option("--dest-key", metavar="FILE", help="Private key (PEM, not encrypted) of --dest-cert.")

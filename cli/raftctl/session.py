@@ -58,6 +58,7 @@ SETTINGS = {
     "user": Setting("", "NAME[:PASSWORD]", "User name; prompts for a password that is not given."),
     "password": Setting("", "TEXT", "Password. --user is then only the name."),
     "auth-jwt-token": Setting("", "TOKEN", "JSON Web Token to send instead of logging in."),
+    "credentials": Setting("", "DIR", "Folder from `raftctl cluster`; sets --endpoints, --cacert, --cert and --key."),
     "cacert": Setting("", "FILE", "CA bundle (PEM) used to verify https:// endpoints."),
     "cert": Setting("", "FILE", "Client certificate (PEM); requires --key."),
     "key": Setting("", "FILE", "Private key (PEM, not encrypted) of --cert."),
@@ -108,6 +109,27 @@ class Session:
 
     def _find(self, name: str) -> tuple[str, str]:
         """Return the text of a setting, and the flag or variable that it comes from."""
+        if name in ("endpoints", "cacert", "cert", "key") and name not in self._given and self.is_set("credentials"):
+            # A folder overrides variables only if a flag names it.
+            applies = "credentials" in self._given or self._find_own(name)[1].startswith("--")
+            if applies and self._folder[name]:
+                return self._folder[name], self._find_own("credentials")[1]
+        return self._find_own(name)
+
+    @cached_property
+    def _folder(self) -> dict[str, str]:
+        """The settings that --credentials stands for."""
+        from raftkv.client._core.credentials import read_credentials
+
+        folder, source = self._find_own("credentials")
+        try:
+            endpoints, tls = read_credentials(folder)
+        except (OSError, ValueError) as error:
+            raise Failure(f"{source}: {error}", BAD_ARGUMENTS) from error
+        return {"endpoints": endpoints, "cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
+
+    def _find_own(self, name: str) -> tuple[str, str]:
+        """Like `_find`, but ignore --credentials."""
         variable = name.upper().replace("-", "_")
         if name not in self._given and not self._prefix:
             for source in (f"RAFTCTL_{variable}", f"ETCDCTL_{variable}"):
@@ -117,7 +139,7 @@ class Session:
 
     def is_set(self, name: str) -> bool:
         """Return whether a setting comes from a flag or a variable, and not from its default."""
-        return name in self._given or not self._find(name)[1].startswith("--")
+        return name in self._given or self._find(name)[1] != f"--{self._prefix}{name}"
 
     def __getitem__(self, name: str) -> Any:
         """Return the value of a setting: text, a boolean, or a duration in seconds.
@@ -217,7 +239,7 @@ class Session:
         if self["command-timeout"] <= 0:
             text, source = self._find("command-timeout")
             raise Failure(f"{source}: {text} leaves no time for a request: give a positive duration, such as 30s")
-        user, password = self._credentials
+        user, password = self._login
         try:
             return kind(
                 endpoints,
@@ -234,7 +256,7 @@ class Session:
     @property
     def logs_in(self) -> bool:
         """Whether requests are made as a user with a password."""
-        return bool(self._credentials[0])
+        return bool(self._login[0])
 
     @property
     def login_seconds(self) -> float | None:
@@ -243,7 +265,7 @@ class Session:
         return seconds if seconds > 0 and self.logs_in else None
 
     @cached_property
-    def _credentials(self) -> tuple[str, str]:
+    def _login(self) -> tuple[str, str]:
         """User and password; both are empty for requests without authentication."""
         if self["auth-jwt-token"] or not self["user"]:
             return "", ""

@@ -5,8 +5,9 @@ import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from raftkv.client._core.credentials import read_credentials
 from raftkv.client._core.endpoints import targets
-from raftkv.client._core.tls import ClientTls
+from raftkv.client._core.tls import ClientTls, File
 
 DEFAULT_ENDPOINT = "localhost:2379"
 
@@ -60,6 +61,7 @@ def configure(
     token: str,
     tls: ClientTls | None,
     follow_members: bool,
+    credentials: File | None = None,
 ) -> Settings:
     """Check the arguments of `Client`, which describes them and their errors.
 
@@ -70,12 +72,21 @@ def configure(
         user, password, token: a login or an authentication token; empty: not given.
         tls: TLS settings, whose files are read here to check them.
         follow_members: whether to also use the endpoints that the members advertise.
+        credentials: a folder with TLS files, and with the endpoints to use unless others are given.
     """
+    if credentials is not None:
+        if tls is not None:
+            raise ValueError("give either `credentials` or `tls`")
+        listed, tls = read_credentials(credentials)
+        if endpoints is None and listed:
+            endpoints = listed
     # Explicit endpoints may be another cluster, which must not receive the password from the environment.
     from_environment = endpoints is None
     if endpoints is None:
-        endpoints = _variable("ENDPOINTS") or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT
-        tls = tls or _tls_from_environment()
+        folder = _variable("CREDENTIALS")
+        listed, defaults = read_credentials(folder) if folder else ("", ClientTls())
+        endpoints = _variable("ENDPOINTS") or listed or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT
+        tls = tls or _tls_from_environment(defaults)
         if not token:
             user, password, token = _login_from_environment(user, password)
     if bool(user) != bool(password) or (user and token):
@@ -105,9 +116,13 @@ def _variable(name: str) -> str:
     return os.environ.get(f"RAFTCTL_{name}") or os.environ.get(f"ETCDCTL_{name}", "")
 
 
-def _tls_from_environment() -> ClientTls | None:
-    ca, certificate, key = (_variable(name) or None for name in ("CACERT", "CERT", "KEY"))
-    tls = ClientTls(ca=ca, certificate=certificate, key=key, server_name=_variable("TLS_SERVER_NAME"))
+def _tls_from_environment(defaults: ClientTls) -> ClientTls | None:
+    tls = ClientTls(
+        ca=_variable("CACERT") or defaults.ca,
+        certificate=_variable("CERT") or defaults.certificate,
+        key=_variable("KEY") or defaults.key,
+        server_name=_variable("TLS_SERVER_NAME"),
+    )
     return None if tls == ClientTls() else tls
 
 

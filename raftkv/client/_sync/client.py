@@ -8,7 +8,7 @@ from typing import NoReturn, Self
 from raftkv.client import codecs
 from raftkv.client._core.scope import Scope
 from raftkv.client._core.settings import configure
-from raftkv.client._core.tls import ClientTls
+from raftkv.client._core.tls import ClientTls, File
 from raftkv.client._sync.admin import Admin
 from raftkv.client._sync.auth import Auth
 from raftkv.client._sync.namespace import Namespace
@@ -51,13 +51,14 @@ class Client(Namespace[bytes]):
         password: str = "",
         token: str = "",
         tls: ClientTls | None = None,
+        credentials: File | None = None,
         follow_members: bool = False,
     ) -> None:
         """Create a client, which connects when it is first used.
 
         Without endpoints, the client reads the environment variables of raftctl and etcdctl for everything that is not
-        given: ENDPOINTS, CACERT, CERT, KEY, TLS_SERVER_NAME, USER, PASSWORD and AUTH_JWT_TOKEN, each after `RAFTCTL_`
-        or `ETCDCTL_`. Then it tries ETCD_ENDPOINTS, and finally localhost:2379.
+        given: CREDENTIALS, ENDPOINTS, CACERT, CERT, KEY, TLS_SERVER_NAME, USER, PASSWORD and AUTH_JWT_TOKEN, each after
+        `RAFTCTL_` or `ETCDCTL_`. Then it tries ETCD_ENDPOINTS, and finally localhost:2379.
 
         Args:
             endpoints: host:port, or http:// or https:// URLs, separated by commas or as a list.
@@ -67,6 +68,7 @@ class Client(Namespace[bytes]):
             password: the password of that user.
             token: a token that was issued elsewhere, instead of `user` and `password`.
             tls: the certificates to trust and to present. With them, host:port means https.
+            credentials: a folder from `raftctl cluster`, instead of `tls`. It also has the default for `endpoints`.
             follow_members: also use the client URLs of all voters, which the client lists every few seconds.
 
         Raises:
@@ -81,6 +83,7 @@ class Client(Namespace[bytes]):
             password=password,
             token=token,
             tls=tls,
+            credentials=credentials,
             follow_members=follow_members,
         )
         super().__init__(Session(settings), Scope(b"", codecs.BYTES))
