@@ -412,3 +412,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftkvClientsRefused", instance="b"}', value: 1}
           - {labels: '{alertname="RaftkvClientsRefused", instance="c"}', value: 1}
+
+  - name: a certificate is reported 30 days ahead, and a short-lived one later
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_certificate_start_timestamp_seconds{job="raftkv", instance="31-days"}', values: '-28857600+0x20'}
+      - {series: 'raftkv_certificate_expiry_timestamp_seconds{job="raftkv", instance="31-days"}', values: '2678400+0x20'}
+      - {series: 'raftkv_certificate_start_timestamp_seconds{job="raftkv", instance="29-days"}', values: '-29030400+0x20'}
+      - {series: 'raftkv_certificate_expiry_timestamp_seconds{job="raftkv", instance="29-days"}', values: '2505600+0x20'}
+      - {series: 'raftkv_certificate_start_timestamp_seconds{job="raftkv", instance="short-lived"}', values: '-172800+0x20'}
+      - {series: 'raftkv_certificate_expiry_timestamp_seconds{job="raftkv", instance="short-lived"}', values: '86400+0x20'}
+      - {series: 'raftkv_certificate_start_timestamp_seconds{job="raftkv", instance="expired"}', values: '-172800+0x20'}
+      - {series: 'raftkv_certificate_expiry_timestamp_seconds{job="raftkv", instance="expired"}', values: '-86400+0x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="RaftkvCertificateExpiring", instance="29-days"}', value: 1}
+          - {labels: '{alertname="RaftkvCertificateExpiring", instance="expired"}', value: 1}

@@ -1,4 +1,4 @@
-# An example for the cluster of deploy/systemd/raftkv.env. Add your Alertmanager to receive notifications.
+# An example for the cluster of docs/guides/systemd.md. Add your Alertmanager to receive notifications.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

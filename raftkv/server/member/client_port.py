@@ -22,6 +22,7 @@ from raftkv.server.gateway import (
     metrics_pages,
     variables_page,
 )
+from raftkv.server.gateway.certificate_metrics import CertificateMetrics
 from raftkv.server.gateway.metrics import Metrics, counter, gauge, starting_metrics
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.listeners import Listeners
@@ -90,6 +91,7 @@ class ClientPort:
         self._repairs = repairs
         self._backup = backup
         self._audit = audit
+        self._certificates = CertificateMetrics(config)
         self._drain = ClientDrain()
         self._serving: tuple[Replica, App] | None = None
         self._refusing: asyncio.Task[None] | None = None
@@ -152,7 +154,7 @@ class ClientPort:
         return api.authenticator.token_user(Context(headers, None, None).metadata) is not None
 
     def _render_metrics(self) -> bytes:
-        parts = (self._current, self._repairs, self._backup)
+        parts = (self._current, self._repairs, self._backup, self._certificates)
         drain = gauge(
             "raftkv_draining_clients", "1 while clients are drained to the other members.", bool(self._drain.reason)
         )

@@ -17,6 +17,7 @@ import yaml
 
 from raftkv.supervision.program import spawn
 from raftkv.testing import until
+from tests.support.certificates import Authority
 from tests.support.etcd_build import CACHE
 from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
@@ -104,8 +105,11 @@ def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
 
     # A verification depends on the free memory of this machine, and would take its processor time.
     backup = "--backup-url", f"file://{tmp_path}/archive", "--backup-verify=false"
+    authority = Authority(tmp_path / "certificates")
+    certificate, key = authority.issue("member")
+    tls = f"--cert-file={certificate}", f"--key-file={key}"
     with (
-        cluster(tmp_path / "members", 3, *STABLE_LEADER, *backup) as members,
+        cluster(tmp_path / "members", 3, *STABLE_LEADER, *backup, *tls) as members,
         prometheus(tmp_path, [member.endpoint for member in members.members]) as query,
     ):
         leader = members.leader()
@@ -127,6 +131,9 @@ def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
             client.admin.disarm()
             expect()
 
+        authority.issue("member", expired=True)
+        expect(*(("RaftkvCertificateExpiring", member.endpoint) for member in members.members))
+        authority.issue("member")
         first.kill()
         expect(("RaftkvMemberDown", first.endpoint))
         leader.kill()

@@ -221,3 +221,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses clients, because it has reached a limit."
           runbook: docs/guides/runbook.md#clients-refused
+
+      # Short-lived certificates are renewed late by design, so they count only in the last fifth of their lifetime.
+      - alert: RaftkvCertificateExpiring
+        expr: |
+          raftkv_certificate_expiry_timestamp_seconds{job=~".*raftkv.*"} - time() < 30 * 86400
+          and raftkv_certificate_expiry_timestamp_seconds{job=~".*raftkv.*"} - time() < 0.2 * (
+            raftkv_certificate_expiry_timestamp_seconds{job=~".*raftkv.*"}
+            - raftkv_certificate_start_timestamp_seconds{job=~".*raftkv.*"}
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} expires soon, or has expired."
+          runbook: docs/guides/runbook.md#certificate-expiring
