@@ -30,6 +30,7 @@ PLACES = {
     "auth": CommandEntry("access", "auth", "Enable, disable or show authentication."),
     "backup": CommandEntry("backup", "backup", "Manage the archive of a continuous backup."),
     "check": CommandEntry("check", "check", "Check the cluster's performance, or its readiness for a rollout."),
+    "cluster": CommandEntry("cluster.command", "cluster", "Prepare a secure cluster, and manage its certificates."),
     "compaction": CommandEntry("kv", "compaction", "Compact the history up to REVISION."),
     "console": CommandEntry("console", "console", "Browse, watch and edit the cluster in a web browser."),
     "defrag": CommandEntry("maintenance", "defrag", "Defragment the storage of the members."),

@@ -30,14 +30,17 @@ _WORDS = {
     ReconcileStep.REMOVE: ("remove", "removed", " at {}"),
 }
 
+time_limit = click.option(
+    "--timeout", type=DURATION, default="10m", show_default=True, metavar="DURATION", help="Time limit; 0: none."
+)
+"""The flag of the commands that call `change_members`."""
+
 
 @click.command("reconcile", cls=Command, arguments="NAME=PEER_URL,…")
 @switch("--allow-removal", help="Remove the members that are not listed.")
 @switch("--remove-only", help="Like --allow-removal, but do not add or move members.")
 @switch("--dry-run", help="Print the steps, and change nothing.")
-@click.option(
-    "--timeout", type=DURATION, default="10m", show_default=True, metavar="DURATION", help="Time limit; 0: none."
-)
+@time_limit
 def reconcile(listed: str, *more: str, allow_removal: bool, remove_only: bool, dry_run: bool, timeout: float) -> None:
     """Change the members to those of a list.
 
@@ -54,11 +57,21 @@ def reconcile(listed: str, *more: str, allow_removal: bool, remove_only: bool, d
     """
     if more:
         raise Failure(f"unexpected argument {more[0]}: separate the members with commas", BAD_ARGUMENTS)
-    if timeout < 0:
-        raise Failure("--timeout must not be negative: 0 means no limit", BAD_ARGUMENTS)
     request = ReconcileRequest(
         members=_members(listed), allow_removal=allow_removal, remove_only=remove_only, dry_run=dry_run
     )
+    change_members(request, timeout)
+
+
+def change_members(request: ReconcileRequest, timeout: float) -> None:
+    """Repeat a request until no step remains, and print each step.
+
+    Raises:
+        ClientError: the request is refused for good.
+        Failure: `timeout` seconds have passed; 0 means no limit.
+    """
+    if timeout < 0:
+        raise Failure("--timeout must not be negative: 0 means no limit", BAD_ARGUMENTS)
     printer = session().printer("json", "protobuf", "simple")
     deadline = time.monotonic() + (timeout or math.inf)
     reported = ""
@@ -66,14 +79,14 @@ def reconcile(listed: str, *more: str, allow_removal: bool, remove_only: bool, d
         while True:
             response, obstacle = _call(client, request)
             if response is not None:
-                if dry_run and response.remaining:
+                if request.dry_run and response.remaining:
                     lines = [f"would {_describe(step)}" for step in response.remaining]
                     printer.answer(response, *lines, *([f"would wait: {obstacle}"] if obstacle else []))
                     return
                 lines = [_describe(response.done, done=True)] if response.HasField("done") else []
                 if not response.remaining:
                     names = ", ".join(one.name for one in request.members)
-                    among = "among " * remove_only
+                    among = "among " * request.remove_only
                     lines.append(f"the members of cluster {response.header.cluster_id:x} are {among}{names}")
                 if lines:
                     printer.answer(response, *lines)

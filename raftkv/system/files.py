@@ -65,10 +65,11 @@ def sync_name(path: "str | os.PathLike[str]") -> None:
 
 
 @contextlib.contextmanager
-def replacing(path: "str | os.PathLike[str]", prefix: str = "") -> Iterator[BinaryIO]:
+def replacing(path: "str | os.PathLike[str]", prefix: str = "", *, keep_access: bool = False) -> Iterator[BinaryIO]:
     """Yield a private temporary file that replaces `path` at the end of the block, atomically and durably.
 
-    An error removes the temporary file. Its name begins with `prefix`, or by default with the name of `path`.
+    An error removes the temporary file. Its name begins with `prefix`, or by default with the name of `path`. With
+    `keep_access`, it gets the owner and the mode of the file that it replaces.
     """
     import tempfile
 
@@ -76,6 +77,9 @@ def replacing(path: "str | os.PathLike[str]", prefix: str = "") -> Iterator[Bina
     fd, unfinished = tempfile.mkstemp(".part", prefix or f"{name}.", directory or ".")
     try:
         with open(fd, "wb") as file:
+            if keep_access and os.path.exists(path):
+                copy_owner(os.fspath(path), unfinished)
+                os.chmod(unfinished, os.stat(path).st_mode)
             yield file
             file.flush()
             sync(fd)

@@ -186,7 +186,13 @@ def _read_file(path: str) -> dict[str, _Given]:
         raise ConfigError(f"cannot read --config-file {path}: {(error.strerror or str(error)).lower()}") from error
     except (yaml.YAMLError, UnicodeDecodeError) as error:
         raise ConfigError(f"--config-file {path} is not YAML: {' '.join(str(error).split())}") from error
-    return {} if root is None else dict(_file_settings(f"--config-file {path}", root))
+    settings = {} if root is None else dict(_file_settings(f"--config-file {path}", root))
+    for flag, (text, source) in settings.items():
+        # TLS files move with the configuration file. Other paths are relative to the working directory, as in etcd.
+        beside = os.path.join(os.path.dirname(path), text)
+        if flag.endswith("-file") and os.path.isfile(beside):
+            settings[flag] = _Given(beside, source)
+    return settings
 
 
 def _file_settings(file: str, node: Any, section: str = "") -> Iterator[tuple[str, _Given]]:

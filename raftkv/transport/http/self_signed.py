@@ -3,13 +3,13 @@
 import datetime
 import os
 from collections.abc import Iterable
-from ipaddress import ip_address
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from raftkv.transport.http import certificates
 
 
 def ensure_certificate(certificate: Path, key: Path, hosts: Iterable[str], *, years: int) -> bool:
@@ -44,34 +44,16 @@ def _is_current(certificate: Path) -> bool:
 
 
 def _create(hosts: Iterable[str], years: int) -> tuple[bytes, bytes]:
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = certificates.new_key()
     name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "raftkv")])
-    now = datetime.datetime.now(datetime.UTC)
-    # Clients that do not verify host names can still expect localhost.
-    names = dict.fromkeys(["localhost", *hosts])
     certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
+        # Clients that do not verify host names can still expect localhost.
+        certificates.unsigned(name, key, certificates.in_days(365 * years), ["localhost", *hosts])
         .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(minutes=5))
-        .not_valid_after(now + datetime.timedelta(days=365 * years))
-        .add_extension(x509.SubjectAlternativeName([_general_name(host) for host in names if host]), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(
             x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False
         )
         .sign(key, hashes.SHA256())
     )
-    key_pem = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    return certificate.public_bytes(serialization.Encoding.PEM), key_pem
-
-
-def _general_name(host: str) -> x509.GeneralName:
-    try:
-        return x509.IPAddress(ip_address(host))
-    except ValueError:
-        return x509.DNSName(host)
+    return certificates.pem(certificate), certificates.key_pem(key)

@@ -1,0 +1,9 @@
+"""`raftctl cluster` generates the settings and certificates of a secure cluster (docs/decisions/0048).
+
+command    the commands
+access     an application's user and role, in the running cluster
+directory  the operator's directory, and the folders in it
+inventory  the record of members, users and issued certificates
+members    a member's address, and its configuration file
+authority  a CA, which signs certificates and revocation lists
+"""

@@ -1,0 +1,68 @@
+"""Gives an application a user and a role in the running cluster. Every step is safe to repeat."""
+
+import contextlib
+import os
+from collections.abc import Sequence
+
+from raftctl.cluster.inventory import ROOT
+from raftctl.failure import Failure
+from raftkv import errors
+from raftkv.client import Client, Permission
+from raftkv.pb import auth_pb2
+from raftkv.protocol.prefix import prefix_end
+
+
+def to_prefix(prefix: str, *, read_only: bool) -> Permission:
+    """Return the permission for all keys with a prefix."""
+    key, kind = os.fsencode(prefix), "READ" if read_only else "READWRITE"
+    return Permission.of(auth_pb2.Permission(permType=kind, key=key, range_end=prefix_end(key)))
+
+
+def require_authentication(client: Client) -> bool:
+    """Enable authentication if it is off, and return whether it was. Without it, any certificate has full access.
+
+    Raises:
+        Failure: it is off, and the cluster has keys, whose clients might be locked out.
+    """
+    if client.auth.status().enabled:
+        return False
+    if client.count():
+        raise Failure(
+            "authentication is off, so these credentials would have full access. The cluster has keys, and enabling "
+            "it locks out every client without a user. When they all have one, run `raftctl user add root "
+            "--no-password` and `raftctl auth enable`, and repeat this command"
+        )
+    grant(client, ROOT, ROOT, ())
+    client.auth.enable()
+    return True
+
+
+def check_no_other_access(client: Client, user: str, role: str, permissions: Sequence[Permission]) -> None:
+    """Raise Failure if an existing user or role would give new credentials more than was asked for.
+
+    Args:
+        client, user, role, permissions: as for `grant`.
+    """
+    with contextlib.suppress(errors.UserNotFound):
+        if set(client.auth.user_roles(user)) - {role}:
+            raise Failure(f"the user {user} exists, and has other roles: choose another name, or delete the user")
+    with contextlib.suppress(errors.RoleNotFound):
+        if role != ROOT and any(one not in permissions for one in client.auth.permissions(role)):
+            raise Failure(f"the role {role} exists, and has other permissions: choose another name, or delete the role")
+
+
+def grant(client: Client, user: str, role: str, permissions: Sequence[Permission]) -> None:
+    """Give a user a role, and the role permissions.
+
+    Args:
+        client: a client of root.
+        user, role: their names. They are created if necessary, the user without a password.
+        permissions: the permissions to add.
+    """
+    with contextlib.suppress(errors.RoleAlreadyExist):
+        client.auth.add_role(role)
+    for one in permissions:
+        client.auth.grant_permission(role, one.access, one.key, one.end)
+    with contextlib.suppress(errors.UserAlreadyExist):
+        client.auth.add_user(user, None)
+    client.auth.grant_role(user, role)

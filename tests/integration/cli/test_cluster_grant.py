@@ -1,0 +1,43 @@
+"""`raftctl cluster grant` never issues credentials that give more than was asked for."""
+
+from pathlib import Path
+
+import pytest
+
+from raftkv import errors
+from raftkv.client import Client
+from tests.support.folders import manage, sole_member
+from tests.support.processes import CALL_SECONDS
+from tests.support.raftctl import LONG_TIMEOUTS, raftctl
+
+
+def test_credentials_are_restricted_or_not_issued(tmp_path: Path) -> None:
+    with sole_member(tmp_path) as root:
+        root.put("/shop/a", "1")
+        refused = manage(tmp_path, "grant", "shop", "--prefix=/shop/")
+        assert "authentication is off" in refused.stderr
+        assert (root.auth.status().enabled, root.auth.users()) == (False, [])
+        for remedy in refused.stderr.split("`")[1::2]:
+            assert raftctl(*remedy.split()[1:], f"--credentials={tmp_path}/users/root", *LONG_TIMEOUTS).status == 0
+
+        root.auth.add_user("admin", None)
+        root.auth.grant_role("admin", "root")
+        root.auth.add_role("wide")
+        root.auth.grant_permission("wide", "read", prefix="/")
+        assert "has other roles" in manage(tmp_path, "grant", "admin", "--prefix=/shop/").stderr
+        assert "has other permissions" in manage(tmp_path, "grant", "wide", "--prefix=/shop/").stderr
+        assert [one.name for one in (tmp_path / "users").iterdir()] == ["root"]
+
+        grant = ("grant", "shop", "--prefix=/shop/", "--read-only")
+        assert manage(tmp_path, *grant).status == 0
+        # The runbook's steps for a stolen folder.
+        root.auth.delete_user("shop")
+        assert manage(tmp_path, "revoke", "shop").status == manage(tmp_path, *grant).status == 0
+        with Client(credentials=tmp_path / "users/shop", timeout=CALL_SECONDS) as shop:
+            assert shop.get("/shop/a").value == b"1"
+            with pytest.raises(errors.PermissionDenied):
+                shop.put("/shop/a", "2")
+
+        # A member's own certificate has no permissions.
+        member = (f"--credentials={tmp_path}/members/a/client", f"--endpoints={root.endpoints[0]}", *LONG_TIMEOUTS)
+        assert "permission denied" in raftctl(*member, "get", "/shop/a").stderr
