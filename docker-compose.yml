@@ -1,17 +1,20 @@
 # docker compose up                   three members
 # docker compose --profile five up    five members, a separate cluster with its own volumes
-# docker compose --profile tls up     three members that only accept TLS, with the certificates of `scripts/certs.py`
+# docker compose --profile tls up     three members that only accept TLS, after the preparation below
 #
 # From this machine:        raftctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status -w table
 # From a container:         docker compose exec a raftctl member list
 #
-# With TLS:                 raftctl --endpoints https://localhost:2379 --cacert certs/ca.pem --cert certs/client.pem \
-#                               --key certs/client.key put hello world
+# With TLS (docs/guides/tls.md). The containers run as another user; raftkv-cluster itself stays private:
+#   raftctl cluster init tls-a=tls-a,tls-b=tls-b,tls-c=tls-c
+#   chmod -R a+rX raftkv-cluster/members
+#   docker compose --profile tls up --build --detach
+#   raftctl --credentials raftkv-cluster/users/root --endpoints localhost:2379 member list
 #
 # Each cluster has its own services, because all members of a cluster need the same --initial-cluster. Without a profile, the
 # file .env selects `three`. These variables change the defaults:
 #   RAFTKV_PORT_A to _E     ports on this machine
-#   RAFTKV_CERTS            directory of the certificates
+#   RAFTKV_FOLDERS          --dir of `raftctl cluster init`
 #   RAFTKV_IMAGE            name of the image
 #   BASE_IMAGE              base image, see Dockerfile
 #   RAFTKV_BACKUP_URL       file:///backup archives the cluster of three in the volume `backup`
@@ -32,7 +35,7 @@ x-member: &member
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  healthcheck:
+  healthcheck: &healthcheck
     test: ["CMD", "raftctl", "endpoint", "health"]
     interval: 5s
     timeout: 6s
@@ -56,25 +59,18 @@ x-three: &three
   RAFTKV_RESTORE_START_REVISION: ${RAFTKV_RESTORE_START_REVISION:-}
   RAFTKV_RESTORE_TOKEN: ${RAFTKV_RESTORE_TOKEN:-}
 
-x-tls: &tls
-  <<: *compaction
-  RAFTKV_INITIAL_CLUSTER: tls-a=https://tls-a:2380,tls-b=https://tls-b:2380,tls-c=https://tls-c:2380
-  RAFTKV_INITIAL_CLUSTER_TOKEN: compose-tls
-  RAFTKV_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
-  RAFTKV_LISTEN_PEER_URLS: https://0.0.0.0:2380
-  RAFTKV_CERT_FILE: /run/secrets/server.pem
-  RAFTKV_KEY_FILE: /run/secrets/server.key
-  RAFTKV_TRUSTED_CA_FILE: /run/secrets/ca.pem
-  RAFTKV_CLIENT_CERT_AUTH: "true"
-  RAFTKV_PEER_CERT_FILE: /run/secrets/peer.pem
-  RAFTKV_PEER_KEY_FILE: /run/secrets/peer.key
-  RAFTKV_PEER_TRUSTED_CA_FILE: /run/secrets/ca.pem
-  RAFTKV_PEER_CLIENT_CERT_AUTH: "true"
-  # For raftctl in the container, which the health check uses.
-  RAFTCTL_ENDPOINTS: https://localhost:2379
-  RAFTCTL_CACERT: /run/secrets/ca.pem
-  RAFTCTL_CERT: /run/secrets/client.pem
-  RAFTCTL_KEY: /run/secrets/client.key
+x-tls-member: &tls-member
+  <<: *member
+  environment:
+    RAFTKV_CONFIG_FILE: /etc/raftkv/raftkv.yaml
+    RAFTKV_DATA_DIR: /data
+    # For the health check, which has no user. Only the container itself reaches it.
+    RAFTKV_LISTEN_METRICS_URLS: http://127.0.0.1:2381
+    # raftctl in the container presents the member's certificate, which has no permissions once authentication is on.
+    RAFTCTL_CREDENTIALS: /etc/raftkv/client
+  healthcheck:
+    <<: *healthcheck
+    test: ["CMD", "python3", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:2381/health')"]
 
 x-five: &five
   <<: *compaction
@@ -171,59 +167,31 @@ services:
     ports: ["127.0.0.1:${RAFTKV_PORT_E:-52379}:2379"]
 
   tls-a:
-    <<: *member
+    <<: *tls-member
     profiles: [tls]
-    environment:
-      <<: *tls
-      RAFTKV_NAME: tls-a
-      RAFTKV_INITIAL_ADVERTISE_PEER_URLS: https://tls-a:2380
-      RAFTKV_ADVERTISE_CLIENT_URLS: https://tls-a:2379
-    secrets: [ca.pem, server.pem, server.key, peer.pem, peer.key, client.pem, client.key]
-    volumes: ["tls-a:/data"]
+    volumes:
+      - tls-a:/data
+      - {type: bind, source: "${RAFTKV_FOLDERS:-./raftkv-cluster}/members/tls-a", target: /etc/raftkv, read_only: true}
     ports: ["127.0.0.1:${RAFTKV_PORT_A:-2379}:2379"]
 
   tls-b:
-    <<: *member
+    <<: *tls-member
     profiles: [tls]
-    environment:
-      <<: *tls
-      RAFTKV_NAME: tls-b
-      RAFTKV_INITIAL_ADVERTISE_PEER_URLS: https://tls-b:2380
-      RAFTKV_ADVERTISE_CLIENT_URLS: https://tls-b:2379
-    secrets: [ca.pem, server.pem, server.key, peer.pem, peer.key, client.pem, client.key]
-    volumes: ["tls-b:/data"]
+    volumes:
+      - tls-b:/data
+      - {type: bind, source: "${RAFTKV_FOLDERS:-./raftkv-cluster}/members/tls-b", target: /etc/raftkv, read_only: true}
     ports: ["127.0.0.1:${RAFTKV_PORT_B:-22379}:2379"]
 
   tls-c:
-    <<: *member
+    <<: *tls-member
     profiles: [tls]
-    environment:
-      <<: *tls
-      RAFTKV_NAME: tls-c
-      RAFTKV_INITIAL_ADVERTISE_PEER_URLS: https://tls-c:2380
-      RAFTKV_ADVERTISE_CLIENT_URLS: https://tls-c:2379
-    secrets: [ca.pem, server.pem, server.key, peer.pem, peer.key, client.pem, client.key]
-    volumes: ["tls-c:/data"]
+    volumes:
+      - tls-c:/data
+      - {type: bind, source: "${RAFTKV_FOLDERS:-./raftkv-cluster}/members/tls-c", target: /etc/raftkv, read_only: true}
     ports: ["127.0.0.1:${RAFTKV_PORT_C:-32379}:2379"]
 
 networks:
   members:
-
-secrets:
-  ca.pem:
-    file: ${RAFTKV_CERTS:-./certs}/ca.pem
-  server.pem:
-    file: ${RAFTKV_CERTS:-./certs}/server.pem
-  server.key:
-    file: ${RAFTKV_CERTS:-./certs}/server.key
-  peer.pem:
-    file: ${RAFTKV_CERTS:-./certs}/peer.pem
-  peer.key:
-    file: ${RAFTKV_CERTS:-./certs}/peer.key
-  client.pem:
-    file: ${RAFTKV_CERTS:-./certs}/client.pem
-  client.key:
-    file: ${RAFTKV_CERTS:-./certs}/client.key
 
 volumes:
   backup:

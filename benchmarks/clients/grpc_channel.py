@@ -18,7 +18,7 @@ class Channel:
         # A shared connection would keep its reconnect backoff from before the restart of a member.
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", -1)]
         if uses_tls(endpoint):
-            trusted = grpc.ssl_channel_credentials((certificates() / "ca.pem").read_bytes())
+            trusted = grpc.ssl_channel_credentials((certificates() / "ca.crt").read_bytes())
             self._channel = grpc.secure_channel(address, trusted, options)
         else:
             self._channel = grpc.insecure_channel(address, options)

@@ -55,7 +55,7 @@ def measure(members: int, directory: Path) -> dict[str, list[tuple[float, float]
         for one in contenders:
             engine = stack.enter_context(engines.running(one, members, directory / one.name, tls=True))
             endpoints = ",".join(member.endpoint for member in engine.members)
-            trust = f"--etcd-cafile={certificates() / 'ca.pem'}"
+            trust = f"--etcd-cafile={certificates() / 'ca.crt'}"
             server = servers[engine] = ApiServer(directory / f"server-{one.name}", authority, endpoints, trust)
             stack.enter_context(server.running())
             assert server.call("POST", DEFINITIONS, DEFINITION)[0] == 201

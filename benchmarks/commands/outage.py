@@ -29,7 +29,7 @@ EXAMPLES = ("--seconds 10", "--leader --json")
 def start(contender: Contender, directory: Path, *, tls: bool) -> Cluster:
     """Start three members. `tls` applies to their clients and to their peers."""
     flags = [*DEFAULT_TIMEOUTS, *(tls_flags(contender) if tls else ())]
-    trust = ClientTls(ca=certificates() / "ca.pem") if tls else None
+    trust = ClientTls(ca=certificates() / "ca.crt") if tls else None
     return Cluster(3, flags=flags, program=contender.server, directory=directory, tls=trust, peer_tls=tls)
 
 

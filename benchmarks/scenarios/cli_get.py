@@ -39,7 +39,7 @@ class CommandJob:
     def _seconds(self, endpoint: str) -> float:
         command = [*self.contender.client, "--endpoints", endpoint, "get", HOT.decode()]
         if uses_tls(endpoint):
-            command += ["--cacert", str(certificates() / "ca.pem")]
+            command += ["--cacert", str(certificates() / "ca.crt")]
         begin = time.perf_counter()
         done = self.contender.run(command)
         seconds = time.perf_counter() - begin

@@ -145,7 +145,7 @@ def running(
     Raises:
         EngineError: a member did not become ready.
     """
-    trust = ClientTls(ca=certificates() / "ca.pem") if tls else None
+    trust = ClientTls(ca=certificates() / "ca.crt") if tls else None
     flags = [*flags, *tls_flags(contender)] if tls else flags
     with _as_engine_error(contender.name):
         group = MemberGroup(size, flags=flags, program=contender.server, directory=directory, tls=trust, peer_tls=tls)

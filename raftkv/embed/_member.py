@@ -5,12 +5,12 @@ import contextlib
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 from urllib.parse import quote
 
 from raftkv.client import AsyncClient, Client
 from raftkv.embed._attachment import Attachment
-from raftkv.embed._settings import PeerTls, plan
+from raftkv.embed._settings import PeerTls, plan, read_folder
 from raftkv.supervision.run_directory import RunDirectory
 from raftkv.system import platforms, sockets
 
@@ -90,6 +90,26 @@ class EmbeddedMember:
         self._in_use = False
         self._exit = contextlib.ExitStack()
         self._async_exit = contextlib.AsyncExitStack()
+
+    @classmethod
+    def from_folder(cls, folder: str | os.PathLike[str], data_dir: str | os.PathLike[str], **options: Any) -> Self:
+        """Return the member of a folder that `raftctl cluster init` or `raftctl cluster add` has written.
+
+        Args:
+            folder: gives the name, the peers, the cluster's token and the peer port's address and TLS files. Its other
+                settings are not used.
+            data_dir: the directory of the member's data.
+            options: the other keyword arguments of the constructor.
+
+        Raises:
+            ValueError: the folder or a setting is not valid.
+        """
+        name, peers, tls, flags = read_folder(folder)
+        further = options.get("flags", ())
+        # The constructor refuses a string, with the remedy.
+        if not isinstance(further, str):
+            options["flags"] = [*flags, *further]
+        return cls(name, data_dir, peers, tls=tls, **options)
 
     @property
     def endpoint(self) -> str:

@@ -36,6 +36,21 @@ class PeerTls:
     """The key of that certificate, without a password."""
 
 
+def read_folder(folder: File) -> tuple[str, dict[str, str], PeerTls, list[str]]:
+    """Return the name, the peers, the certificates and the flags of the member in a folder from `raftctl cluster`.
+
+    Raises:
+        ValueError: its configuration file is missing or invalid.
+    """
+    config = _parse([f"--config-file={Path(folder, 'raftkv.yaml')}"])
+    tls = PeerTls(ca=config.peer_trusted_ca_file, certificate=config.peer_cert_file, key=config.peer_key_file)
+    if not tls.ca:
+        raise ValueError(f"raftkv.yaml in {folder} has no peer-trusted-ca-file: use a folder from `raftctl cluster`")
+    flags = {flag: _text(config, flag) for flag in ("initial-cluster-token", "initial-cluster-state", "peer-crl-file")}
+    flags |= {"listen-peer-urls": ",".join(config.listen_peer_urls)}
+    return config.name, {name: urls[0] for name, urls in config.initial_cluster}, tls, _words(flags)
+
+
 def plan(
     name: str,
     data_dir: Path,
@@ -190,7 +205,7 @@ def _check_peers_are_protected(config: Config, *, mutual_tls: bool) -> None:
         if not (mutual_tls and url.startswith("https://")) and not _is_loopback(urlsplit(url).hostname or ""):
             raise ValueError(
                 f"the peer address {url} is outside loopback, where anyone who reaches it could read and change all "
-                "data: pass tls=PeerTls(...), or insecure_peers=True if the network is trusted"
+                "data: use from_folder, pass tls=PeerTls(...), or insecure_peers=True if the network is trusted"
             )
 
 

@@ -2,13 +2,17 @@
 
 import re
 import shlex
+import subprocess
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import yaml
 
 from raftkv.testing import until
 from tests.support.compose import LONG_TIMEOUTS, Project, built_image, compiled, engine, project, run
+from tests.support.folders import manage
 from tests.support.paths import ROOT
 
 __all__ = ["compiled", "engine"]
@@ -26,7 +30,9 @@ def plain(engine: dict[str, str]) -> Iterator[dict[str, str]]:
 
 def test_every_member_compacts_its_history() -> None:
     services = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"].values()
-    assert {service["environment"].get("RAFTKV_AUTO_COMPACTION_RETENTION") for service in services} == {"1h"}
+    # The settings of the profile `tls` are generated.
+    variables = [service["environment"] for service in services if service["profiles"] != ["tls"]]
+    assert {one.get("RAFTKV_AUTO_COMPACTION_RETENTION") for one in variables} == {"1h"}
 
 
 @pytest.mark.soak
@@ -101,10 +107,13 @@ def test_the_five_profile_starts_five_members(compiled: dict[str, str]) -> None:
 
 
 @pytest.mark.soak
-def test_the_tls_profile_starts_three_members_with_tls(compiled: dict[str, str]) -> None:
+def test_the_tls_profile_starts_three_members_with_tls(plain: dict[str, str], tmp_path: Path) -> None:
     """This does not wait for the health check, which fails on a busy machine. A request with a long timeout proves
     the same."""
-    with project(compiled, "--profile", "tls") as compose:
+    init, chmod = re.findall(r"(?m)^#   (raftctl cluster .*|chmod .*)", (ROOT / "docker-compose.yml").read_text())
+    subprocess.run(f"{sys.executable} -m {init} && {chmod}", shell=True, cwd=tmp_path, check=True, timeout=60)
+    folders = tmp_path / "raftkv-cluster"
+    with project(plain | {"RAFTKV_FOLDERS": str(folders)}, "--profile", "tls") as compose:
         assert compose.raftctl("tls-a", "put", "k", "v") == "OK\n"
         for service in ("tls-a", "tls-b", "tls-c"):
             endpoint = ("--endpoints", f"https://{service}:2379")
@@ -114,6 +123,13 @@ def test_the_tls_profile_starts_three_members_with_tls(compiled: dict[str, str])
                 compose.raftctl("tls-a", *untrusted, "--command-timeout", "2s", "get", "k")
         with pytest.raises(AssertionError, match="Read-only file system"):
             compose.execute("tls-a", "touch", "/opt/raftkv/x")
+        compose.raftctl("tls-a", "user", "add", "root", "--no-password")
+        compose.raftctl("tls-a", "auth", "enable")
+        assert manage(folders, "renew").status == 0
+        service = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]["tls-a"]
+        compose.execute("tls-a", *service["healthcheck"]["test"][1:])
+        with pytest.raises(AssertionError, match="permission denied"):
+            compose.raftctl("tls-a", "get", "k")
 
 
 @pytest.mark.soak

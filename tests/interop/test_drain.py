@@ -23,7 +23,7 @@ def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: boo
     """The Go client also keeps its watches and leases, one of each on that member."""
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
-    ca = certificates() / "ca.pem" if tls else None
+    ca = certificates() / "ca.crt" if tls else None
     flags = member_flags() if tls else []
     trust = ClientTls(ca=ca) if tls else None
     with Cluster(3, flags=flags, tls=trust, peer_tls=tls) as cluster:
@@ -71,7 +71,7 @@ def test_puts_outlast_the_timeout_of_a_request_at_a_member_that_does_not_drain()
 def test_no_put_fails_because_a_member_is_repaired() -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
-    ca, value = certificates() / "ca.pem", b"the value that is damaged on disk"
+    ca, value = certificates() / "ca.crt", b"the value that is damaged on disk"
     flags = [*member_flags(), "--scrub-interval=200ms"]
     with Cluster(3, flags=flags, tls=ClientTls(ca=ca), peer_tls=True) as cluster:
         victim = cluster.followers()[0]

@@ -18,6 +18,7 @@ from raftctl.kubernetes.compression import decompress
 from raftctl.kubernetes.yaml import dump
 from raftkv.client._core.tls import ClientTls
 from tests.support.certificates import Authority
+from tests.support.folders import manage, sole_member
 from tests.support.kubernetes import AMBIGUOUS_TEXTS, ApiServer, Object
 from tests.support.processes import START_SECONDS, Cluster
 from tests.support.raftctl import LONG_TIMEOUTS
@@ -92,6 +93,17 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]
 def server(kubernetes: Kubernetes, request: pytest.FixtureRequest) -> ApiServer:
     found: ApiServer = getattr(kubernetes, request.param)
     return found
+
+
+def test_a_server_works_with_generated_credentials(tmp_path: Path) -> None:
+    with sole_member(tmp_path) as root:
+        assert manage(tmp_path, "grant", "kubernetes", "--root").status == 0
+        files = {"cafile": "ca.crt", "certfile": "tls.crt", "keyfile": "tls.key"}
+        flags = [f"--etcd-{flag}={tmp_path}/users/kubernetes/{name}" for flag, name in files.items()]
+        server = ApiServer(tmp_path / "server", Authority(tmp_path / "pki"), root.endpoints[0], *flags)
+        with server.running():
+            assert server.call("POST", DEFINITIONS, DEFINITION)[0] == 201
+        assert root.count("/registry/")
 
 
 def test_resources_are_created_patched_listed_and_deleted(server: ApiServer, request: pytest.FixtureRequest) -> None:

@@ -18,7 +18,7 @@ from tests.support.syncs import NotPermitted
 def test_puts_fail_only_in_the_first_seconds(fault: str, tmp_path: Path) -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
-    flags, trust = [*DEFAULT_TIMEOUTS, *member_flags()], ClientTls(ca=certificates() / "ca.pem")
+    flags, trust = [*DEFAULT_TIMEOUTS, *member_flags()], ClientTls(ca=certificates() / "ca.crt")
     with Cluster(3, flags=flags, directory=tmp_path, tls=trust, peer_tls=True) as cluster:
         try:
             puts = measure(cluster, fault, seconds=30.0, rate=15, leader=False)

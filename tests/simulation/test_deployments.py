@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import tempfile
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import asdict, replace
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from raftctl.cluster.members import CONFIG, configuration, parse_members
 from raftkv.embed._settings import plan
 from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
@@ -28,6 +30,8 @@ from tests.support.paths import ROOT
 CHART = ROOT / "deploy/helm/raftkv"
 LOCAL = re.compile(r"name|data_dir|.*_urls|initial_cluster(_token)?|log_.*|sources|first_start_problems|warnings")
 """Fields of `Config` that name a machine or a cluster, or do not affect what a member does."""
+TLS = re.compile(r".*_file|.*client_cert_auth")
+"""Fields of `Config` for TLS, which the simulated network does not have."""
 NO_FILE = f"--config-file={os.devnull}"
 
 
@@ -49,9 +53,12 @@ def chart() -> Config:
 
 
 def unit() -> Config:
-    text = "".join((ROOT / "deploy/systemd" / name).read_text() for name in ("raftkv.service", "raftkv.env"))
+    text = (ROOT / "deploy/systemd/raftkv.service").read_text()
     (command,) = re.findall(r"(?m)^ExecStart=(.*)", text)
-    return parse([NO_FILE, *command.split()[1:]], dict(re.findall(r"(?m)^(?:Environment=)?(RAFTKV_\w+)=(.*)", text)))
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, CONFIG).write_text(configuration("a", parse_members("a=a,b=b,c=c", {}), "token", founder=True))
+        arguments = command.replace("/etc/raftkv", folder).split()[1:]
+        return parse(arguments, dict(re.findall(r"(?m)^Environment=(RAFTKV_\w+)=(.*)", text)))
 
 
 def compose() -> Config:
@@ -67,7 +74,7 @@ def embed() -> Config:
 
 
 def shared_settings(config: Config) -> dict[str, object]:
-    return {name: value for name, value in asdict(config).items() if not LOCAL.fullmatch(name)}
+    return {name: value for name, value in asdict(config).items() if not (LOCAL.fullmatch(name) or TLS.fullmatch(name))}
 
 
 @pytest.mark.parametrize("name", PROFILES)
@@ -123,7 +130,7 @@ def sole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Deployment]:
     monkeypatch.setattr(Datacenter, "endanger", lambda self, machine: None)
     with closing(Datacenter(Options(seed=1), Scheduler())) as datacenter:
         deployment = Deployment(datacenter, backup=True)
-        deployment.profile = PROFILES["unit"]
+        deployment.profile = PROFILES["compose"]
         deployment.config = replace(deployment.config, snapshot_count=10_000)
         deployment.service = Service(datacenter, deployment.new_cluster(1))
         deployment.install()

@@ -5,7 +5,6 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
 import uuid
@@ -134,9 +133,7 @@ def built_image(engine: dict[str, str], *arguments: str) -> Iterator[dict[str, s
     run("docker", "build", "--network", "host", "-t", image, *flags, ".", env=engine, seconds=900.0)
     ports = {f"RAFTKV_PORT_{letter}": "0" for letter in "ABCDE"}
     try:
-        with tempfile.TemporaryDirectory() as certificates:
-            run(sys.executable, "scripts/certs.py", "--directory", certificates)
-            yield {**engine, **ports, "RAFTKV_IMAGE": image, "BASE_IMAGE": base, "RAFTKV_CERTS": certificates}
+        yield {**engine, **ports, "RAFTKV_IMAGE": image, "BASE_IMAGE": base}
     finally:
         run("docker", "rmi", "--force", image, env=engine)
 

@@ -33,17 +33,24 @@ compaction:
   mode: periodic
   retention: 1h
 
-# Each Secret has the keys tls.crt, tls.key and ca.crt. Without a name, the port does not use TLS.
+# Allow a new installation in which a port has no TLS. Any pod that reaches that port can read and change all data.
+allowPlaintext: false
+
+# Each Secret has the keys tls.crt, tls.key and ca.crt, like the folders `client` and `peer` of `raftctl cluster init`.
+# Without a name, the port does not use TLS.
 tls:
   client:
     secretName: ""
     # Admit only clients with a certificate from ca.crt.
     requireCertificates: true
+    # Refuse the certificates that the key crl.pem lists.
+    revocationList: false
   peer:
     # Members always require certificates from each other.
     secretName: ""
     # Give the members the certificates, but keep http. This is the first step in turning peer TLS on or off later.
     prepareOnly: false
+    revocationList: false
 
 # Continuous backup.
 backup:

@@ -33,6 +33,7 @@ from tests.integration.embed.observing import (
     wait_until_ended,
 )
 from tests.support.certificates import Authority, trusting
+from tests.support.folders import on_loopback, prepare
 from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
 
@@ -180,6 +181,16 @@ def test_a_supervisor_that_cannot_start_raises_with_the_cause(root, monkeypatch)
     monkeypatch.setenv("PYTHONPATH", str(root / "shadow"))
     with pytest.raises(EmbedError, match="exited with status 1: ImportError: broken installation"):
         member(root / "data").__enter__()
+
+
+def test_members_start_from_generated_folders(root, tmp_path):
+    folders = prepare(tmp_path / "folders", on_loopback("a", "b")) / "members"
+    first = EmbeddedMember.from_folder(folders / "a", root / "a", grace=0, wait_for_quorum=False)
+    second = EmbeddedMember.from_folder(folders / "b", root / "b", grace=0, client_options={"timeout": 60})
+    with first, second as client:
+        assert [one.peer_urls[0][:6] for one in client.admin.members(linearizable=True)] == ["https:"] * 2
+        with pytest.raises(SettingsConflict, match=r"b/peer/crl\.pem"):
+            EmbeddedMember.from_folder(folders / "b", root / "b", grace=0, flags=["--peer-crl-file="]).__enter__()
 
 
 def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):

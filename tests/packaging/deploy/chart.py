@@ -18,7 +18,7 @@ needs_helm = pytest.mark.skipif(HELM is None, reason="helm is not installed")
 CHART = ROOT / "deploy/helm/raftkv"
 GUIDE = ROOT / "docs/guides/kubernetes-deployment.md"
 NAMESPACE = "store"
-TLS = {"client": {"secretName": "client-secret"}, "peer": {"secretName": "peer-secret"}}
+TLS = {port: {"secretName": f"{port}-secret", "revocationList": True} for port in ("client", "peer")}
 EVERYTHING: dict[str, Any] = {
     "image": {"repository": "registry.example.com/raftkv", "tag": "7", "pullSecrets": ["registry"]},
     "members": 5,
@@ -59,10 +59,10 @@ MONITORING = {
 def helm(
     *arguments: str, values: Mapping[str, Any], variables: Mapping[str, str] | None = None
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command of Helm, which may fail, on the chart. The values name an image unless `values` does."""
+    """Run a command of Helm, which may fail, on the chart. By default, the values name an image and need no TLS."""
     return subprocess.run(
         [str(HELM), *arguments, str(CHART), f"--namespace={NAMESPACE}", "--values=-"],
-        input=json.dumps({"image": {"repository": "registry.example.com/raftkv"}, **values}),
+        input=json.dumps({"image": {"repository": "registry.example.com/raftkv"}, "allowPlaintext": True, **values}),
         env=variables,
         capture_output=True,
         text=True,

@@ -14,7 +14,19 @@ from raftkv import __version__
 from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
 from raftkv.testing import until
-from tests.packaging.deploy.chart import EVERYTHING, GUIDE, HELM, MONITORING, NAMESPACE, helm, needs_helm, render, the
+from tests.packaging.deploy.chart import (
+    CHART,
+    EVERYTHING,
+    GUIDE,
+    HELM,
+    MONITORING,
+    NAMESPACE,
+    TLS,
+    helm,
+    needs_helm,
+    render,
+    the,
+)
 from tests.support.control_plane import ControlPlane
 from tests.support.go_programs import module
 from tests.support.processes import START_SECONDS
@@ -92,6 +104,9 @@ def test_client_certificates_can_be_optional() -> None:
         ({"backup": {"url": "file:///tmp/backup"}}, "url"),
         ({"backup": {"url": "file:///backup"}}, "backup.claimName is empty"),
         ({"restore": {"from": "/data/snapshot.db"}}, "restore.startRevision"),
+        ({"allowPlaintext": False}, "a port has no TLS"),
+        ({"allowPlaintext": False, "tls": {"peer": {"secretName": "a"}}}, "a port has no TLS"),
+        ({"allowPlaintext": False, "tls": {"client": {"secretName": "a"}}}, "a port has no TLS"),
         ({"tls": {"peer": {"prepareOnly": True}}}, "tls.peer.secretName is empty"),
         ({"extraArgs": ["--force-new-cluster"]}, "separate clusters"),
         ({"extraArgs": ["--auto-rejoin=false"]}, "the chart sets this flag"),
@@ -109,6 +124,18 @@ def test_the_notes_warn_while_the_health_check_is_off() -> None:
         done = helm("install", "raftkv", "--dry-run=client", values={"skipHealthCheck": skip})
         assert done.returncode == 0, done.stderr
         assert ("Warning: skipHealthCheck" in done.stdout) == skip
+
+
+def test_only_a_new_installation_must_allow_plaintext() -> None:
+    assert yaml.safe_load((CHART / "values.yaml").read_text())["allowPlaintext"] is False
+    assert helm("template", "raftkv", "--is-upgrade", values={"allowPlaintext": False}).returncode == 0
+
+
+def test_secrets_from_elsewhere_need_no_revocation_list() -> None:
+    config = settings(render(allowPlaintext=False, tls={"client": {"secretName": "a"}, "peer": {"secretName": "b"}}))
+    assert (config.client_crl_file, config.peer_crl_file) == ("", "")
+    config = settings(render(tls=TLS))
+    assert (config.client_crl_file, config.peer_crl_file) == ("/tls/client/crl.pem", "/tls/peer/crl.pem")
 
 
 def test_the_chart_passes_lint_with_the_values_of_the_guide() -> None:

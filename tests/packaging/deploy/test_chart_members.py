@@ -1,7 +1,6 @@
 """The command lines and probes of the Helm chart, as real processes, through restarts and lost volumes."""
 
 import re
-import shutil
 import signal
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,11 +9,12 @@ import pyrage
 import pytest
 
 from raftkv.client import Client
+from raftkv.client._core.credentials import read_credentials
 from raftkv.client._core.tls import ClientTls
 from raftkv.testing import until
 from tests.packaging.deploy.chart import GUIDE, TLS, needs_helm
 from tests.packaging.deploy.pods import Pod, Pods, installed
-from tests.support.certificates import Authority
+from tests.support.folders import prepare
 from tests.support.lost_cluster import archive_of_a_lost_cluster
 from tests.support.processes import CALL_SECONDS, START_SECONDS
 
@@ -58,17 +58,16 @@ def check_waiting(pods: Sequence[Pod]) -> None:
         assert not pod.passes("readiness")
 
 
-def create_secret(directory: Path) -> Authority:
-    authority = Authority(directory)
-    certificate, _ = authority.issue("member", file="tls")
-    certificate.rename(directory / "tls.crt")
-    shutil.copy(authority.file, directory / "ca.crt")
-    return authority
+def create_secrets(directory: Path) -> ClientTls:
+    """Create both Secrets from a member's folder, and return root's credentials."""
+    folders = prepare(directory / "folders", "pods=127.0.0.1")
+    for port in ("client", "peer"):
+        (directory / f"{port}-secret").symlink_to(folders / "members/pods" / port)
+    return read_credentials(folders / "users/root")[1]
 
 
 def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Path) -> None:
-    tls = create_secret(tmp_path / "client-secret").client_tls("application")
-    create_secret(tmp_path / "peer-secret")
+    tls = create_secrets(tmp_path)
     values = {"tls": TLS, "backup": {"url": "file:///backup", "claimName": "archive"}}
     with installed(tmp_path, **values) as pods:
         pods.start()

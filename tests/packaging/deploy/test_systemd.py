@@ -1,7 +1,6 @@
 """The unit in deploy/systemd: what systemd-analyze says about it, and real members with its command and variables."""
 
 import contextlib
-import os
 import re
 import shlex
 import shutil
@@ -18,23 +17,26 @@ from raftkv.client import Client
 from raftkv.server.config.flags import parse
 from raftkv.supervision.program import spawn
 from raftkv.testing import until
+from tests.support.folders import on_loopback, prepare
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
+from tests.support.processes import CALL_SECONDS, START_SECONDS
 
 pytestmark = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
 
 UNIT = (ROOT / "deploy/systemd/raftkv.service").read_text().replace("=/opt/raftkv/", f"={sys.prefix}/")
-SETTINGS = (ROOT / "deploy/systemd/raftkv.env").read_text()
 
 
 def directive(name: str) -> list[str]:
     return re.findall(rf"^{name}=(.*)$", UNIT, re.MULTILINE)
 
 
-def variables(settings: str) -> dict[str, str]:
-    """Return the environment that systemd builds from the unit and a file of settings."""
-    lines = [*directive("Environment"), *(line for line in settings.splitlines() if line and line[0] != "#")]
-    return dict(line.split("=", 1) for line in lines)
+def variables() -> dict[str, str]:
+    return dict(line.split("=", 1) for line in directive("Environment"))
+
+
+def command(folder: Path) -> list[str]:
+    """Return the unit's command for a member whose folder is not in /etc."""
+    return shlex.split(directive("ExecStart")[0].replace("/etc/raftkv", str(folder)))
 
 
 def analyze(*arguments: str | Path) -> str:
@@ -73,8 +75,8 @@ def test_the_sandbox_is_tight(unit: Path) -> None:
     analyze("security", "--offline=true", "--threshold=20", unit)
 
 
-def test_history_is_compacted_and_the_data_is_where_the_member_may_write() -> None:
-    config = parse([], variables(SETTINGS) | {"RAFTKV_CONFIG_FILE": os.devnull})
+def test_history_is_compacted_and_the_data_is_where_the_member_may_write(tmp_path: Path) -> None:
+    config = parse(command(prepare(tmp_path, "n1=10.0.0.1") / "members/n1")[1:], variables())
     assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", "1h")
     assert Path(config.data_dir) == Path("/var/lib", *directive("StateDirectory"))
 
@@ -82,25 +84,20 @@ def test_history_is_compacted_and_the_data_is_where_the_member_may_write() -> No
 @pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
 def test_three_members_notify_serve_and_stop_within_the_filters(tmp_path: Path) -> None:
     assert directive("Type") == ["notify"]
-    hosts = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
-    wanted = [f"{host}:{port}" for host in hosts for port in (2379, 2380, 2381)]
-    addresses = {old: f"localhost:{port}" for old, port in zip(wanted, free_ports(len(wanted)), strict=True)}
-    own, separator, shared = SETTINGS.partition("# The same on all machines")
+    folders = prepare(tmp_path / "folders", on_loopback("n1", "n2", "n3", host="localhost"))
     trace = tmp_path / "trace"
     members, managers = [], []
     with contextlib.ExitStack() as stack:
-        for number, host in enumerate(hosts, 1):
+        for number in (1, 2, 3):
             address = f"raftkv-{uuid.uuid4().hex}"
             managers.append(stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)))
             managers[-1].bind(f"\0{address}")
             managers[-1].settimeout(START_SECONDS)
-            settings = own.replace(hosts[0], host).replace("n1", f"n{number}") + separator + shared
-            settings = re.sub(r"10\.0\.0\.\d:\d+", lambda found: addresses[found[0]], settings)
-            environment = variables(f"{settings}RAFTKV_DATA_DIR={tmp_path}/n{number}\nNOTIFY_SOCKET=@{address}")
+            environment = variables() | {"RAFTKV_DATA_DIR": f"{tmp_path}/n{number}", "NOTIFY_SOCKET": f"@{address}"}
             # With -D, the member remains the child of this process.
             tracer = ["strace", "-D", "-f", "-o", str(trace)] if number == 1 else []
             log = stack.enter_context((tmp_path / f"n{number}.log").open("wb"))
-            member = spawn([*tracer, *shlex.split(*directive("ExecStart"))], environment, log)
+            member = spawn([*tracer, *command(folders / f"members/n{number}")], environment, log)
             stack.callback(member.wait)
             stack.callback(member.kill)
             members.append(member)
@@ -109,7 +106,7 @@ def test_three_members_notify_serve_and_stop_within_the_filters(tmp_path: Path) 
                 pass
             # An unread queue would block the member's later notifications.
             manager.close()
-        with Client(addresses[wanted[0]], timeout=CALL_SECONDS) as client:
+        with Client(credentials=folders / "users/root", timeout=CALL_SECONDS) as client:
             assert sorted(member.name for member in client.admin.members()) == ["n1", "n2", "n3"]
             until(lambda: client.put("key", "value"), "a write succeeds")
             assert client.get("key").value == b"value"

@@ -15,7 +15,7 @@ pytestmark = [
     pytest.mark.timeout(1800),
     pytest.mark.skipif(not (SYSTEMD.exists() and PYTHON.exists()), reason="systemd or its python3 is not installed"),
 ]
-RAFTCTL = "/opt/raftkv/bin/raftctl --command-timeout=1m --dial-timeout=1m"
+RAFTCTL = "raftctl --credentials root"
 APPLICATION = """
 [Unit]
 After=multi-user.target
@@ -39,15 +39,18 @@ def form_the_cluster(servers: Sequence[Server]) -> None:
     first, *others = servers
     first.boot()
     first.install()
+    first.shell(block("cluster init"))
+    first.receive(first)
     first.enable()
     first.wait_for(ActiveState="activating", StatusText=f"waiting for other members .*{others[0].peer_url}")
     for server in others:
         server.boot()
         server.install(like=first)
+        server.receive(first)
         server.enable()
     for server in servers:
         server.wait_serving()
-    table = first.shell(block("endpoint status").replace("/opt/raftkv/bin/raftctl", RAFTCTL))
+    table = first.shell(block("endpoint status"))
     assert all(server.client_url in table for server in servers)
 
 
@@ -89,7 +92,7 @@ def sighup_during_the_start_causes_a_restart(servers: Sequence[Server]) -> None:
 
 def a_rolling_restart_changes_the_settings(servers: Sequence[Server]) -> None:
     for server in servers:
-        server.configure("RAFTKV_AUTO_REJOIN=true")
+        server.configure("RAFTKV_AUTO_COMPACTION_RETENTION=24h")
         server.shell("systemctl restart raftkv")
         assert server.show()["StatusText"].startswith("serving as")
         assert "SIGTERM" in "".join(server.journal())
@@ -158,14 +161,23 @@ def one_machine_of_three_boots(servers: Sequence[Server]) -> None:
         server.wait_serving()
 
 
+def renewed_certificates_need_no_restart(servers: Sequence[Server]) -> None:
+    servers[0].shell("raftctl cluster renew")
+    for server in servers:
+        server.receive(servers[0])
+        server.shell(f"{RAFTCTL} --endpoints {server.client_url} endpoint health")
+        assert any("reloaded the TLS files" in line for line in server.journal())
+
+
 def grow_to_five(servers: Sequence[Server]) -> None:
+    servers[0].shell(f"{block('cluster add').strip()} --folder-only")
     for server in servers[3:]:
         server.boot()
         server.install(like=servers[0])
-        server.configure(block("STATE=existing"))
+        server.receive(servers[0])
         server.enable()
         server.wait_for(ActiveState="activating", StatusText="waiting to be added")
-    servers[0].shell(block("member reconcile"))
+    servers[0].shell(block("cluster add"))
     for server in servers:
         server.wait_serving()
     assert set(members(servers[4])) == {server.name for server in servers}
@@ -175,6 +187,7 @@ def a_member_that_was_removed_while_down_stays_down(servers: Sequence[Server]) -
     """A unit that is going to be restarted would be `activating`."""
     stopped, *kept = servers
     raftctl = f"{RAFTCTL} --endpoints {kept[0].client_url}"
+    stopped.configure("RAFTKV_AUTO_REJOIN=false")
     stopped.shell("systemctl stop raftkv")
     kept[0].shell(f"{raftctl} member remove {members(kept[0])[stopped.name]}")
     assert stopped.machine.attempt("systemctl", "start", "raftkv").returncode != 0
@@ -183,6 +196,8 @@ def a_member_that_was_removed_while_down_stays_down(servers: Sequence[Server]) -
 
 def reconcile_removes_a_running_member(servers: Sequence[Server]) -> None:
     running, *kept = servers
+    running.configure("RAFTKV_AUTO_REJOIN=false")
+    running.shell("systemctl restart raftkv")
     raftctl = f"{RAFTCTL} --endpoints {kept[0].client_url}"
     listed = ",".join(f"{server.name}={server.peer_url}" for server in kept)
     kept[0].shell(f"{raftctl} member reconcile --allow-removal {listed}")
@@ -199,7 +214,9 @@ def test_a_cluster_under_systemd(tmp_path: Path) -> None:
         five = [Server(network, f"n{number}", wheels, unified=number != 3) for number in range(1, 6)]
         three = five[:3]
         form_the_cluster(three)
-        with writing(network, ",".join(server.client_url for server in five)) as writer:
+        root = five[0].folders / "users/root"
+        tls = {"cacert": root / "ca.crt", "cert": root / "tls.crt", "key": root / "tls.key"}
+        with writing(network, ",".join(server.client_url for server in five), **tls) as writer:
             for step, servers in (
                 (the_sandbox_holds, three),
                 (sighup_is_ignored, three),
@@ -210,6 +227,7 @@ def test_a_cluster_under_systemd(tmp_path: Path) -> None:
                 (the_journal_has_priorities, three),
                 (memory_max_is_noticed, three),
                 (one_machine_of_three_boots, three),
+                (renewed_certificates_need_no_restart, three),
                 (grow_to_five, five),
                 (a_member_that_was_removed_while_down_stays_down, five),
                 (reconcile_removes_a_running_member, five[1:]),

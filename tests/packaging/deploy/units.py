@@ -50,8 +50,8 @@ class Server:
         """Prepare the disk. `unified` gives systemd cgroup v2, and otherwise the hierarchies that the host has."""
         self.name = name
         self.machine = network.machine(name, shared=[wheels], unified=unified)
-        self.client_url = f"http://{self.machine.address}:2379"
-        self.peer_url = f"http://{self.machine.address}:2380"
+        self.client_url = f"https://{self.machine.address}:2379"
+        self.peer_url = f"https://{self.machine.address}:2380"
         self._wheels = wheels
         disk = self.machine.disk
         for directory in ("etc/systemd/system", "var/log/journal"):
@@ -60,6 +60,8 @@ class Server:
             (disk / "etc/systemd/system" / unit).symlink_to("/dev/null")
         self.machine.write("/etc/systemd/journald.conf", "[Journal]\nReadKMsg=no\nAudit=\nSystemMaxUse=64M\n")
         clone = disk / "root/raftkv"
+        self.folders = clone / "raftkv-cluster"
+        """The directory of `raftctl cluster`, if the operator works on this machine."""
         for folder in ("raftkv", "cli", "deploy"):
             shutil.copytree(ROOT / folder, clone / folder, ignore=shutil.ignore_patterns("__pycache__", "*.egg-info"))
         for file in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
@@ -79,11 +81,19 @@ class Server:
     def shell(self, script: str) -> str:
         """Run commands as root in the clone, and return their output."""
         pip = ("PIP_NO_INDEX=1", f"PIP_FIND_LINKS={self._wheels}", "RAFTKV_PURE=1")
-        clean = ("env", "-i", "-C", "/root/raftkv", "PATH=/usr/sbin:/usr/bin", *pip)
+        clean = (
+            "env",
+            "-i",
+            "-C",
+            "/root/raftkv",
+            "PATH=/usr/sbin:/usr/bin:/opt/raftkv/bin",
+            "RAFTCTL_COMMAND_TIMEOUT=1m",
+            *pip,
+        )
         return self.machine.run(*clean, "sh", "-ec", script)
 
     def install(self, like: "Server | None" = None) -> None:
-        """Install raftkv, and put this machine's name and address into the settings.
+        """Install raftkv, with a metrics port.
 
         To save time, /opt/raftkv can be copied from the machine `like` instead of being built again.
         """
@@ -92,9 +102,13 @@ class Server:
             subprocess.run(["cp", "--archive", like.machine.disk / "opt", self.machine.disk], check=True)
             commands = [one for one in commands if "/opt/raftkv" not in one]
         self.shell("\n".join(commands))
-        own, separator, shared = self.shell(f"cat {SETTINGS}").partition("# The same on all machines")
-        own = own.replace("n1", self.name).replace("10.0.0.1", self.machine.address)
-        self.machine.write(SETTINGS, own + separator + shared, 0o600)
+        self.configure(f"RAFTKV_LISTEN_METRICS_URLS=http://{self.machine.address}:2381")
+
+    def receive(self, operator: "Server") -> None:
+        """Install this member's folder from the operator's machine. Root's credentials come along for the checks."""
+        archive = operator.shell(f"cd raftkv-cluster; tar -c -C members {self.name} -C ../users root | base64")
+        self.machine.run("sh", "-ec", "base64 -d | tar -x -C /root/raftkv", stdin=archive)
+        self.shell(block("chgrp").replace("n1", self.name))
 
     def configure(self, lines: str) -> None:
         """Append to the settings."""

@@ -322,7 +322,7 @@ def _tls(workload: Workload) -> tuple[ClientTls | None, list[str], list[str]]:
     """Return the TLS settings of a Python client, the flags of the members, and those of `fleet_client`."""
     if not workload.tls:
         return None, [], []
-    ca, certificate, key = (certificates() / name for name in ("ca.pem", "client.pem", "client.key"))
+    ca, certificate, key = (certificates() / name for name in ("ca.crt", "tls.crt", "tls.key"))
     if workload.passwords:
         return ClientTls(ca=ca), member_flags(), [f"-cacert={ca}"]
     return (

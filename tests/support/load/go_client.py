@@ -54,7 +54,7 @@ class GoClient:
         flags |= {"duration": f"{seconds:f}s", "compact-every": f"{compact_seconds:f}s"}
         flags |= {"state": self.directory / "versions", "backup-dir": self.directory}
         if uses_tls(endpoint):
-            flags["cacert"] = certificates() / "ca.pem"
+            flags["cacert"] = certificates() / "ca.crt"
         command = [str(build_program(SOURCES)), *(f"-{name}={value}" for name, value in flags.items()), step]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode != 0:

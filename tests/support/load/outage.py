@@ -23,7 +23,7 @@ def measure(cluster: Cluster, fault: str, *, seconds: float, rate: int, leader: 
     urls = [f"{scheme}://{member.direct_endpoint}" for member in cluster.members]
     with contextlib.ExitStack() as during:
         puts = during.enter_context(
-            steady_puts(urls, rate, ca=certificates() / "ca.pem" if scheme == "https" else None)
+            steady_puts(urls, rate, ca=certificates() / "ca.crt" if scheme == "https" else None)
         )
         # strace takes microseconds, and releases the sync when it ends.
         with cluster.isolate(victim) if fault == CUT_OFF else syncs(victim, f"delay_enter={int(2e6 * seconds)}"):

@@ -2,13 +2,13 @@
 
 import atexit
 import shutil
-import subprocess
-import sys
 import tempfile
 from functools import cache
 from pathlib import Path
 
-from tests.support.paths import ROOT
+from raftctl.cluster.directory import create
+from raftctl.cluster.inventory import Inventory
+from raftctl.cluster.members import Address
 
 
 def uses_tls(endpoint: str) -> bool:
@@ -17,17 +17,21 @@ def uses_tls(endpoint: str) -> bool:
 
 
 @cache
-def certificates() -> Path:
-    """Return a directory with the files of scripts/certs.py. It is removed when this process exits."""
+def _folders() -> Path:
     directory = tempfile.mkdtemp(prefix="raftkv-certs-")
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
-    script = ROOT / "scripts" / "certs.py"
-    subprocess.run([sys.executable, script, "--directory", directory], stdout=subprocess.DEVNULL, check=True)
-    return Path(directory)
+    inventory = Inventory(members={"all": Address("localhost", 2379)}, shared_hosts=["127.0.0.1", "::1"])
+    return create(Path(directory), inventory).path
+
+
+def certificates() -> Path:
+    """Return the folder with root's ca.crt, tls.crt and tls.key. It is removed when this process exits."""
+    return _folders() / "users/root"
 
 
 def member_flags() -> list[str]:
     """Return the flags for TLS on the client port and between the members."""
-    files = {"cert": "server.pem", "key": "server.key"}
-    files |= {"peer-cert": "peer.pem", "peer-key": "peer.key", "peer-trusted-ca": "ca.pem"}
-    return ["--peer-client-cert-auth", *(f"--{flag}-file={certificates() / name}" for flag, name in files.items())]
+    folder = _folders() / "members/all"
+    files = {"cert": "client/tls.crt", "key": "client/tls.key"}
+    files |= {"peer-cert": "peer/tls.crt", "peer-key": "peer/tls.key", "peer-trusted-ca": "peer/ca.crt"}
+    return ["--peer-client-cert-auth", *(f"--{flag}-file={folder / name}" for flag, name in files.items())]

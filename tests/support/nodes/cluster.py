@@ -76,12 +76,12 @@ class Namespace(_Shell):
         self.image = image
         """The reference of the image of this checkout."""
         repository, _, tag = image.partition(":")
-        self.image_values = {"image": {"repository": repository, "tag": tag}}
-        """The values of the chart that select this image."""
+        self.required_values = {"image": {"repository": repository, "tag": tag}, "allowPlaintext": True}
+        """The values of the chart that select this image, and let it run without TLS."""
 
     def helm(self, *arguments: str | Path, **values: Any) -> subprocess.CompletedProcess[str]:
         """Run a command of Helm that takes values, with `values` and those of the image. It may fail."""
-        return self.execute("helm", *arguments, "--values=-", stdin=json.dumps(self.image_values | values))
+        return self.execute("helm", *arguments, "--values=-", stdin=json.dumps(self.required_values | values))
 
     def host(self, service: str) -> str:
         """Return the DNS name of a Service, or of POD.SERVICE."""

@@ -55,6 +55,10 @@ joined: {{ gt (dig "status" "succeeded" 0 $job) 0 }}
 {{- define "raftkv.checkChange" -}}
 {{- $installed := include "raftkv.installed" . | fromYaml -}}
 {{- $new := include "raftkv.record" . | fromYaml -}}
+{{- $encrypted := and .Values.tls.client.secretName (eq $new.peerTLS "on") -}}
+{{- if and .Release.IsInstall (not $installed.record) (not $encrypted) (not .Values.allowPlaintext) -}}
+  {{- fail "a port has no TLS, so any pod could read and change all data: set tls.client.secretName and tls.peer.secretName as in \"Install\" in docs/guides/kubernetes-deployment.md, or set allowPlaintext=true" -}}
+{{- end -}}
 {{- with $old := $installed.record -}}
   {{- $resizes := ne $old.members $new.members -}}
   {{- $movesPeers := ne $old.peerTLS $new.peerTLS -}}

@@ -27,6 +27,9 @@
 {{- if .Values.tls.client.requireCertificates }}
 - --trusted-ca-file=/tls/client/ca.crt
 - --client-cert-auth=true
+{{- if .Values.tls.client.revocationList }}
+- --client-crl-file=/tls/client/crl.pem
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if .Values.tls.peer.secretName }}
@@ -34,6 +37,9 @@
 - --peer-key-file=/tls/peer/tls.key
 - --peer-trusted-ca-file=/tls/peer/ca.crt
 - --peer-client-cert-auth=true
+{{- if .Values.tls.peer.revocationList }}
+- --peer-crl-file=/tls/peer/crl.pem
+{{- end }}
 {{- end }}
 {{- if .Values.backup.url }}
 - {{ printf "--backup-url=%s" .Values.backup.url | quote }}

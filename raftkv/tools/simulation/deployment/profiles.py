@@ -10,7 +10,7 @@ class Profile:
     """One way to deploy raftkv."""
 
     config: Config
-    """The settings, without names, addresses and paths."""
+    """The settings, without names, addresses, paths and TLS."""
     sizes: tuple[int, ...] = (1, 3, 3, 5)
     """Equally probable numbers of members."""
     shares_list: bool = False
@@ -27,8 +27,8 @@ PROFILES = {
         shares_list=True,
         records_founding=True,
     ),
-    "unit": Profile(config=_COMMON),
+    "unit": Profile(config=replace(_COMMON, auto_rejoin=True)),
     "compose": Profile(config=_COMMON),
-    # A sole embedded member has the settings of the unit.
+    # A sole embedded member has the settings of Compose.
     "embed": Profile(config=replace(_COMMON, auto_rejoin=True), sizes=(2, 3, 3, 5), shares_list=True),
 }

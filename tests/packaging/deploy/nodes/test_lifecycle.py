@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from raftkv.testing import until
 from tests.packaging.deploy.chart import GUIDE
@@ -41,7 +42,7 @@ class Release:
         self.directory = directory
         # There are only three nodes, which share the processors of one machine.
         resources = {"requests": {"cpu": "200m", "memory": "64Mi"}}
-        self.values: dict[str, Any] = {**space.image_values, "spreading": "preferred", "resources": resources}
+        self.values: dict[str, Any] = {**space.required_values, "spreading": "preferred", "resources": resources}
         self.outages: list[str] = []
         self._began = time.monotonic()
         (directory / "deploy").symlink_to(ROOT / "deploy")
@@ -123,11 +124,26 @@ def new_release(kubernetes: Cluster, tmp_path: Path) -> contextlib.AbstractConte
     return provide()
 
 
+def test_a_secure_installation(new_release: contextlib.AbstractContextManager[Release]) -> None:
+    with new_release as release:
+        values = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", GUIDE.read_text(), re.DOTALL)[0])
+        release.values |= {"tls": values["tls"], "allowPlaintext": False}
+        release.run(commands("Install", 1).replace("=default.", f"={release.space.name}."), commands("Install", 2))
+        release.run(
+            "export PASSWORD=secret RAFTCTL_COMMAND_TIMEOUT=120s",
+            "trap 'kill $!' EXIT",
+            commands("Authentication"),
+            commands("Authentication", 1),
+            "raftctl --credentials raftkv-cluster/users/shop --endpoints localhost:2379 put /shop/a 1",
+        )
+        release.run("helm test raftkv")
+
+
 def test_resizing(new_release: contextlib.AbstractContextManager[Release]) -> None:
     with new_release as release:
         space, upgrade = release.space, commands("Change values or the image")
         release.values["networkPolicy"] = {"enabled": True}
-        release.run(commands("Install", 1))
+        release.run(commands("Install", 2))
         processes = release.processes()
         with space.writer("raftkv") as writer:
             release.note("installed")
