@@ -401,20 +401,22 @@ class AppendEntriesResponse(_message.Message):
     def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., losses: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("commit", "context", "losses", "recovered", "commit_term", "replicated")
+    __slots__ = ("commit", "context", "losses", "recovered", "commit_term", "replicated", "leader_commit")
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     LOSSES_FIELD_NUMBER: _ClassVar[int]
     RECOVERED_FIELD_NUMBER: _ClassVar[int]
     COMMIT_TERM_FIELD_NUMBER: _ClassVar[int]
     REPLICATED_FIELD_NUMBER: _ClassVar[int]
+    LEADER_COMMIT_FIELD_NUMBER: _ClassVar[int]
     commit: int
     context: bytes
     losses: int
     recovered: bool
     commit_term: int
     replicated: int
-    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ..., commit_term: _Optional[int] = ..., replicated: _Optional[int] = ...) -> None: ...
+    leader_commit: int
+    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ..., commit_term: _Optional[int] = ..., replicated: _Optional[int] = ..., leader_commit: _Optional[int] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
     __slots__ = ("context", "disk_ticks", "stalled_recently", "losses", "disk_full", "damaged", "max_index_bytes", "has_capacity", "room_bytes")

@@ -328,6 +328,7 @@ class Leader:
                     progress.recovered(),
                     term,
                     self._log.replicated,
+                    self._log.commit,
                 )
             )
 

@@ -148,7 +148,8 @@ class Heartbeat:
     `losses` is the follower's `HardState.losses` as the leader knows it. `commit` and `recovered` are derived from the
     follower's acknowledgements, so they are valid only if that count is still current. `recovered` means that the
     follower again holds every entry that it may have lost. `commit_term` is the term of the entry at `commit`, or 0 if
-    the leader has compacted it. `replicated` is the leader's `RaftLog.replicated`.
+    the leader has compacted it. `replicated` is the leader's `RaftLog.replicated`. `leader_commit` is its own commit
+    index, which commits nothing at the follower.
     """
 
     sender: NodeId
@@ -160,6 +161,7 @@ class Heartbeat:
     recovered: bool = False
     commit_term: int = 0
     replicated: int = 0
+    leader_commit: int = 0
 
 
 @dataclass(slots=True)

@@ -144,6 +144,8 @@ class RaftNode:
         """Whether our log may lack entries that we have acknowledged."""
         self.role = Role.FOLLOWER
         self.leader: NodeId = NOBODY
+        self.leader_commit = 0
+        """The leader's commit index according to its last heartbeat. Our log may end before it."""
         self.disk = DiskStatus()
         """State of this node's disk, as last reported by `report_disk`."""
         self._members = ConfigurationHistory(conf_state, snapshot_index)
@@ -844,6 +846,7 @@ class RaftNode:
             if message.recovered:
                 self.recovering = False
         self.log.replicated = max(self.log.replicated, message.replicated)
+        self.leader_commit = message.leader_commit
         disk = self.disk
         answer = HeartbeatResponse(
             self.id,

@@ -107,6 +107,11 @@ class ReplicaOptions:
     max_learners: int = 1
 
     @property
+    def request_ticks(self) -> int:
+        """The timeout of a request, in ticks."""
+        return max(1, round(self.request_seconds / self.tick_seconds))
+
+    @property
     def election_seconds(self) -> float:
         """Shortest time without a leader after which a member stands for election."""
         return self.election_ticks * self.tick_seconds

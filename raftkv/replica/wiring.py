@@ -307,7 +307,7 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
         leadership,
         runtime.fail_stop,
         runtime.wakeup,
-        max_delay_ticks=round(options.request_seconds / options.tick_seconds),
+        max_delay_ticks=options.request_ticks,
         max_unapplied_bytes=LOG_WINDOWS * environment.memory.window_bytes,
         memory=environment.memory,
     )
@@ -432,7 +432,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         forwarder=forwarder,
         max_learners=options.max_learners,
     )
-    availability = Availability(node, runtime.disk, lambda: state.index)
+    availability = Availability(node, runtime.disk, lambda: state.index, options.request_ticks)
     return _Requests(status, reader, authenticator, leases, scrubber, member_changes, reconciler, prober, availability)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.replica.requests.availability import Outage
 from raftkv.tools.simulation import transport
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.network import Bottleneck
@@ -72,3 +73,16 @@ def test_a_power_failure_loses_no_write_that_heartbeats_have_overtaken(cluster: 
         cluster.start(number)
     cluster.run_for(5.0)
     assert get(cluster, follower, b"b") == bytes(4 * RATE)
+
+
+@pytest.mark.parametrize(("followers", "lag", "drains"), [(1, 5, False), (1, 10, True), (2, 10, False)])
+def test_a_follower_drains_its_clients_while_only_its_own_calls_would_time_out(
+    cluster: SimulatedCluster, followers: int, lag: int, drains: bool
+) -> None:
+    leader, follower, *_ = limit(cluster, followers)
+    changes: list[Outage | None] = []
+    cluster.process(follower).replica.components.availability.subscribe(changes.append)
+    write = begin_import(cluster, leader, lag)
+    cluster.run_for(lag + 1)
+    assert (write.exception() is None) == (followers == 1)
+    assert changes == ([Outage.BEHIND, None] if drains else [])

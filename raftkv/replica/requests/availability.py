@@ -4,6 +4,7 @@ Time is counted in ticks, so a member that was suspended does not conclude that 
 the reasons for each rule.
 """
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Sized
 from enum import Enum
 
@@ -23,14 +24,22 @@ class Outage(Enum):
     CUT_OFF = "this member is cut off from the leader"
     STALLED = "this member's disk is stalled"
     NO_ROOM = "this member's disk has no room to catch up"
+    BEHIND = "this member is too far behind the leader"
     DAMAGED = "this member needs a repair"
 
 
 class Availability:
     """Detects the beginning and the end of an outage of this member."""
 
-    def __init__(self, node: RaftNode, disk: DiskMonitor, applied: Callable[[], int]) -> None:
-        """Start without an outage. `applied` returns the index of the last applied entry."""
+    def __init__(self, node: RaftNode, disk: DiskMonitor, applied: Callable[[], int], request_ticks: int) -> None:
+        """Start without an outage.
+
+        Args:
+            node: the Raft node, which is only read.
+            disk: knows whether the disk is stalled or full.
+            applied: returns the index of the last applied entry.
+            request_ticks: the timeout of a request.
+        """
         self._node = node
         self._disk = disk
         self._applied = applied
@@ -38,6 +47,8 @@ class Availability:
         self._listeners: list[Callable[[Outage | None], None]] = []
         self.outage: Outage | None = None
         self._failed = False
+        self._leader_commits = deque([0], maxlen=request_ticks)
+        """The leader's commit index at each tick of the last request timeout, oldest first."""
         self._term = node.term
         """The term at the previous tick."""
         self._term_before_write = node.term
@@ -78,6 +89,10 @@ class Availability:
         # Drain clients without a grace period if the disk lacks space: the member applies nothing until some is freed.
         if outage is None and self._disk.shortage:
             outage = Outage.NO_ROOM
+        self._leader_commits.append(node.leader_commit)
+        if outage is None and node.log.last_index < self._leader_commits[0]:
+            # Entries take so long to arrive that every read and write here times out.
+            outage = Outage.BEHIND
         # Keep the clients if the other voters cannot form a quorum alone, because they could not serve them either.
         if outage is not None and not node.conf_state.has_quorum({*node.conf_state.voters} - {node.id}):
             outage = None

@@ -105,8 +105,8 @@ class ClientDrain:
             # Status asks about this particular member, so its caller should get this member's answer.
             return path == STATUS
         if path == KEEP_ALIVE:
-            # Renewals need the leader, but not this member's disk.
-            return self._outage in (Outage.STALLED, Outage.NO_ROOM)
+            # Renewals need the leader, but not this member's disk or log.
+            return self._outage in (Outage.STALLED, Outage.NO_ROOM, Outage.BEHIND)
         return is_local(path, message)
 
     def _go_refusal(self, path: str, message: bytes, context: Context) -> Refusal | None:

@@ -18,7 +18,7 @@ class World:
         self.group = group = Group(size, election_ticks=ELECTION)
         self.disks = {one: DiskMonitor(election_ticks=ELECTION, tick_seconds=0.1) for one in group.nodes}
         self.members = {
-            one: Availability(node, self.disks[one], lambda one=one: len(group.applied[one]))  # type: ignore[misc]
+            one: Availability(node, self.disks[one], lambda one=one: len(group.applied[one]), 70)  # type: ignore[misc]
             for one, node in group.nodes.items()
         }
         self.cut: set[int] = set()
