@@ -5,15 +5,25 @@ import logging
 import logging.handlers
 import sys
 import time
+from collections import Counter
 from collections.abc import Sequence
 from typing import TextIO
 
 from raftkv.system import systemd
+from raftkv.system.token_bucket import TokenBucket
 
 _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING, "error": logging.ERROR}
 _NAMES = {level: name for name, level in _LEVELS.items()} | {logging.CRITICAL: "fatal"}
 _STDERR = ("default", "stderr", "systemd/journal")
 """etcd's names of outputs that mean stderr here. systemd connects it to the journal."""
+_EXPOSED = ("raftkv.transport.", "raftkv.server.gateway.", "raftkv.replica.requests.authentication", "asyncio")
+"""Prefixes of the loggers whose code runs for callers without credentials."""
+BURST_LINES = 50
+"""Lines that one statement of such a logger may write at once."""
+LINES_PER_SECOND = 0.1
+"""Rate at which it may continue."""
+MAX_MESSAGE_CHARACTERS = 1000
+"""Length at which its messages are cut, because they may quote the caller."""
 
 
 def set_up(level: str, log_format: str, outputs: Sequence[str] = ()) -> None:
@@ -28,6 +38,7 @@ def set_up(level: str, log_format: str, outputs: Sequence[str] = ()) -> None:
     handlers = [_handler(output) for output in distinct]
     for handler in handlers:
         handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
+        handler.addFilter(_FloodFilter())
     root = logging.getLogger()
     root.handlers[:] = handlers
     root.setLevel(_LEVELS[level])
@@ -43,6 +54,28 @@ def _handler(output: str) -> logging.Handler:
     if output in streams:
         return (_Journal if systemd.is_journal(streams[output]) else logging.StreamHandler)(streams[output])
     return _LogFile(output.removeprefix("file://"), encoding="utf-8", errors="backslashreplace")
+
+
+class _FloodFilter(logging.Filter):
+    """Limits the lines that strangers can cause, except at the level debug. A later line counts the dropped ones."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._allowances: dict[tuple[str, int], TokenBucket] = {}
+        self._suppressed: Counter[tuple[str, int]] = Counter()
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if record.levelno <= logging.DEBUG or not record.name.startswith(_EXPOSED):
+            return True
+        statement = record.pathname, record.lineno
+        allowance = self._allowances.setdefault(statement, TokenBucket(BURST_LINES, LINES_PER_SECOND))
+        if not allowance.take(record.created):
+            self._suppressed[statement] += 1
+            return False
+        record.msg, record.args = record.getMessage()[:MAX_MESSAGE_CHARACTERS], ()
+        if suppressed := self._suppressed.pop(statement, 0):
+            record.fields = {**_fields(record), "suppressed": suppressed}
+        return True
 
 
 class _Journal(logging.StreamHandler[TextIO]):
