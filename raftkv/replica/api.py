@@ -11,6 +11,7 @@ from raftkv.replica.driver.consensus import Consensus
 from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.persistence.maintenance import Maintenance
 from raftkv.replica.persistence.quota import Quota
+from raftkv.replica.requests.admission import Admission
 from raftkv.replica.requests.authentication import Authenticator
 from raftkv.replica.requests.key_reader import KeyReader
 from raftkv.replica.requests.leases import LeaseManager
@@ -67,6 +68,8 @@ class ReplicaApi:
 
     consensus: Consensus
     """Proposes writes, and makes reads linearizable."""
+    admission: Admission
+    """Checks the writes of clients before they are proposed."""
     state: StateView
     """Keys, leases, users, members and alarms, as applied here."""
     status: MemberStatus

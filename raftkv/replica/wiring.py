@@ -50,6 +50,7 @@ from raftkv.replica.persistence.quota import Quota, index_bytes
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.persistence.snapshot_files import SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots, receiver_beside
+from raftkv.replica.requests.admission import Admission
 from raftkv.replica.requests.authentication import Authenticator
 from raftkv.replica.requests.availability import Availability
 from raftkv.replica.requests.forwarding import Forwarder
@@ -159,6 +160,7 @@ def connect(
 
     api = ReplicaApi(
         consensus=core.consensus,
+        admission=Admission(core.state.auth, core.consensus, persistence.quota, runtime.scheduler),
         state=core.state,
         status=requests.status,
         reader=requests.reader,

@@ -212,6 +212,13 @@ class Quota:
                 raise StatusError(Code.UNAVAILABLE, f"{DRAIN_MESSAGE}, because {self._disk.shortage}")
             raise errors.NoSpace
 
+    def can_spare_leases(self, count: int) -> bool:
+        """Whether all leases, with `count` more, take at most a quarter of the limits, and no alarm comes near."""
+        limit = self.max_index_bytes if self.bytes < 0 else min(self.max_index_bytes, self.bytes)
+        if 4 * LEASE_BYTES * (len(self._store.leases) + count) > limit or not self._has_room():
+            return False
+        return (index_bytes(self._store) + LEASE_BYTES * count) * 100 < self.max_index_bytes * CLEAR_PERCENT
+
     def _has_room(self) -> bool:
         """Whether the store, its index and the disk are within the thresholds for clearing the alarm."""
         below = self.bytes < 0 or self._store.backend.size_in_use_bytes * 100 < self.bytes * CLEAR_PERCENT

@@ -9,9 +9,10 @@ to each log entry and to each iteration of the event loop.
 
 import asyncio
 import logging
-from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
+from typing import Any
 
 from raftkv import errors
 from raftkv.pb import log_pb2
@@ -21,6 +22,7 @@ from raftkv.replica.requests.password_checker import Origin, PasswordChecker
 from raftkv.replica.runtime.protocols import Linearizable, Proposer
 from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
+from raftkv.system.slices import end_in_slices
 
 logger = logging.getLogger(__name__)
 
@@ -66,6 +68,9 @@ class Authenticator:
         self._waiting = 0
         self._waiting_by_client: Counter[tuple[str, bool] | Origin] = Counter()
         """Number of waiting calls of each `Origin.group`, and of each connection."""
+        self.streams: defaultdict[str, dict[Any, None]] = defaultdict(dict)
+        """The cancel scopes of each user's streaming calls, which end when that user is deleted."""
+        store.subscribe(self._end_streams_of_deleted)
 
     # Callers
 
@@ -109,6 +114,13 @@ class Authenticator:
             if caller.revision > self._store.revision:
                 raise errors.InvalidAuthToken
         return caller
+
+    def _end_streams_of_deleted(self, users: Collection[str] | None) -> None:
+        if not self._store.enabled:
+            return
+        for user in list(self.streams if users is None else users):
+            if not self._store.has_user(user):
+                end_in_slices(list(self.streams.pop(user, ())), lambda end: end(errors.PermissionDenied()))
 
     # Passwords
 

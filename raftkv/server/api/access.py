@@ -89,6 +89,12 @@ async def authenticate(replica: ReplicaApi, context: Context) -> Caller:
     return caller(context)
 
 
+def end_with_user(replica: ReplicaApi, context: Context) -> None:
+    """End a streaming call when its authenticated user is deleted. Watchers are cancelled by `watch_access` instead."""
+    if context.cancel_scope is not None and (user := caller(context).user):
+        context.cancel_scope.join(replica.authenticator.streams[user])
+
+
 async def call_authorized(
     replica: ReplicaApi,
     rule: Rule,
@@ -130,6 +136,7 @@ async def authorize(replica: ReplicaApi, rule: Rule, context: Context) -> None:
     user = await authenticate(replica, context)
     if not replica.state.auth.enabled:
         return
+    end_with_user(replica, context)
     if rule is Rule.ROOT:
         replica.state.auth.check_root(user)
     elif not user.user:
@@ -166,7 +173,9 @@ async def reauthenticate(replica: ReplicaApi, context: Context) -> None:
         raise errors.AuthOldRevision
 
 
-async def propose_as_caller(replica: ReplicaApi, operation: str, request: bytes, context: Context) -> list[bytes]:
+async def propose_as_caller(
+    replica: ReplicaApi, operation: str, request: bytes, context: Context, cost_bytes: int = 0
+) -> list[bytes]:
     """Propose an operation for the caller. If users or roles have changed, authenticate again and retry.
 
     Args:
@@ -174,9 +183,10 @@ async def propose_as_caller(replica: ReplicaApi, operation: str, request: bytes,
         operation: the name of the operation in the log, such as `txn`.
         request: the encoded request of that operation.
         context: the call. Its caller's permissions are checked when the entry is applied.
+        cost_bytes: the space that the operation needs in the store.
     """
     while True:
         try:
-            return await replica.consensus.propose(operation, request, context.caller)
+            return await replica.admission.propose(operation, request, context.caller, cost_bytes)
         except errors.AuthOldRevision:
             await reauthenticate(replica, context)

@@ -17,8 +17,9 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import field_tag, int_field
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import authenticate
+from raftkv.server.api.access import authenticate, caller, end_with_user
 from raftkv.server.api.messages import decode
+from raftkv.store.auth import Caller
 from raftkv.store.cooperative import BATCH_ITEMS, finish
 from raftkv.transport.grpc import Context, FramedMessages, Requests
 from raftkv.transport.grpc.framing import frame
@@ -127,7 +128,7 @@ class KeepAliveStream:
     async def _authorize(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> None:
         state = self._replica.state
         try:
-            check = partial(state.authorizer.check_renewal, await authenticate(self._replica, self._context), wanted.ID)
+            check = partial(state.authorizer.check_renewal, await self._caller(), wanted.ID)
             if len(state.leases.keys_of(wanted.ID)) <= BATCH_ITEMS:
                 finish(check())
             else:
@@ -135,6 +136,16 @@ class KeepAliveStream:
         except errors.EtcdError as error:
             self._context.report_request(wanted, error.code)
             raise
+
+    async def _caller(self) -> Caller:
+        """Authenticate the first renewal. The stream then outlives its token, but not its user or the permissions."""
+        if user := caller(self._context).user:
+            # Renewals count as uses of a simple token, so it stays valid for the client's other calls.
+            self._replica.authenticator.token_user(self._context.metadata)
+            return Caller(user, self._replica.state.auth.revision)
+        first = await authenticate(self._replica, self._context)
+        end_with_user(self._replica, self._context)
+        return first
 
     def _start(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> _Renewal:
         self._context.report_request(wanted, Code.OK)

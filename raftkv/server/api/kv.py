@@ -36,6 +36,7 @@ class KVService:
         self._consensus = replica.consensus
         self._reader = replica.reader
         self._quota = replica.quota
+        self._auth = replica.state.auth
         self._max_request_bytes = limits.max_request_bytes
         self._max_txn_ops = limits.max_txn_ops
         self._scheduler = replica.scheduler
@@ -129,6 +130,15 @@ class KVService:
         return response
 
     def _submit(self, proposal: Proposal, request_bytes: int, cost_bytes: int = 0) -> Awaitable[list[bytes]]:
+        if self._auth.enabled:
+            return self._submit_if_permitted(proposal, request_bytes, cost_bytes)
+        return self._submit_if_fits(proposal, request_bytes, cost_bytes)
+
+    async def _submit_if_permitted(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> list[bytes]:
+        await self._replica.admission.check(proposal)
+        return await self._submit_if_fits(proposal, request_bytes, cost_bytes)
+
+    def _submit_if_fits(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> Awaitable[list[bytes]]:
         """Check the quota and the size of a write, in etcd's order, and propose it."""
         if not self._quota.admits(cost_bytes):
             return self._submit_if_admitted(proposal, request_bytes, cost_bytes)
@@ -138,4 +148,4 @@ class KVService:
 
     async def _submit_if_admitted(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> list[bytes]:
         await self._quota.admit(cost_bytes)
-        return await self._submit(proposal, request_bytes)
+        return await self._submit_if_fits(proposal, request_bytes, 0)

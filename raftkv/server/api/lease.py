@@ -37,14 +37,16 @@ class LeaseService:
         wanted = decode(rpc_pb2.LeaseGrantRequest, request)
         if wanted.TTL > MAX_TTL_SECONDS:
             raise errors.LeaseTTLTooLarge
-        await self._replica.quota.admit(validate.LEASE_BYTES)
         wanted.TTL = max(wanted.TTL, self._leases.min_ttl_seconds)
         wanted.ID = wanted.ID or self._leases.unused_id()
-        return await self._replica.consensus.propose("lease_grant", wanted.SerializeToString(), context.caller)
+        context.writes = True
+        grant = wanted.SerializeToString()
+        return await self._replica.admission.propose("lease_grant", grant, context.caller, validate.LEASE_BYTES)
 
     async def lease_revoke(self, request: bytes, context: Context) -> list[bytes]:
         """Revoke a lease and delete its keys."""
-        return await self._replica.consensus.propose("lease_revoke", request, context.caller)
+        context.writes = True
+        return await self._replica.admission.propose("lease_revoke", request, context.caller)
 
     def lease_keep_alive(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Renew leases. After NoLeader, Timeout or Stopped, it is not known whether a lease was renewed."""

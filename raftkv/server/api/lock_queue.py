@@ -132,18 +132,20 @@ class QueuePlace:
             LeaseNotFound: the lease does not exist.
             StatusError: the proposal failed for any other reason.
         """
+        lease_id = self.lease_id or self._replica.leases.unused_id()
+        self.key = self._prefix + b"%x" % lease_id
+        with without_codes():
+            await self._check_permissions()
         if not self.lease_id:
-            grant = rpc_pb2.LeaseGrantRequest(TTL=SESSION_TTL_SECONDS).SerializeToString()
-            granted = await LeaseService(self._replica).lease_grant(grant, self._context)
-            self.lease_id = rpc_pb2.LeaseGrantResponse.FromString(b"".join(granted)).ID
-        self.key = self._prefix + b"%x" % self.lease_id
+            grant = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=SESSION_TTL_SECONDS).SerializeToString()
+            await LeaseService(self._replica).lease_grant(grant, self._context)
+            self.lease_id = lease_id
         request = owner_txn(self.key, create_revision=0)
         put = request.success.add().request_put
         put.key, put.value, put.lease = self.key, value, self.lease_id
         request.failure.add().request_range.key = self.key
         with without_codes():
             await self._replica.quota.admit(validate.put_cost(request))
-            await check_read(self._replica, self._prefix, self._context)
         entering = access.propose_as_caller(self._replica, "txn", request.SerializeToString(), self._context)
         future = asyncio.ensure_future(entering)
         try:
@@ -154,6 +156,13 @@ class QueuePlace:
             future.add_done_callback(self._leave_late)
             raise
         return self._entered(chunks)
+
+    async def _check_permissions(self) -> None:
+        """Refuse the caller before anything is proposed, so that no lease is left behind."""
+        await check_read(self._replica, self._prefix, self._context)
+        auth = self._replica.state.auth
+        if auth.enabled and not auth.permissions(access.caller(self._context)).may_write(interval(self.key, b"")):
+            raise errors.PermissionDenied
 
     def _entered(self, chunks: list[bytes]) -> rpc_pb2.TxnResponse:
         response = rpc_pb2.TxnResponse.FromString(b"".join(chunks))
@@ -260,8 +269,8 @@ def recheck_read(replica: ReplicaApi, prefix: bytes, context: Context) -> None:
 async def run_txn(replica: ReplicaApi, request: rpc_pb2.TxnRequest, context: Context) -> rpc_pb2.TxnResponse:
     """Propose a transaction for the caller."""
     with without_codes():
-        await replica.quota.admit(validate.put_cost(request))
-        chunks = await access.propose_as_caller(replica, "txn", request.SerializeToString(), context)
+        cost_bytes = validate.put_cost(request)
+        chunks = await access.propose_as_caller(replica, "txn", request.SerializeToString(), context, cost_bytes)
     return rpc_pb2.TxnResponse.FromString(b"".join(chunks))
 
 

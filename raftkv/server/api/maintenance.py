@@ -13,6 +13,7 @@ from raftkv.backup.snapshot.etcd_writer import etcd_database
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
+from raftkv.server.api.access import caller
 from raftkv.server.api.memory_queue import MemoryQueue
 from raftkv.server.api.messages import decode, encode
 from raftkv.store.engine.segment_file import in_chunks
@@ -48,8 +49,14 @@ class MaintenanceService:
         self._waiting = MemoryQueue(replica.memory, "snapshots are being sent for this member's memory limit")
 
     async def alarm(self, request: bytes, context: Context) -> list[bytes]:
-        """List, raise or disarm alarms. All of these go through the log."""
-        return await self._replica.consensus.propose("alarm", request, context.caller)
+        """List, raise or disarm alarms."""
+        replica, wanted = self._replica, decode(rpc_pb2.AlarmRequest, request)
+        if wanted.action != wanted.GET or not replica.state.auth.enabled:
+            return await replica.admission.propose("alarm", request, context.caller)
+        # Health checks list the alarms, often as a user without permissions, whose use of the log is limited.
+        await replica.consensus.linearizable()
+        replica.state.auth.check_user(caller(context))
+        return encode(replica, rpc_pb2.AlarmResponse(alarms=replica.state.alarms.get(wanted.alarm)))
 
     async def status(self, request: bytes, context: Context) -> list[bytes]:
         """Return the state of this member, without contacting others."""

@@ -52,6 +52,9 @@ class RangeSet:
         for span in spans:
             self._add(_first(span), span[1])
 
+    def __bool__(self) -> bool:
+        return bool(self._bounds)
+
     def _add(self, first: bytes, end: bytes | None) -> None:
         if end is not None and end <= first:
             return
@@ -106,6 +109,11 @@ class Permissions:
         self.root = root
         self.read = RangeSet(span for kind, span in granted if kind in (READ, READWRITE))
         self.write = RangeSet(span for kind, span in granted if kind in (WRITE, READWRITE))
+
+    @property
+    def empty(self) -> bool:
+        """Whether the user may neither read nor write any key."""
+        return not (self.root or self.read or self.write)
 
     def update(self, other: "Permissions") -> None:
         """Add the key ranges of a role."""

@@ -29,7 +29,7 @@ class World:
     def __init__(self, tokens: SimpleTokens | JwtTokens, threads: int = 1) -> None:
         hashed = passwords.decode_hash(passwords.hash_password("right", COST))
         self.hashes = {"ann": hashed, "bob": hashed, "unset": b""}
-        self.store = SimpleNamespace(enabled=True, revision=7, password_hash=self.hashes.get)
+        self.store = SimpleNamespace(enabled=True, revision=7, password_hash=self.hashes.get, subscribe=lambda _: None)
         self.proposals: list[tuple[log_pb2.LogIn, asyncio.Future[list[bytes]]]] = []
         self.bcrypts = 0
         self.work: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []

@@ -17,6 +17,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.replica.driver import proposals as p
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.responder import Responder
+from raftkv.replica.requests.admission import Admission
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET, ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -60,12 +61,17 @@ class Member:
         self.proposed = asyncio.Event()
         self.quota_bytes = 1 << 30
         self.scheduler = ReadScheduler()
-        self.leases = SimpleNamespace(min_ttl_seconds=2)
+        self.leases = SimpleNamespace(min_ttl_seconds=2, unused_id=lambda: 1)
         self.consensus = self.status = self.quota = self
+        self.prepare = self.proposals.prepare
+        self.admission = Admission(self.state.auth, self, self, self.scheduler)
 
     def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
+        return self.submit(self.prepare(operation, request, caller))
+
+    def submit(self, proposal: p.Proposal) -> "asyncio.Future[list[bytes]]":
         self.proposed.set()
-        return self.proposals.add(self.proposals.prepare(operation, request, caller))
+        return self.proposals.add(proposal)
 
     async def admit(self, cost_bytes: int) -> None:
         if cost_bytes > self.quota_bytes:
