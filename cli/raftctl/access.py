@@ -131,12 +131,10 @@ _interactive = switch(
 
 def _new_password(name: str, *, interactive: bool) -> str:
     """Prompt for a new password twice or, if not interactive, read a line of standard input."""
-    if not interactive:
-        return sys.stdin.readline().rstrip("\n")
-    password = ask_password(f"Password of {name}: ")
+    password = ask_password(f"Password of {name}: ") if interactive else sys.stdin.readline().rstrip("\n")
     if not password:
         raise Failure("the password must not be empty", BAD_ARGUMENTS)
-    if ask_password(f"Password of {name} (again): ") != password:
+    if interactive and ask_password(f"Password of {name} (again): ") != password:
         raise Failure("the passwords do not match", BAD_ARGUMENTS)
     return password
 

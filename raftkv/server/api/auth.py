@@ -11,6 +11,7 @@ from raftkv.replica.requests.password_checker import Origin
 from raftkv.server.api.access import authenticate, caller
 from raftkv.server.api.drain import requires_leader
 from raftkv.server.api.messages import RequestLimits, decode, encode
+from raftkv.store.auth.passwords import check_hash
 from raftkv.transport.grpc import Context
 
 
@@ -44,7 +45,8 @@ class AuthService:
         """
         if len(request) > self._max_request_bytes:
             raise errors.RequestTooLarge
-        return self._replica.consensus.propose(operation, request, context.caller)
+        context.writes = True
+        return self._replica.admission.propose(operation, request, context.caller)
 
     auth_enable = _change("auth_enable")
     auth_disable = _change("auth_disable")
@@ -81,9 +83,10 @@ class AuthService:
         """Add a user. The log contains the hash of the password, never the password."""
         wanted = decode(rpc_pb2.AuthUserAddRequest, request)
         await self._check_root_early(context)
-        wanted.hashedPassword = ""
         if not wanted.options.no_password:
-            wanted.hashedPassword = await self._replica.authenticator.hash_password(wanted.password, _origin(context))
+            wanted.hashedPassword = await self._hash(wanted.password, wanted.hashedPassword, context)
+        elif wanted.hashedPassword:
+            raise errors.NoPasswordUser
         wanted.password = ""
         return await self.propose("user_add", wanted.SerializeToString(), context)
 
@@ -91,9 +94,24 @@ class AuthService:
         """Change a user's password."""
         wanted = decode(rpc_pb2.AuthUserChangePasswordRequest, request)
         await self._check_root_early(context)
-        wanted.hashedPassword = await self._replica.authenticator.hash_password(wanted.password, _origin(context))
+        if wanted.hashedPassword:
+            # This refuses a user who cannot have a password, for whom the hash would be dropped.
+            self._auth.password_hash(wanted.name)
+        elif not wanted.password:
+            raise StatusError(Code.INVALID_ARGUMENT, "raftkv: the new password is empty: give a password or its hash")
+        wanted.hashedPassword = await self._hash(wanted.password, wanted.hashedPassword, context)
         wanted.password = ""
         return await self.propose("user_change_password", wanted.SerializeToString(), context)
+
+    async def _hash(self, password: str, given_hash: str, context: Context) -> str:
+        """Return the hash to store. It is empty, and matches nothing, if the request has neither field."""
+        if password and given_hash:
+            raise StatusError(Code.INVALID_ARGUMENT, "raftkv: give either password or hashedPassword, not both")
+        if password:
+            return await self._replica.authenticator.hash_password(password, _origin(context))
+        if given_hash:
+            check_hash(given_hash)
+        return given_hash
 
     async def _check_root_early(self, context: Context) -> None:
         """Refuse callers without the root role before hashing a password, which takes much CPU time."""

@@ -1,6 +1,7 @@
 """Password hashing with bcrypt. Hashing and checking take about 0.1 s of CPU time, so run them in a thread."""
 
 import base64
+import re
 
 import bcrypt
 
@@ -9,7 +10,10 @@ from raftkv.protocol.status import Code, StatusError
 DEFAULT_COST = 10
 MAX_BYTES = 72
 """bcrypt ignores everything after this many bytes of a password."""
+MAX_GIVEN_COST = 15
+"""Maximum cost of a hash that a client provides. Each further step doubles the work that a stranger's guess causes."""
 _DIGEST_CHARACTERS = 31
+_HASH = re.compile(rb"\$2[aby]\$(?P<cost>\d\d)\$[./A-Za-z0-9]{21}[.Oeu][./A-Za-z0-9]{31}")
 
 
 def hash_password(password: str, cost: int) -> str:
@@ -27,6 +31,19 @@ def hash_password(password: str, cost: int) -> str:
     return base64.b64encode(bcrypt.hashpw(encoded, bcrypt.gensalt(cost))).decode()
 
 
+def check_hash(hashed: str) -> None:
+    """Raise StatusError unless a client's `hashedPassword` can be stored and checked."""
+    try:
+        found = _HASH.fullmatch(base64.b64decode(hashed, validate=True))
+    except ValueError:
+        found = None
+    if found is None or not 4 <= int(found["cost"]) <= MAX_GIVEN_COST:
+        raise StatusError(
+            Code.INVALID_ARGUMENT,
+            f"raftkv: hashedPassword must be the base64 of a bcrypt hash with a cost from 4 to {MAX_GIVEN_COST}",
+        )
+
+
 def decode_hash(hashed: str) -> bytes:
     """Return the bcrypt hash as it is stored."""
     return base64.b64decode(hashed)
@@ -38,8 +55,8 @@ def decoy_hash(cost: int) -> bytes:
 
 
 def is_possible(password: str) -> bool:
-    """Return whether any user can have this password. Does not block."""
-    return len(password.encode()) <= MAX_BYTES and "\0" not in password
+    """Return whether this password can log in. An empty one cannot, whatever hash is stored. Does not block."""
+    return 0 < len(password.encode()) <= MAX_BYTES and "\0" not in password
 
 
 def matches(password: str, hashed: bytes) -> bool:

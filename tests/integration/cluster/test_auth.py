@@ -24,6 +24,7 @@ from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
 from raftkv.server.api.access import RULES, Rule, check_access_rules
 from tests.integration.cluster.http_pages import get
+from tests.integration.cluster.secret_requests import RAW, REQUESTS, request_for
 from tests.support.certificates import Authority
 from tests.support.processes import Process, cluster
 from tests.support.raftctl import LONG_TIMEOUTS
@@ -60,29 +61,6 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 SERVED = sorted(RULES)
 
 
-REQUESTS: dict[str, Any] = {
-    # Requests without permission. For the other RPCs, an empty request is sufficient.
-    "/etcdserverpb.KV/Range": pb.RangeRequest(key=b"secret"),
-    "/etcdserverpb.KV/RangeStream": pb.RangeRequest(key=b"secret"),
-    "/etcdserverpb.KV/Put": pb.PutRequest(key=b"secret"),
-    "/etcdserverpb.KV/DeleteRange": pb.DeleteRangeRequest(key=b"secret"),
-    "/etcdserverpb.KV/Txn": pb.TxnRequest(compare=[pb.Compare(key=b"secret")]),
-    "/etcdserverpb.Lease/LeaseRevoke": pb.LeaseRevokeRequest(ID=7),
-    "/etcdserverpb.Lease/LeaseKeepAlive": pb.LeaseKeepAliveRequest(ID=7),
-    "/etcdserverpb.Lease/LeaseTimeToLive": pb.LeaseTimeToLiveRequest(ID=7, keys=True),
-    "/etcdserverpb.Watch/Watch": pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"secret")),
-    "/v3lockpb.Lock/Unlock": pb.DeleteRangeRequest(key=b"secret"),
-}
-LEADER = b"\x0a\x06secret\x12\x06secret\x18\x01"
-NESTED = b"\x0a" + bytes([len(LEADER)]) + LEADER
-RAW = {
-    "/v3lockpb.Lock/Lock": b"\x0a\x06secret\x10\x08",
-    "/v3electionpb.Election/Campaign": b"\x0a\x06secret\x10\x08",
-    "/v3electionpb.Election/Proclaim": NESTED,
-    "/v3electionpb.Election/Resign": NESTED,
-    "/v3electionpb.Election/Leader": b"\x0a\x06secret",
-    "/v3electionpb.Election/Observe": b"\x0a\x06secret",
-}
 ALARM, STATUS = "/etcdserverpb.Maintenance/Alarm", "/etcdserverpb.Maintenance/Status"
 OPEN_TO_USERS = {
     "/etcdserverpb.Lease/LeaseGrant",
@@ -91,11 +69,6 @@ OPEN_TO_USERS = {
     ALARM,
     STATUS,
 }
-
-
-def request_for(path: str) -> bytes:
-    message = REQUESTS.get(path)
-    return RAW.get(path, b"") if message is None else bytes(message.SerializeToString())
 
 
 @pytest.mark.parametrize("path", [path for path in SERVED if RULES[path] is not Rule.ANYONE])
@@ -413,6 +386,7 @@ def test_etcdctl_uses_authentication_with_three_members(tmp_path: Path) -> None:
         done = subprocess.run(
             ["etcdctl", "--endpoints", running.endpoints, *LONG_TIMEOUTS, *login, *arguments],
             env={"ETCDCTL_API": "3", "PATH": "/usr/bin:/bin"},
+            input="s3cret\n",
             capture_output=True,
             text=True,
             timeout=120,

@@ -258,7 +258,7 @@ def test_only_the_same_password_matches_a_hash() -> None:
     assert not passwords.matches("pässwore", hashed)
     assert not passwords.matches("", hashed)
     empty = passwords.decode_hash(passwords.hash_password("", 4))
-    assert passwords.matches("", empty)
+    assert not passwords.matches("", empty)
     assert not passwords.matches("\0", empty)
 
 
