@@ -1,7 +1,8 @@
 """The interceptor that writes API calls to the audit log, with the caller and the outcome.
 
 A unary call gets one line when it ends. A stream gets one when it begins, one for each watcher it creates or cancels,
-one for the first renewal of each lease, and one when it ends.
+one for the first renewal of each lease, and one when it ends. The lines of strangers, and of users without any
+permission, are short and rationed, unless they record a change.
 """
 
 import asyncio
@@ -13,15 +14,21 @@ from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import GO_NAMES, Code, StatusError
+from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import caller
-from raftkv.server.api.audit_fields import Fields, message_fields, request_fields, request_type
+from raftkv.server.api.audit_fields import Fields, all_writes, request_fields, request_type
 from raftkv.server.api.audit_log import AuditLog
+from raftkv.server.api.call_checks import AUTHENTICATE
 from raftkv.store.mvcc.encoding import RESPONSE_HEADER
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.transport.grpc import Context, FramedMessages, Method, Requests, Response, close_stream
 
 AUDITED = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.")
 """Path prefixes of the audited methods. Health checks and reflection do not access user data."""
+MAX_RATIONED_BYTES = 256
+"""Size of a request above which a rationed line records only that size."""
+_REFUSALS = ("PermissionDenied", "Unauthenticated", "InvalidArgument")
+"""Codes of transactions that had no effect."""
 _MAX_REMEMBERED_LEASES = 4096
 _MAX_HEADER_BYTES = 64
 """Upper bound on the size of an encoded response header."""
@@ -29,7 +36,51 @@ _MAX_HEADER_BYTES = 64
 AUDIT_LOG_FAILING = StatusError(Code.UNAVAILABLE, "raftkv: the audit log cannot be written, so the call was refused")
 
 
-def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], int]) -> Method:
+def rationed_source(replica: ReplicaApi, context: Context, logged_in: str) -> str:
+    """Return whose ration a line uses; empty if it is not rationed. `logged_in` is the user of a successful login."""
+    auth = replica.state.auth
+    if not auth.enabled:
+        return ""
+    # The first line of a stream is written before its caller is authenticated.
+    user = logged_in or caller(context).user or replica.authenticator.token_user(context.metadata)
+    user = user or context.certificate_user
+    if not auth.has_user(user):
+        return "strangers"
+    return f"user {user}" if auth.user_permissions(user).empty else ""
+
+
+def record_call(log: AuditLog, path: str, context: Context, request: bytes, outcome: Fields, *, source: str) -> None:
+    """Add the line of a call, and further lines if the writes of a transaction do not fit into it.
+
+    Args:
+        log: receives the lines.
+        path, context, request: the call's gRPC path, its caller, and its encoded request.
+        outcome: the fields that follow the request.
+        source: whose ration the line uses; empty: it is always written, in full.
+    """
+    if source and not log.take_ration(source):
+        return
+    call: Fields = {"method": path, "remote": context.peer}
+    if user := caller(context).user:
+        call["user"] = user
+    if context.certificate_user:
+        call["certificate"] = context.certificate_user
+    kind = request_type(path)
+    is_cut = source and len(request) > MAX_RATIONED_BYTES
+    fields: Fields = {"omitted_bytes": len(request)} if is_cut else request_fields(kind, request)
+    log.add({**call, "request": fields, **outcome} if fields else {**call, **outcome})
+    if "truncated" in fields and kind is rpc_pb2.TxnRequest and outcome["code"] not in _REFUSALS:
+        common = {**call, "stage": "writes", **outcome}
+        log.add_in_thread(lambda: ({**common, "request": some} for some in all_writes(request)), len(request))
+
+
+def with_audit(
+    path: str,
+    method: Method,
+    log: AuditLog,
+    revision: Callable[[], int],
+    source: Callable[[Context, str], str] = lambda context, logged_in: "",
+) -> Method:
     """Return the method with an interceptor that writes its calls to the audit log, if the method is audited.
 
     Calls raise AUDIT_LOG_FAILING while the log accepts no lines.
@@ -39,25 +90,21 @@ def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], 
         method: the method to wrap.
         log: receives the lines.
         revision: returns the current revision of the store, which is recorded for streams.
+        source: `rationed_source` for this replica.
     """
     if not path.startswith(AUDITED):
         return method
-    kind = request_type(path)
     handler = method.handler
 
     def check_log() -> None:
         if not log.admits():
             raise AUDIT_LOG_FAILING
 
-    def write(context: Context, request: Fields, **more: object) -> None:
-        record: Fields = {"method": path, "remote": context.peer}
-        if user := caller(context).user:
-            record["user"] = user
-        if context.certificate_user:
-            record["certificate"] = context.certificate_user
-        if request:
-            record["request"] = request
-        log.add({**record, **more})
+    def write(context: Context, request: bytes, **outcome: object) -> None:
+        ok = outcome.get("code") == "OK"
+        logged_in = rpc_pb2.AuthenticateRequest.FromString(request).name if ok and path == AUTHENTICATE else ""
+        rationed = "" if ok and context.writes else source(context, logged_in)
+        record_call(log, path, context, request, outcome, source=rationed)
 
     async def unary(request: bytes, context: Context) -> Response:
         check_log()
@@ -67,14 +114,14 @@ def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], 
             code, more = Code.OK, response_fields(path, response)
             return response
         except BaseException as error:
-            code = _status_code(error, context)
+            code = status_code(error, context)
             raise
         finally:
-            write(context, request_fields(kind, request), code=GO_NAMES[code], **more)
+            write(context, request, code=GO_NAMES[code], **more)
 
-    async def stream(request: Any, context: Context, fields: Fields) -> AsyncIterator[Any]:
+    async def stream(request: Any, context: Context, recorded: bytes) -> AsyncIterator[Any]:
         check_log()
-        write(context, fields, stage="begin", revision=revision())
+        write(context, recorded, stage="begin", revision=revision())
         code = Code.INTERNAL
         try:
             responses = handler(request, context)
@@ -85,13 +132,13 @@ def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], 
                 await close_stream(responses)
             code = Code.OK
         except BaseException as error:
-            code = _status_code(error, context)
+            code = status_code(error, context)
             raise
         finally:
-            write(context, fields, stage="end", code=GO_NAMES[code])
+            write(context, recorded, stage="end", code=GO_NAMES[code])
 
     def server_stream(request: bytes, context: Context) -> AsyncIterator[bytes]:
-        return stream(request, context, request_fields(kind, request))
+        return stream(request, context, request)
 
     def bidi(requests: Requests, context: Context) -> AsyncIterator[bytes | FramedMessages]:
         renewed: set[int] = set()
@@ -105,15 +152,15 @@ def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], 
                 check_log()
             if lease is not None and len(renewed) < _MAX_REMEMBERED_LEASES:
                 renewed.add(lease)
-            write(context, message_fields(request), stage="message", revision=revision(), code=GO_NAMES[code])
+            write(context, request.SerializeToString(), stage="message", revision=revision(), code=GO_NAMES[code])
 
         context.observe_requests(on_request)
-        return stream(requests, context, {})
+        return stream(requests, context, b"")
 
     return method.intercept(unary=unary, server_stream=server_stream, bidi=bidi)
 
 
-def _status_code(error: BaseException, context: Context) -> Code:
+def status_code(error: BaseException, context: Context) -> Code:
     """Return the status code of a call whose handler raised this error."""
     if isinstance(error, StatusError):
         return error.code

@@ -3,6 +3,8 @@
 Lines are buffered until they have been written. While the file cannot be written (for example because the disk is full)
 or the buffer is full, `admits` returns False and new audited calls are refused. Lines about calls that have already
 begun are kept, and written later. A line with the number of refused calls marks the gap.
+
+Lines about strangers are rationed, so that they cannot rotate the others away. Those left out are counted.
 """
 
 import asyncio
@@ -10,11 +12,14 @@ import contextlib
 import json
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from typing import NamedTuple
 
 from raftkv.system.logs import timestamp
 from raftkv.system.timeouts import AUDIT_CLOSE_SECONDS
+from raftkv.system.token_bucket import TokenBucket
 
 logger = logging.getLogger(__name__)
 
@@ -22,7 +27,13 @@ MAX_WAITING_BYTES = 16 << 20
 """Maximum size of the buffer. It only fills up when the disk hangs."""
 RETRY_SECONDS = 1.0
 """Pause before a failed write is retried."""
+BURST_LINES = 100
+"""Rationed lines that one source may add at once."""
+RATION_SECONDS = 10.0
+"""Interval of its further lines, and of the lines that count those left out."""
 _MODE = 0o600
+
+Record = Mapping[str, object]
 
 Run = Callable[[Callable[[], None], Callable[[BaseException | None], None]], None]
 """Runs a blocking function in a thread, then calls the second function in the event loop with its exception or None."""
@@ -97,6 +108,18 @@ class RotatingFile:
         self._open()
 
 
+class _Lines(NamedTuple):
+    """Lines that wait to be written."""
+
+    size_bytes: int
+    encode: Callable[[], bytes]
+
+
+def _encode(time: float, record: Record) -> bytes:
+    line = json.dumps({"ts": timestamp(time), **record}, ensure_ascii=False, separators=(",", ":"))
+    return line.encode("utf-8", "backslashreplace") + b"\n"
+
+
 class AuditLog:
     """Buffers lines for the file, and decides whether new calls may begin."""
 
@@ -115,12 +138,15 @@ class AuditLog:
         self._run = run
         self._clock = clock
         self._max_waiting_bytes = max_waiting_bytes
-        self._waiting: list[bytes] = []
+        self._waiting: list[_Lines] = []
         self._waiting_bytes = 0
         self._writing = False
         self._failing = False
         self._refused = 0
         self._retry: asyncio.TimerHandle | None = None
+        self._rations: dict[str, TokenBucket] = {}
+        self._suppressed: Counter[str] = Counter()
+        self._summary: asyncio.TimerHandle | None = None
         self._idle = asyncio.Event()
         self._idle.set()
 
@@ -131,29 +157,46 @@ class AuditLog:
             return False
         return True
 
-    def add(self, record: Mapping[str, object]) -> None:
+    def take_ration(self, source: str) -> bool:
+        """Return whether a source may add another rationed line. If not, the line is counted as suppressed."""
+        if self._rations.setdefault(source, TokenBucket(BURST_LINES, 1 / RATION_SECONDS)).take(self._clock()):
+            return True
+        self._suppressed[source] += 1
+        self._summary = self._summary or asyncio.get_running_loop().call_later(RATION_SECONDS, self._summarize)
+        return False
+
+    def _summarize(self) -> None:
+        self.add({"event": "suppressed", "lines": dict(self._suppressed)})
+        self._suppressed.clear()
+        self._summary = None
+
+    def add(self, record: Record) -> None:
         """Add a line. Never blocks or fails."""
+        data = _encode(self._clock(), record)
         if self._refused and not self._failing:
             refused, self._refused = self._refused, 0
-            self._append({"event": "gap", "refused": refused})
-        self._append(record)
+            data = _encode(self._clock(), {"event": "gap", "refused": refused}) + data
+        self._append(_Lines(len(data), lambda: data))
+
+    def add_in_thread(self, records: Callable[[], Iterable[Record]], size_bytes: int) -> None:
+        """Add lines that would take the event loop too long to build, from an input of `size_bytes`."""
+        encode = partial(_encode, self._clock())
+        self._append(_Lines(size_bytes, lambda: b"".join(map(encode, records()))))
+
+    def _append(self, lines: _Lines) -> None:
+        self._waiting.append(lines)
+        self._waiting_bytes += lines.size_bytes
         if not self._writing and self._retry is None:
             self._write()
-
-    def _append(self, record: Mapping[str, object]) -> None:
-        line = json.dumps({"ts": timestamp(self._clock()), **record}, ensure_ascii=False, separators=(",", ":"))
-        data = line.encode("utf-8", "backslashreplace") + b"\n"
-        self._waiting.append(data)
-        self._waiting_bytes += len(data)
 
     def _write(self) -> None:
         self._retry = None
         self._writing = True
         self._idle.clear()
         lines, self._waiting = self._waiting, []
-        self._run(partial(self._file.append, b"".join(lines)), partial(self._written, lines))
+        self._run(lambda: self._file.append(b"".join(some.encode() for some in lines)), partial(self._written, lines))
 
-    def _written(self, lines: list[bytes], error: BaseException | None) -> None:
+    def _written(self, lines: list[_Lines], error: BaseException | None) -> None:
         self._writing = False
         if error is not None:
             self._waiting = lines + self._waiting
@@ -162,7 +205,7 @@ class AuditLog:
                 logger.error("cannot write the audit log, refusing calls until it works again: %s", error)
             self._retry = asyncio.get_running_loop().call_later(RETRY_SECONDS, self._write)
             return
-        self._waiting_bytes -= sum(map(len, lines))
+        self._waiting_bytes -= sum(some.size_bytes for some in lines)
         if self._failing:
             self._failing = False
             logger.warning("the audit log works again; %d calls were refused in the meantime", self._refused)
@@ -173,11 +216,14 @@ class AuditLog:
 
     async def close(self) -> None:
         """Write the remaining lines. Lines that cannot be written go to the member's own log instead."""
+        if self._summary is not None:
+            self._summary.cancel()
+            self._summarize()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(AUDIT_CLOSE_SECONDS):
                 await self._idle.wait()
         if self._retry is not None:
             self._retry.cancel()
-        for line in self._waiting:
-            logger.error("missing from the audit log: %s", line.decode().rstrip())
+        for line in b"".join(some.encode() for some in self._waiting).splitlines():
+            logger.error("missing from the audit log: %s", line.decode())
         self._waiting = []

@@ -8,7 +8,7 @@ from functools import partial
 from raftkv.pb.descriptors import POOL
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import check_access_rules
-from raftkv.server.api.audit import with_audit
+from raftkv.server.api.audit import rationed_source, with_audit
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.auth import AuthService
 from raftkv.server.api.backup import BackupService
@@ -71,7 +71,9 @@ def client_methods(
     methods |= public
     if audit is not None:
         methods = {
-            path: with_audit(path, method, audit, lambda: replica.state.store.revision)
+            path: with_audit(
+                path, method, audit, lambda: replica.state.store.revision, partial(rationed_source, replica)
+            )
             for path, method in methods.items()
         }
     if config.metrics == "extensive":

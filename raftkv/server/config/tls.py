@@ -171,6 +171,8 @@ def _rules(config: Config, port: Port) -> Tls:
         revoked=_path(config.peer_crl_file),
         allowed_names=config.peer_cert_allowed_cn,
         allowed_hosts=config.peer_cert_allowed_hostname,
+        # The peer port has no users, but the audit log records the name.
+        names_are_users=config.peer_client_cert_auth,
         **_protocol(config),
     )
 

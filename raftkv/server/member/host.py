@@ -15,6 +15,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.state.membership import Membership
+from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.start.directory import Storage
 from raftkv.store.mvcc import Store
@@ -89,6 +90,8 @@ class Host(Storage, Protocol):
     rng: random.Random
     """The source of nonces and IDs."""
     peer_port: Listening
+    audit: AuditLog | None
+    """The audit log; None: calls are not recorded."""
 
     async def blocking(self, work: Callable[[], T]) -> T:
         """Run blocking work outside the event loop, and return its result.

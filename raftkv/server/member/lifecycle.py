@@ -73,7 +73,7 @@ class MemberLifecycle:
         self._scope = scope
         self._current = current
         self._repairs = repairs
-        self._peer_port = PeerPort(host.peer_port, scope)
+        self._peer_port = PeerPort(host.peer_port, scope, host.audit)
         self._starter = Starter(config, host, scope, self._peer_port, current, repairs)
         self._identity: Identity | None = None
         self._stopping = False

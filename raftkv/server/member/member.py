@@ -184,6 +184,7 @@ class MemberServer:
             client_port,
             backup,
             memory=self.memory,
+            audit=audit,
             clock=self._clock,
             collect_garbage=self._collect_garbage,
         )

@@ -8,6 +8,8 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
+from raftkv.server.api.audit_log import AuditLog
+from raftkv.server.api.peer_audit import with_peer_audit
 from raftkv.server.assembly import answer_rejoin, known_members
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
@@ -87,7 +89,8 @@ class ReplicaCalls:
 class PeerPort:
     """The peer port. Each way of serving it lasts until the next one, or until the end of the resource scope."""
 
-    def __init__(self, listeners: Listening, scope: ResourceScope) -> None:
+    def __init__(self, listeners: Listening, scope: ResourceScope, audit: AuditLog | None) -> None:
+        self._audit = audit
         self._listeners = listeners
         self._scope = scope
         self._announcements: dict[tuple[NodeId, Announcement], float] = {}
@@ -118,6 +121,8 @@ class PeerPort:
             SNAPSHOT: Method.client_stream(calls.snapshot, limited=False),
             **peer_methods(authenticator, replica),
         }
+        if self._audit is not None:
+            methods = with_peer_audit(methods, self._audit)
         await self._serve(methods, calls.identity.cluster_id, lambda: replica.state.membership.members)
 
     async def serve_without_replica(

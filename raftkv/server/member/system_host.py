@@ -17,6 +17,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking, WorkerThread, in_thread
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.state.membership import Membership
+from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.assembly import assemble, replica_options
 from raftkv.server.config import Config
 from raftkv.server.config.tls import dial_tls
@@ -70,6 +71,7 @@ class SystemHost:
         backup: Backup,
         *,
         memory: MemoryBudget,
+        audit: AuditLog | None,
         clock: Callable[[], float],
         collect_garbage: Callable[[], None],
     ) -> None:
@@ -82,6 +84,7 @@ class SystemHost:
             client_port: serves or refuses the clients.
             backup: attached to each new replica.
             memory: the member's budget.
+            audit: the audit log, if any.
             clock: returns monotonic seconds, for the replica.
             collect_garbage: called when a replica or a repair has ended.
         """
@@ -105,6 +108,7 @@ class SystemHost:
         self.rng: random.Random = random.SystemRandom()
         self.version = __version__
         self.peer_port = peer_port
+        self.audit = audit
 
     async def blocking(self, work: Callable[[], T]) -> T:
         worker = WorkerThread("open")

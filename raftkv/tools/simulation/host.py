@@ -7,6 +7,7 @@ from functools import partial
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
 from raftkv.replica.runtime.protocols import Volume
+from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.services import client_methods
 from raftkv.server.config import Config
 from raftkv.server.member.host import Listening
@@ -50,6 +51,7 @@ class SimulatedHost:
         self.batch_keys = min(BATCH_ITEMS, hardware.options.large_keys)
         # Leave the version empty, or every release would change the sizes of entries, and so the runs of all seeds.
         self.version = ""
+        self.audit: AuditLog | None = None
         self.peer_port: Listening = Port(self.server, "peer")
 
     @property

@@ -26,4 +26,4 @@ def await_line(path: Path, matches: Callable[[Line], bool]) -> Line:
 
 
 def of(method: str, **fields: object) -> Callable[[Line], bool]:
-    return lambda line: line["method"].endswith(f"/{method}") and fields.items() <= line.items()
+    return lambda line: line.get("method", "").endswith(f"/{method}") and fields.items() <= line.items()

@@ -139,10 +139,11 @@ def test_calls_are_refused_while_the_audit_log_fails(kind: str) -> None:
 
 
 def request_callback(log: Log) -> Callable[[Any, Code], None]:
-    """Return the callback that receives the requests of a stream."""
-    call_context = context()
-    wrapped(WATCH, Method.bidi(Call().stream), log)(b"", call_context)
-    return call_context.report_request
+    """Return a callback that passes each request to a stream of its kind."""
+    contexts = {pb.WatchRequest: context(), pb.LeaseKeepAliveRequest: context()}
+    for path, call_context in zip((WATCH, "/etcdserverpb.Lease/LeaseKeepAlive"), contexts.values(), strict=True):
+        wrapped(path, Method.bidi(Call().stream), log)(b"", call_context)
+    return lambda request, code: contexts[type(request)].report_request(request, code)
 
 
 def test_watchers_and_first_renewals_are_refused_while_the_audit_log_fails() -> None:

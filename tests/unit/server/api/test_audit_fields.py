@@ -49,7 +49,7 @@ def test_all_operations_of_a_transaction_are_recorded() -> None:
 def test_a_huge_transaction_is_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit_fields, "MAX_MESSAGES", 3)
     recorded = message_fields(pb.TxnRequest(compare=[pb.Compare(key=b"a")] * 10))
-    assert recorded == {"compare": [{"key": "a"}] * 2, "compare_omitted": 8}
+    assert recorded == {"compare": [{"key": "a"}] * 2, "compare_omitted": 8, "truncated": True}
 
 
 def test_text_and_binary_keys_are_recorded_differently() -> None:

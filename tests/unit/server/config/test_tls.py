@@ -115,6 +115,7 @@ def test_every_flag_applies_to_its_listeners() -> None:
         client_ca=Path("pca"),
         client_certificates=True,
         revoked=Path("pcrl"),
+        names_are_users=True,
         allowed_names=("n1",),
         minimum=V12,
         maximum=V12,
