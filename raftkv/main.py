@@ -205,7 +205,7 @@ async def _start_and_serve(member: "MemberServer", config: Config, asked: "async
         member.identity.member_id,
         member.identity.cluster_id,
         ", ".join(member.client_addresses),
-        ", ".join(member.peer_addresses),
+        ", ".join(member.peer_addresses) or "no port",
         os.path.abspath(config.data_dir),
     )
     return await _until_stopped(member, asked)

@@ -166,7 +166,7 @@ def _peer_urls(name: str, peers: Mapping[str, str] | str | None, scheme: str) ->
 def _listen_url(own_url: str | None) -> str:
     """Return the URL to bind for other members. A member cannot bind a host name, so that means all addresses."""
     if own_url is None:
-        return "http://127.0.0.1:0"
+        return "none"
     parts = urlsplit(own_url)
     try:
         flag_types.PEER_LISTEN_URLS.parse(own_url)

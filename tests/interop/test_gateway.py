@@ -144,7 +144,8 @@ def test_headers(etcd: str, raftkv: str) -> None:
         found, expected = (headers(endpoint, path, body) for endpoint in (raftkv, etcd))
         for name in ("date", "content-length"):
             found.pop(name, None), expected.pop(name, None)
-        assert found == expected, path
+        # Only etcd allows all origins by default.
+        assert found == {name: value for name, value in expected.items() if "access-control" not in name}, path
 
 
 def test_allowed_origins(tmp_path: Path) -> None:
@@ -159,6 +160,9 @@ def test_allowed_origins(tmp_path: Path) -> None:
                 options = ["--request", method, "--header", f"Origin: {origin}", "--data-binary", '{"key":"Zm9v"}']
                 status, dumped = curl(endpoint, path, *options, "--dump-header", "-", "--output", "/dev/null")
                 lines = sorted(line.lower() for line in dumped.decode().splitlines() if "ccess-" in line)
+                if kind == "etcd" and "c.example" in origin:
+                    # etcd serves the request, and only hides the response from the page.
+                    status = 403
                 found.append((origin, method, path, status, lines))
             answers.append(found)
     assert answers[1] == answers[0]

@@ -65,11 +65,22 @@ REFUSED = {
     "discovery-token": (("",), _NO_DISCOVERY),
     "host-whitelist": (
         ("", "*"),
-        "raftkv cannot restrict host names: remove the flag, and use TLS against DNS rebinding",
+        "raftkv cannot restrict host names: remove the flag. Web pages are refused unless --cors names them",
     ),
     "proxy": (("off",), "raftkv has no proxy mode: remove the flag, and connect clients to the members"),
 }
 """For each unsupported flag: the values that turn it off and are accepted, and the error for any other value."""
+
+_ADD_ROOT = "unset it, then run `raftctl user add root` and `raftctl auth enable`"
+REFUSED_VARIABLES = {
+    "ETCD_ROOT_PASSWORD": ("", _ADD_ROOT),
+    "ETCD_ROOT_PASSWORD_FILE": ("", _ADD_ROOT),
+    "RAFTKV_ROOT_PASSWORD": ("", _ADD_ROOT),
+    "ETCD_CA_FILE": ("trusted-ca-file", "set ETCD_TRUSTED_CA_FILE instead"),
+    "ETCD_PEER_CA_FILE": ("peer-trusted-ca-file", "set ETCD_PEER_TRUSTED_CA_FILE instead"),
+}
+"""Variables with which Bitnami's image or etcd 3.3 restrict access. Each has the flag that makes it redundant, if there
+is one, and the remedy."""
 
 REFUSED_SWITCHES = ("unsafe-no-fsync",)
 """The boolean flags in `REFUSED`."""

@@ -84,6 +84,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     variables = {flag: _Given(environ[name], name) for name, flag in _VARIABLES.items() if environ.get(name)}
     settings = {} if path == SYSTEM_FILE and not os.path.exists(path) else _read_file(path)
     given = {**settings, **variables, **arguments}
+    _check_variables(environ, given)
     values = {}
     first_start_problems = []
     for flag, (text, source) in given.items():
@@ -104,6 +105,12 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     except ConfigError as error:
         raise ConfigError(with_sources(str(error), sources)) from error
     return config
+
+
+def _check_variables(environ: Mapping[str, str], given: Mapping[str, _Given]) -> None:
+    for name, (flag, remedy) in etcd_flags.REFUSED_VARIABLES.items():
+        if environ.get(name) and flag not in given:
+            raise ConfigError(f"{name} is set, but raftkv would not restrict access because of it: {remedy}")
 
 
 def with_sources(problem: str, sources: Mapping[str, str]) -> str:

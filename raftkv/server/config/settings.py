@@ -65,7 +65,9 @@ class Config:
         DEFAULT_CLIENT_URLS, "URLs to serve clients on: an IP address or localhost, or unix://PATH.", kinds.LISTEN_URLS
     )
     listen_peer_urls: tuple[str, ...] = _setting(
-        DEFAULT_PEER_URLS, "URLs to serve other members on, with an IP address or localhost.", kinds.PEER_LISTEN_URLS
+        DEFAULT_PEER_URLS,
+        "URLs to serve other members on, with an IP address or localhost; none: no port, for a sole member.",
+        kinds.PEER_LISTEN_URLS,
     )
     heartbeat_interval_ms: int = _setting(
         100,
@@ -156,7 +158,9 @@ class Config:
         5.0, "Disconnect clients that send keepalive pings more often than this; 0s: no limit.", shown="5s"
     )
     enable_grpc_gateway: bool = _setting(True, "Serve the API as JSON under /v3/.")
-    cors: tuple[str, ...] = _setting(("*",), "Web origins that may use the client port from a browser; *: all.")
+    cors: tuple[str, ...] = _setting(
+        (), "Web origins that may use the client port from a browser, such as https://app.example; *: all."
+    )
     watch_progress_notify_interval_seconds: float = _setting(
         5.0, "Interval of progress notifications for idle watchers that ask for them; at least 100ms.", shown="5s"
     )

@@ -11,6 +11,7 @@ import contextlib
 import errno
 import os
 import shutil
+import stat
 import tempfile
 
 from raftkv.server.config import StartError
@@ -75,7 +76,12 @@ class DataDir:
 
     def warnings(self) -> list[str]:
         """Return what is unusual about the locked directory, one line each."""
-        return [f"ignoring other files in {self.root}: {', '.join(self.other_files)}"] if self.other_files else []
+        found = [f"ignoring other files in {self.root}: {', '.join(self.other_files)}"] if self.other_files else []
+        # Others may list the outer directory, because all data is in the inner one.
+        for path, forbidden in ((self.root, stat.S_IWOTH), (self.path, stat.S_IRWXO)):
+            if (mode := stat.S_IMODE(os.stat(path).st_mode)) & forbidden:
+                found.append(f"{path} is open to all users of this machine (mode {mode:o}): run `chmod o= {path}`")
+        return found
 
     def lock(self, *, read_only: bool = False) -> None:
         """Create the directory if it is missing, and lock it.

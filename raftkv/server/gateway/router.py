@@ -1,10 +1,11 @@
-"""Routing of plain HTTP requests: `/v3/` goes to the JSON gateway, other paths to pages. Adds etcd's CORS headers."""
+"""Routing of plain HTTP requests: `/v3/` goes to the JSON gateway, other paths to pages. Enforces --cors."""
 
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs
 
+from raftkv.server.gateway.origins import page_origin
 from raftkv.transport.grpc.inflight import discard_body
 from raftkv.transport.http.asgi import (
     CERTIFICATE_USER,
@@ -39,6 +40,9 @@ Page = Callable[[Query], Awaitable[PageResponse]]
 _ANY_METHOD = "/metrics"
 _NOT_FOUND = PageResponse(404, b"404 page not found\n", ONLY_TEXT)
 _WRONG_METHOD = PageResponse(405, b"Method Not Allowed\n", (*ONLY_TEXT, (b"allow", b"GET")))
+_ORIGIN_REFUSED = PageResponse(
+    403, b"raftkv: web pages may use only the client port, and only if --cors names their origin\n", ONLY_TEXT
+)
 _COMMON_NAME_IGNORED = PageResponse(
     400,
     b"CommonName of client sending a request against gateway will be ignored and not used as expected\n",
@@ -62,7 +66,8 @@ class Router:
         Args:
             pages: the pages by path.
             gateway: the JSON gateway; None: `/v3/` is not served.
-            origins: the web origins that may use this port from a browser (`*`: all). None: send no CORS headers.
+            origins: the web origins that may use this port from a browser (`*`: all). None: no origin may, and
+                OPTIONS is not answered.
             auth_enabled: returns whether authentication is enabled. While it is, the gateway refuses clients whose
                 certificate has a common name, as etcd does, because it cannot authenticate them by that name.
         """
@@ -73,9 +78,13 @@ class Router:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one HTTP request or WebSocket."""
+        allowed = self._origins or ()
+        origin = b"*" if b"*" in allowed else page_origin(scope)
+        if origin is not None and origin not in allowed:
+            await _refuse(scope, receive, send, _ORIGIN_REFUSED)
+            return
         if scope["type"] == "http" and self._origins is not None:
-            origin = b"*" if b"*" in self._origins else dict(scope["headers"]).get(b"origin", b"")
-            send = _with_cors(send, origin) if origin in self._origins else send
+            send = send if origin is None else _with_cors(send, origin)
             if scope["method"] == "OPTIONS":
                 await discard_body(receive)
                 await respond(send, 200, b"", ())
@@ -85,12 +94,11 @@ class Router:
         refused = gateway is not None and scope.get(CERTIFICATE_USER) and self._auth_enabled()
         if gateway is not None and not refused:
             await gateway({**scope, "path": path, CERTIFICATE_USER: ""}, receive, send)
-        elif scope["type"] == "websocket":
-            await receive()
-            await send({"type": "websocket.close"})
+        elif refused or scope["type"] == "websocket":
+            await _refuse(scope, receive, send, _COMMON_NAME_IGNORED)
         else:
             await discard_body(receive)
-            await respond(send, *(_COMMON_NAME_IGNORED if refused else await self._page(scope)))
+            await respond(send, *await self._page(scope))
 
     async def _page(self, scope: Scope) -> PageResponse:
         page = self._pages.get(scope["path"])
@@ -99,6 +107,16 @@ class Router:
         if scope["method"] != "GET" and scope["path"] != _ANY_METHOD:
             return _WRONG_METHOD
         return await page(parse_qs(scope.get("query_string", b"").decode("latin-1"), keep_blank_values=True))
+
+
+async def _refuse(scope: Scope, receive: Receive, send: Send, response: PageResponse) -> None:
+    """Send a response, or reject the handshake of a WebSocket."""
+    if scope["type"] == "websocket":
+        await receive()
+        await send({"type": "websocket.close"})
+    else:
+        await discard_body(receive)
+        await respond(send, *response)
 
 
 def _with_cors(send: Send, origin: bytes) -> Send:

@@ -22,6 +22,8 @@ from raftkv.transport.http.revocations import CertificateRefused, Revocations
 
 logger = logging.getLogger(__name__)
 
+_DEFAULT_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
+"""Ciphers for TLS 1.2: Python's default without its CBC suites, which Go does not offer either."""
 _HOST_MISMATCH = 62
 _REMEDIES = {
     7: "if two trusted CAs have the same name, issue certificates with key identifiers (authorityKeyIdentifier and "
@@ -54,6 +56,7 @@ class _Versions:
         context.minimum_version = self.minimum
         if self.maximum is not None:
             context.maximum_version = self.maximum
+        context.set_ciphers(_DEFAULT_CIPHERS)
         if self.ciphers:
             try:
                 context.set_ciphers(":".join(self.ciphers))

@@ -189,3 +189,11 @@ def test_values_that_etcd_corrects_cause_a_warning() -> None:
     config = parse(["--watch-progress-notify-interval=1ms", "--bcrypt-cost=3"], {})
     assert (config.watch_progress_notify_interval_seconds, config.bcrypt_cost) == (0.1, 10)
     assert [line.split()[0] for line in config.warnings] == ["--watch-progress-notify-interval", "--bcrypt-cost"]
+
+
+@pytest.mark.parametrize("name", ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE", "ETCD_CA_FILE", "ETCD_PEER_CA_FILE"])
+def test_a_variable_that_asks_for_a_missing_protection_is_refused(name: str) -> None:
+    with pytest.raises(ConfigError, match=f"^{name} is set.*(auth enable|TRUSTED_CA_FILE)") as refusal:
+        parse([], {name: "s3cret"})
+    assert "s3cret" not in str(refusal.value)
+    assert parse([], {name: ""}) == Config()

@@ -184,7 +184,7 @@ def test_metrics_accept_any_method() -> None:
     assert headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8; escaping=underscores"
 
 
-def test_cors_headers_allow_all_origins_by_default() -> None:
+def test_cors_headers_allow_all_origins_with_an_asterisk() -> None:
     site = Site()
     for path in ("/v3/kv/range", "/nosuch"):
         status, body, headers = site.ask(path, "OPTIONS")
@@ -218,7 +218,7 @@ def test_cors_headers_are_limited_to_allowed_origins() -> None:
             assert headers["access-control-allow-methods"] == "POST, GET, OPTIONS, PUT, DELETE"
             for origin in ("http://c.example", "http://b.example.org", "*", ""):
                 assert not any(name.startswith("access") for name in site.ask(path, method, origin=origin)[2])
-    assert site.ask("/nosuch", "OPTIONS", origin="http://c.example")[:2] == (200, b"")
+    assert site.ask("/nosuch", "OPTIONS", origin="http://c.example")[0] == 403
     assert Site().ask("/health", origin="http://c.example")[2]["access-control-allow-origin"] == "*"
 
 
