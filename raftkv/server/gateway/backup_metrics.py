@@ -1,5 +1,6 @@
 """The metrics of the continuous backup. They say only what has been checked, and when."""
 
+import re
 from collections.abc import Iterator
 
 from raftkv.backup.archive.names import MICROSECONDS
@@ -55,3 +56,8 @@ def _stopped(source: ArchiveSource, *, stopped: bool) -> str:
     marker = source.marker
     samples = [({"url": marker.url, "timeline": marker.timeline}, stopped)]
     return gauge("raftkv_backup_stopped", "1 if the data has had an archive, but --backup-url is not set.", samples)
+
+
+def without_archive_url(page: bytes) -> bytes:
+    """Return a page of metrics with empty labels `url`, for the metrics port, which often requires no certificate."""
+    return re.sub(rb'(\nraftkv_backup_.*?[{,]url=")(?:[^"\\]|\\.)*', rb"\1", page)

@@ -1,7 +1,8 @@
 """What a member serves to its clients, in each of its states. docs/explanations/lifecycle.md has the table."""
 
 import asyncio
-from collections.abc import Callable
+import logging
+from collections.abc import Callable, Collection
 from functools import partial
 
 from raftkv import errors
@@ -13,6 +14,7 @@ from raftkv.server.api.drain import ClientDrain
 from raftkv.server.api.services import client_methods
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
+from raftkv.server.config.shared_ca import SHARED_CA_WARNING, clients_pass_as_members
 from raftkv.server.gateway import (
     Gateway,
     HealthChecks,
@@ -22,6 +24,7 @@ from raftkv.server.gateway import (
     metrics_pages,
     variables_page,
 )
+from raftkv.server.gateway.backup_metrics import without_archive_url
 from raftkv.server.gateway.certificate_metrics import CertificateMetrics
 from raftkv.server.gateway.metrics import Metrics, counter, gauge, starting_metrics
 from raftkv.server.member.backup import Backup
@@ -37,6 +40,8 @@ from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.account import Role
 from raftkv.transport.http.asgi import ASGIApp, Scope
 from raftkv.transport.peer import PeerTransport
+
+logger = logging.getLogger(__name__)
 
 URGENT = (
     "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -106,7 +111,7 @@ class ClientPort:
         """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop_refusing`."""
         self._waiting = asyncio.get_running_loop().call_later(START_WAIT_SECONDS, self._begin_refusing)
         load = ServerLoad(self._memory, Role.STRANGER)
-        pages = Router(metrics_pages(self._checks, self._render_metrics))
+        pages = Router(metrics_pages(self._checks, lambda: without_archive_url(self._render_metrics())))
         await monitors.serve(partial(App({}, load=load).pass_on, pages), load)
 
     def _replica_with_data(self) -> ReplicaApi | None:
@@ -153,6 +158,15 @@ class ClientPort:
         headers = [(name.removeprefix(b"grpc-metadata-"), value) for name, value in scope["headers"]]
         return api.authenticator.token_user(Context(headers, None, None).metadata) is not None
 
+    def _users_pass_as_members(self) -> bool:
+        has_users = self._serving is not None and self._serving[0].state.auth.enabled
+        return has_users and clients_pass_as_members(self._config)
+
+    def _warn_of_shared_ca(self, users: Collection[str] | None = None) -> None:
+        """Warn at the start, and after a change that affects all `users`, such as enabling authentication."""
+        if users is None and self._users_pass_as_members():
+            logger.warning(SHARED_CA_WARNING)
+
     def _render_metrics(self) -> bytes:
         parts = (self._current, self._repairs, self._backup, self._certificates)
         drain = gauge(
@@ -161,7 +175,8 @@ class ClientPort:
         drain += counter(
             "raftkv_drained_calls_total", "Calls that were drained to the other members.", self._drain.calls
         )
-        return self._replica_metrics() + b"".join(part.render() for part in parts) + drain.encode()
+        shared = gauge("raftkv_shared_ca", "1 if the peer port trusts the CA of users.", self._users_pass_as_members())
+        return self._replica_metrics() + b"".join(part.render() for part in parts) + (drain + shared).encode()
 
     def _router(self, grpc: ASGIApp, load: ServerLoad, replica: Replica | None) -> Router:
         """Return the pages, and the JSON gateway to a gRPC application."""
@@ -218,6 +233,8 @@ class ClientPort:
             lasting={*LASTING, *gateway_paths(LASTING)},
         )
         self._serving, self._replica_metrics = (replica, app), metrics.render
+        self._warn_of_shared_ca()
+        replica.state.auth.subscribe(self._warn_of_shared_ca)
         # Apply the current state before serving: the member may have begun to drain while connections waited.
         self._follow_state()
         self._scope.closing.push_async_callback(self._listeners.stop)

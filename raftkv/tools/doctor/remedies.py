@@ -167,6 +167,7 @@ class Remedy(Enum):
     )
     RENEW_CLIENT = "Issue a new one and replace the file. Verify:"
     RENEW_CA = "Renew it with the same key, so that the certificates that it has signed stay valid. Verify:"
+    NAME_PEERS = "Restart each member with the common names of all peer certificates in --peer-cert-allowed-cn."
     BYPASS_PROXY = "If a proxy is in the way, give the members' own client URLs as --endpoints."
     ONE_CLIENT_PORT = "If it is etcd, start it without --listen-client-http-urls, which moves /metrics to another port."
     STATUS_AS_ROOT = "Ask as root, because etcd 3.6 reports them to no other user."

@@ -35,6 +35,14 @@ def certificates(facts: Facts) -> Iterator[Finding]:
             )
 
 
+def shared_ca(facts: Facts) -> Iterator[Finding]:
+    """Report members whose peer port accepts the certificates of users."""
+    if names := [one.name for one in facts.members if one.seen.after.total("raftkv_shared_ca")]:
+        summary = f"Every user with a certificate can bypass all permissions at the peer port of {listed(names)}."
+        evidence = ["Authentication is enabled, but the peer port trusts the CA of the clients, and allows all names."]
+        yield Finding("warning", "shared-ca", names, summary, evidence, advise(Remedy.NAME_PEERS))
+
+
 def blind_spots(facts: Facts) -> Iterator[Finding]:
     """Report what could not be examined, so that silence is not taken for health."""
     if names := [one.name for one in facts.members if one.seen.responds and not one.seen.after]:
@@ -73,6 +81,7 @@ RULES = (
     certificates,
     repairs.damaged_stores,
     availability.membership,
+    shared_ca,
     blind_spots,
 )
 """All rules. Causes come before their effects, because the first of a member's worst problems becomes its state."""

@@ -27,9 +27,9 @@ from raftkv.tools.doctor.gather import HASHED_BYTES
 from raftkv.tools.doctor.remedies import Remedy
 from raftkv.tools.doctor.speed import ELECTIONS
 from tests.integration.cluster.store_files import Failpoints, change, flip_bit, flush, segments, store_of
-from tests.support import etcd_programs, nginx
+from tests.support import etcd_programs, nginx, users
 from tests.support.certificates import Authority
-from tests.support.processes import STABLE_LEADER, Cluster, cluster, free_ports
+from tests.support.processes import STABLE_LEADER, Cluster, cluster, free_ports, wait_log
 from tests.support.remedies import (
     KEY,
     VALUE,
@@ -747,6 +747,23 @@ def test_frequent_elections_end_with_a_longer_timeout() -> None:
 
 
 # Backups and certificates
+
+
+def test_a_shared_ca_is_reported_once_there_are_users(tmp_path: Path) -> None:
+    with with_tls(tmp_path, 1) as (sole, _, flags):
+        member, warning = sole.members[0], "the peer port trusts the CA of the clients"
+        wait_gone(sole.endpoints, "shared-ca", *flags)
+        assert warning not in member.log()
+        with member.client() as client:
+            users.set_up(client)
+        flags.append(f"--user=root:{users.PASSWORD}")
+        advised(sole.endpoints, "shared-ca", Remedy.NAME_PEERS, flags=flags)
+        member.stop()
+        member.set_flag("--peer-cert-allowed-cn", "m0-peer")
+        member.start()
+        wait_log(member, "ready to serve client requests", times=2)
+        wait_gone(sole.endpoints, "shared-ca", *flags)
+        assert member.log().count(warning) == 1
 
 
 @pytest.mark.parametrize(

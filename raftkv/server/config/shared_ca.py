@@ -1,0 +1,46 @@
+"""Detects that the peer port accepts the certificates of clients, with which a user can bypass all permissions."""
+
+import warnings
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from raftkv.server.config import Config
+
+if TYPE_CHECKING:
+    from cryptography.x509 import Certificate
+
+SHARED_CA_WARNING = (
+    "authentication is enabled, but the peer port trusts the CA of the clients, so every user with a certificate can "
+    "act as a member: give the members a CA of their own (--peer-trusted-ca-file), or list their names in "
+    "--peer-cert-allowed-cn"
+)
+
+
+def clients_pass_as_members(config: Config) -> bool:
+    """Return whether the peer port trusts a CA of the client port, or its issuer, and allows all names."""
+    if config.peer_cert_allowed_cn or config.peer_cert_allowed_hostname or not config.listen_peer_urls:
+        return False
+    files = config.trusted_ca_file, config.peer_trusted_ca_file
+    if not all(files):
+        # Without a file, a port trusts the CAs of the system.
+        return not any(files) and config.client_cert_auth and config.peer_client_cert_auth
+    from cryptography import x509
+
+    try:
+        # Older CAs of kubeadm have the serial number 0, of which the library warns.
+        with warnings.catch_warnings(action="ignore"):
+            clients, peers = (x509.load_pem_x509_certificates(Path(file).read_bytes()) for file in files)
+    except (OSError, ValueError, x509.InvalidVersion):
+        return files[0] == files[1]
+    return any(_vouches_for(peer, client) for peer in peers for client in clients)
+
+
+def _vouches_for(trusted: "Certificate", authority: "Certificate") -> bool:
+    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+
+    try:
+        if trusted.public_key() != authority.public_key():
+            authority.verify_directly_issued_by(trusted)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
