@@ -33,6 +33,7 @@ def main() -> int:
     shipped = (ast.parse(text) for name, text in texts.items() if re.fullmatch(r"(raftkv|cli)/.*\.py", name))
     nodes = [node for module in shipped for node in _statements(module)]
     problems = [*missing_paths(texts), *missing_tests(texts), *missing_code(texts, nodes), *wrong_dependencies(nodes)]
+    problems += untested_promises(texts["SECURITY.md"])
     for problem in dict.fromkeys(problems):
         print(problem, file=sys.stderr)
     return 1 if problems else 0
@@ -65,6 +66,16 @@ def missing_tests(texts: dict[str, str]) -> Iterator[str]:
                 for test in re.findall(r"\w+", tests):
                     if f"def {test}(" not in texts.get(file, ""):
                         yield f"{name}: {file} has no {test}"
+
+
+def untested_promises(page: str) -> Iterator[str]:
+    """Report the lines under Promises in SECURITY.md that do not end in tests, which `missing_tests` then looks up."""
+    tests = r"`tests/[\w/]+\.py` `test_\w+`(, `test_\w+`)*"
+    section = page.split("\n## Promises\n")[1].partition("\n## ")[0]
+    for line in filter(None, section.splitlines()):
+        is_heading = line.startswith(("###", "| promise |", "|---"))
+        if not is_heading and not re.search(rf"\| {tests}(; {tests})* \|$", line):
+            yield f"SECURITY.md: this promise names no test: {line}"
 
 
 def missing_code(texts: dict[str, str], nodes: list[ast.AST]) -> Iterator[str]:

@@ -131,7 +131,7 @@ def _with_identifiers(
 
 
 def _name(name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME if name else NameOID.ORGANIZATION_NAME, name or "none")])
 
 
 def _general_name(host: str) -> x509.GeneralName:
