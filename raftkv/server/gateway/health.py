@@ -96,7 +96,11 @@ class HealthChecks:
                 await self.by_kind[kind][name]()
             except StatusError as error:
                 outcome[name] = str(error)
-                if outcome[name] not in self._reasons.values():
+                is_new = outcome[name] not in self._reasons.values()
+                if is_new and self._started() is None:
+                    # No particular check is at fault, and the member may only be starting.
+                    logger.info("not ready: %s", self._absence())
+                elif is_new:
                     logger.warning("%s check %s failed: %s", kind, name, error)
             else:
                 outcome[name] = ""

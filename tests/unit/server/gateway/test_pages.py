@@ -263,6 +263,7 @@ def test_the_gateway_refuses_certificates_with_a_common_name_while_authenticatio
 
 
 def test_a_waiting_member_logs_its_reason_once_for_all_checks_and_probes(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
     checks = HealthChecks(lambda: None, lambda: "this member is waiting")
     for _ in range(3):
         asyncio.run(checks.run("readyz", list(checks.by_kind["readyz"])))
