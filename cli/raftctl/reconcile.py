@@ -3,6 +3,7 @@
 import math
 import sys
 import time
+from collections.abc import Iterator
 
 import click
 
@@ -10,19 +11,12 @@ from raftctl import client_errors
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import DURATION, Command, switch
 from raftctl.session import session
-from raftkv import errors
-from raftkv.client import Client, ClientError, OutcomeUnknown, Unavailable
-from raftkv.client.rpcs import Rpc
+from raftkv.client import Client, ClientError, OutcomeUnknown
+from raftkv.client.reconcile import attempts
 from raftkv.pb.members_pb2 import ReconcileRequest, ReconcileResponse, ReconcileStep
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.protocol.status import Code
 
-# Not `repeatable`: a step may need several seconds, and the client would then assume that the member is frozen.
-RECONCILE = Rpc("/raftkvpb.Members/Reconcile", ReconcileRequest, ReconcileResponse)
-PAUSE_SECONDS = 0.25
-"""Pause after a call that has changed nothing."""
-_TEMPORARY = (Unavailable, OutcomeUnknown, errors.NoLeader, errors.NotSupportedForLearner)
-_TEMPORARY_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.RESOURCE_EXHAUSTED)
 _WORDS = {
     ReconcileStep.ADD: ("add", "added", " as a learner at {}"),
     ReconcileStep.PROMOTE: ("promote", "promoted", ""),
@@ -76,8 +70,7 @@ def change_members(request: ReconcileRequest, timeout: float) -> None:
     deadline = time.monotonic() + (timeout or math.inf)
     reported = ""
     with session().client() as client:
-        while True:
-            response, obstacle = _call(client, request)
+        for response, obstacle in _attempts(client, request):
             if response is not None:
                 if request.dry_run and response.remaining:
                     lines = [f"would {_describe(step)}" for step in response.remaining]
@@ -93,36 +86,33 @@ def change_members(request: ReconcileRequest, timeout: float) -> None:
                     sys.stdout.flush()
                 if not response.remaining:
                     return
-                del request.expected[:]
-                request.expected.extend(response.remaining)
             if time.monotonic() >= deadline:
                 notes = tuple(f"not done: {_describe(step)}" for step in request.expected)
                 reason = f": {obstacle}" if obstacle else ""
                 raise Failure(f"--timeout has expired{reason}. Run the command again to continue", notes=notes)
-            if obstacle:
-                if obstacle != reported:
-                    print(f"waiting: {obstacle}", file=sys.stderr)
-                time.sleep(PAUSE_SECONDS)
+            if obstacle and obstacle != reported:
+                print(f"waiting: {obstacle}", file=sys.stderr)
             reported = obstacle
 
 
-def _call(client: Client, request: ReconcileRequest) -> tuple[ReconcileResponse | None, str]:
-    """Return the response, if there is one, and what the command has to wait for.
+def _attempts(client: Client, request: ReconcileRequest) -> Iterator[tuple[ReconcileResponse | None, str]]:
+    """Yield the response of each call, if there is one, and what the command has to wait for.
 
     Raises:
         ClientError: the request is refused for good.
         Failure: the server lacks the method.
     """
     try:
-        response = client.call(RECONCILE, request)
+        for outcome in attempts(client, request):
+            if isinstance(outcome, ClientError):
+                failure = client_errors.failure(outcome)
+                yield None, "; ".join((str(failure), *(() if isinstance(outcome, OutcomeUnknown) else failure.notes)))
+            else:
+                yield outcome, outcome.obstacle
     except ClientError as error:
         if error.code is Code.UNIMPLEMENTED:
             raise Failure("this command needs raftkv on all members: use `member add` and `member remove`") from error
-        if not isinstance(error, _TEMPORARY) and error.code not in _TEMPORARY_CODES:
-            raise
-        failure = client_errors.failure(error)
-        return None, "; ".join((str(failure), *(() if isinstance(error, OutcomeUnknown) else failure.notes)))
-    return response, response.obstacle
+        raise
 
 
 def _members(text: str) -> list[Member]:
