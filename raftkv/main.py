@@ -178,7 +178,7 @@ async def _run(config: Config) -> int:
     from raftkv.server.member import MemberServer
 
     member = MemberServer(config, collect_garbage=_collect_garbage)
-    with _stop_event() as asked:
+    with _stop_event(member) as asked:
         async with _reporting_to_systemd(member):
             return await _start_and_serve(member, config, asked)
 
@@ -312,10 +312,11 @@ async def _until_stopped(member: "MemberServer", asked: "asyncio.Future[None]") 
 
 
 @contextlib.contextmanager
-def _stop_event() -> Iterator["asyncio.Future[None]"]:
+def _stop_event(member: "MemberServer") -> Iterator["asyncio.Future[None]"]:
     """Provide a future that completes on SIGTERM or SIGINT; a second signal ends the process.
 
     It also completes when the terminal closes, because the member would otherwise keep its ports and data unnoticed.
+    After SIGUSR1, it completes when the cluster can spare the member.
     """
     loop = asyncio.get_running_loop()
     asked: asyncio.Future[None] = loop.create_future()
@@ -326,6 +327,16 @@ def _stop_event() -> Iterator["asyncio.Future[None]"]:
         logger.info("%s: transferring leadership and finishing calls; send it again to stop immediately", name)
         asked.set_result(None)
 
+    async def stop_when_dispensable() -> None:
+        await wanted.wait()
+        await member.wait_dispensable()
+        if not asked.done():
+            logger.info("SIGUSR1: the cluster can spare this member, so it stops")
+            asked.set_result(None)
+
+    wanted, waiting = asyncio.Event(), loop.create_task(stop_when_dispensable())
+    asked.add_done_callback(lambda _: waiting.cancel())
+    signals.on_signal(loop, signals.SIGUSR1, wanted.set)
     for number in (signal.SIGTERM, signal.SIGINT):
         signals.on_signal(loop, number, partial(stop, number.name))
     with signals.surviving_hang_up(loop, lambda: None if asked.done() else stop("the terminal has closed")):

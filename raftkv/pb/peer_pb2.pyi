@@ -262,6 +262,14 @@ class ProbeResponse(_message.Message):
     losses: int
     def __init__(self, connected: bool = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
 
+class RestartState(_message.Message):
+    __slots__ = ("serving", "restarting")
+    SERVING_FIELD_NUMBER: _ClassVar[int]
+    RESTARTING_FIELD_NUMBER: _ClassVar[int]
+    serving: bool
+    restarting: bool
+    def __init__(self, serving: bool = ..., restarting: bool = ...) -> None: ...
+
 class LeaseRenewRequest(_message.Message):
     __slots__ = ("ids", "wait_for_log")
     IDS_FIELD_NUMBER: _ClassVar[int]

@@ -60,6 +60,7 @@ from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.requests.password_checker import PasswordChecker
 from raftkv.replica.requests.probes import Prober
 from raftkv.replica.requests.reconciler import Reconciler
+from raftkv.replica.requests.rolling_restart import RollingRestart
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.conditions import Conditions
@@ -104,6 +105,7 @@ class Components:
     disk: DiskMonitor
     space: DiskSpace
     prober: Prober
+    rolling_restart: RollingRestart
     availability: Availability
     proposals: Proposals
     reads: LinearizableReads
@@ -201,6 +203,7 @@ def connect(
         disk=runtime.disk,
         space=persistence.space,
         prober=requests.prober,
+        rolling_restart=requests.rolling_restart,
         availability=requests.availability,
         proposals=inputs.proposals,
         reads=inputs.reads,
@@ -363,6 +366,7 @@ class _Requests:
     member_changes: MemberChanges
     reconciler: Reconciler
     prober: Prober
+    rolling_restart: RollingRestart
     availability: Availability
 
 
@@ -422,6 +426,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         max_learners=options.max_learners,
     )
     prober = Prober(node, state.membership, core.consensus.linearizable, environment.peers, environment.rng)
+    restart = RollingRestart(node, prober, environment.peers, runtime.conditions.until, environment.rng)
     reconciler = Reconciler(
         node,
         state.membership,
@@ -435,7 +440,9 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         max_learners=options.max_learners,
     )
     availability = Availability(node, runtime.disk, lambda: state.index, options.request_ticks)
-    return _Requests(status, reader, authenticator, leases, scrubber, member_changes, reconciler, prober, availability)
+    return _Requests(
+        status, reader, authenticator, leases, scrubber, member_changes, reconciler, prober, restart, availability
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,14 @@ def absent_methods() -> dict[str, Method]:
         return Method.unary(refuse)
 
     for_leader = (paths.LEASE_RENEW, paths.LEASE_TIME_TO_LIVE, paths.CHANGE_MEMBERS, paths.RECONCILE, paths.REJOIN)
-    for_member = (paths.PROBE, paths.HASH_STATE, paths.SEND_STORE, paths.READ_VALUE, paths.DESCRIBE_ARCHIVER)
+    for_member = (
+        paths.PROBE,
+        paths.DESCRIBE_RESTART,
+        paths.HASH_STATE,
+        paths.SEND_STORE,
+        paths.READ_VALUE,
+        paths.DESCRIBE_ARCHIVER,
+    )
     return dict.fromkeys(for_leader, refusing(errors.NotLeader)) | dict.fromkeys(for_member, refusing(errors.Stopped))
 
 
@@ -50,6 +57,10 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
         sender, prober = authenticator.sender(context, or_itself=True), replica.components.prober
         return (await prober.answer(sender, decode(peer_pb2.ProbeRequest, request))).SerializeToString()
 
+    async def describe_restart(request: bytes, context: Context) -> bytes:
+        authenticator.sender(context)
+        return (await replica.components.rolling_restart.answer()).SerializeToString()
+
     async def hash_state(request: bytes, context: Context) -> bytes:
         authenticator.sender(context)
         index = decode(peer_pb2.StateHashRequest, request).index
@@ -75,6 +86,7 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
         paths.CHANGE_MEMBERS: Method.unary(change_members),
         paths.RECONCILE: Method.unary(reconcile),
         paths.PROBE: Method.unary(probe),
+        paths.DESCRIBE_RESTART: Method.unary(describe_restart),
         paths.HASH_STATE: Method.unary(hash_state),
         paths.SEND_STORE: Method.unary(send_store),
         paths.READ_VALUE: Method.unary(read_value),

@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 if sys.platform == "win32":
     # Never sent. The names exist so that `raftkv.testing` can be imported.
-    SIGKILL = SIGSTOP = SIGCONT = signal.SIGTERM
+    SIGKILL = SIGSTOP = SIGCONT = SIGUSR1 = signal.SIGTERM
     _HANG_UP = signal.SIGBREAK
 else:
-    SIGKILL, SIGSTOP, SIGCONT = signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT
+    SIGKILL, SIGSTOP, SIGCONT, SIGUSR1 = signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGUSR1
     _HANG_UP = signal.SIGHUP
 
 _SIGNAL_POLL_SECONDS = 0.1

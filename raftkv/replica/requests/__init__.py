@@ -17,4 +17,5 @@ Requests:
 The member's condition:
     status              a read-only view for the services and health checks
     availability        decides when to drain clients to other members
+    rolling_restart     decides when the cluster can spare this member
 """

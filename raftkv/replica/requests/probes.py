@@ -107,12 +107,13 @@ class Prober:
         if sender == node.id:
             connected = request.nonce in self._nonces
         else:
-            connected = node.leader == sender and await self._can_read()
+            connected = node.leader == sender and await self.can_read()
         return ProbeResponse(
             connected=connected, last_index=node.log.last_index, last_term=node.log.last_term, losses=node.losses
         )
 
-    async def _can_read(self) -> bool:
+    async def can_read(self) -> bool:
+        """Return whether this member completes a linearizable read within `READ_SECONDS`."""
         as_of = None
         try:
             async with asyncio.timeout(READ_SECONDS):

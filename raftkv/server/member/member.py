@@ -9,6 +9,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable
+from typing import Any
 
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import WorkerThread
@@ -222,6 +223,16 @@ class MemberServer:
     async def wait_ready(self) -> None:
         """Wait until this member has published its name, and so has applied all entries committed before its start."""
         await self._lifecycle.ready.wait()
+
+    async def wait_dispensable(self) -> None:
+        """Wait until the cluster can spare this member, and no other one restarts. It must be stopped then."""
+        if self.state is State.SERVING:
+            waiting = asyncio.ensure_future(self.replica.components.rolling_restart.wait_until_dispensable())
+            ends: list[asyncio.Future[Any]] = [waiting, self.replica.fail_stop.failed]
+            try:
+                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                waiting.cancel()
 
     async def wait_removed(self) -> None:
         """Wait until this member has been removed from its cluster; it should be stopped then."""

@@ -130,6 +130,10 @@ class PeerClient:
         encoded = request.SerializeToString()
         return await self._call(peer, paths.PROBE, encoded, peer_pb2.ProbeResponse.FromString, timeout, url)
 
+    async def describe_restart(self, peer: NodeId, *, timeout: float) -> peer_pb2.RestartState:
+        """Return whether a member serves, and whether it is about to restart."""
+        return await self._call(peer, paths.DESCRIBE_RESTART, b"", peer_pb2.RestartState.FromString, timeout)
+
     async def hash_state(
         self, peer: NodeId, request: peer_pb2.StateHashRequest, *, timeout: float
     ) -> peer_pb2.StateHash:

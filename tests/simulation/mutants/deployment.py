@@ -5,8 +5,10 @@ from typing import Any
 from unittest.mock import patch
 
 from raftkv.backup.archiver import timelines
+from raftkv.pb.peer_pb2 import RestartState
 from raftkv.replica.requests import reconcile_plan
 from raftkv.replica.requests.probes import Presence
+from raftkv.replica.requests.rolling_restart import RollingRestart
 from raftkv.server.datadir.identity import founded_with
 from raftkv.server.member import starter
 from raftkv.server.recovery import markers
@@ -96,3 +98,14 @@ def moves_members_to_copies(original: Any) -> Any:
 def overlooks_its_successor(original: Any) -> Any:
     """A cluster that was replaced by a restore takes its successor's timeline for an unrelated one."""
     return lambda timeline, manifests: ()
+
+
+@searched("I53", seeds=20, seconds=1, faults="deployment/new-settings")
+@replaces(RollingRestart, "answer")
+def hides_its_restart(original: Any) -> Any:
+    """A member that is about to restart tells the others only that it serves."""
+
+    async def answer(self: RollingRestart) -> RestartState:
+        return RestartState(serving=(await original(self)).serving)
+
+    return answer

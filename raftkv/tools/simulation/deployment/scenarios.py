@@ -3,6 +3,7 @@
 A seed runs its scenarios in a random order. Forgotten flags stay in place, so later scenarios meet them too.
 """
 
+import asyncio
 import logging
 import os
 from collections.abc import Callable, Sequence
@@ -76,6 +77,31 @@ def resize(deployment: Deployment) -> None:
     deployment.resize(
         deployment.rng.choice([one for one in deployment.profile.sizes if one != len(deployment.machines)])
     )
+
+
+@_scenario
+def new_settings(deployment: Deployment) -> None:
+    """Ask all members at once to restart when the cluster can spare them, as a deployment of `raftkv.embed` does."""
+    datacenter = deployment.datacenter
+    datacenter.calm()
+    deployment.check()
+    waits = {machine: _ask_to_restart(machine) for machine in deployment.machines}
+    while waits:
+        datacenter.require(lambda: any(one.done() for one in waits.values()), "no member restarts")
+        machine = next(one for one in waits if waits[one].done())
+        waits.pop(machine).result()
+        datacenter.stop(machine)
+        datacenter.run_for(deployment.rng.uniform(0, 3))
+        if any(one.done() for one in waits.values()):
+            raise Violation(f"I53: a second member restarts while {label(machine)} is down")
+        datacenter.start(machine, may_crash=False)
+
+
+def _ask_to_restart(machine: Machine) -> "asyncio.Task[None]":
+    process = machine.process
+    assert process is not None
+    restart = process.replica.components.rolling_restart
+    return process.loop.create_task(restart.wait_until_dispensable())
 
 
 @_scenario

@@ -1,0 +1,79 @@
+"""Lets members that all want to restart do so one at a time (docs/decisions/0038).
+
+A member announces its wish, and then asks the other voters for theirs. Of two that do so together, at least one sees
+the other's wish, withdraws its own, and tries again after a random pause. This needs no clock, and writes nothing.
+"""
+
+import asyncio
+import logging
+import random
+
+from raftkv.pb.peer_pb2 import RestartState
+from raftkv.raft import NodeId, RaftNode
+from raftkv.replica.requests.probes import CALL_SECONDS, Prober
+from raftkv.replica.runtime.protocols import Until
+from raftkv.transport.peer.client import NoAnswer, PeerClient
+
+logger = logging.getLogger(__name__)
+
+MAX_PAUSE_SECONDS = 1.0
+"""Longest pause between two attempts."""
+ABSENT_SECONDS = 120.0
+"""Time after which a voter that does not serve counts as down, rather than as restarting."""
+LEADERLESS_SECONDS = 10.0
+"""Time without a leader after which a restart can do no harm. New settings may be what the cluster lacks."""
+
+
+class RollingRestart:
+    """Makes and answers the calls of `Peer.DescribeRestart`."""
+
+    def __init__(self, node: RaftNode, prober: Prober, peers: PeerClient, until: Until, rng: random.Random) -> None:
+        """Begin without a wish to restart.
+
+        Args:
+            node: the Raft node, which is only read.
+            prober: tests whether this member serves.
+            peers: calls other members.
+            until: waits for a condition.
+            rng: chooses the pauses.
+        """
+        self._node = node
+        self._prober = prober
+        self._peers = peers
+        self._until = until
+        self._rng = rng
+        self._restarting = False
+
+    async def wait_until_dispensable(self) -> None:
+        """Wait until the cluster can spare this member. The caller must then stop it, because others now wait."""
+        node, clock = self._node, asyncio.get_running_loop().time
+        served_at: dict[NodeId, float] = {}
+        reported = ""
+        while await self._until(lambda: bool(node.leader), LEADERLESS_SECONDS) and node.id in node.conf_state.voters:
+            self._restarting = True
+            others = [voter for voter in node.conf_state.voters if voter != node.id]
+            states = dict(zip(others, await asyncio.gather(*map(self._ask, others)), strict=True))
+            serving = {voter for voter in others if states[voter].serving}
+            served_at = dict.fromkeys(others, clock()) | served_at | dict.fromkeys(serving, clock())
+            awaited = [voter for voter in others if voter not in serving]
+            if node.conf_state.has_quorum(serving):
+                awaited = [voter for voter in awaited if clock() - served_at[voter] < ABSENT_SECONDS]
+            if not awaited and not any(state.restarting for state in states.values()):
+                break
+            self._restarting = False
+            if awaited and reported != (names := ", ".join(f"{voter:x}" for voter in awaited)):
+                logger.warning("the restart waits until these members serve or are removed: %s", names)
+                reported = names
+            await asyncio.sleep(self._rng.uniform(0, MAX_PAUSE_SECONDS))
+        self._restarting = True
+
+    async def _ask(self, voter: NodeId) -> RestartState:
+        try:
+            return await self._peers.describe_restart(voter, timeout=CALL_SECONDS)
+        except NoAnswer:
+            return RestartState()
+
+    async def answer(self) -> RestartState:
+        """Return whether this member serves, and whether it is about to restart."""
+        serving = await self._prober.can_read() and not self._node.recovering
+        return RestartState(serving=serving, restarting=self._restarting)
