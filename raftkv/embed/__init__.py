@@ -11,6 +11,7 @@
 #   _member       the context manager
 #   _settings     its arguments, checked and turned into flags
 #   _attachment   the thread that keeps this process attached, and the member's supervisor running
+#   _reconcile    applies a new list of peers
 #   _log          passes the member's log to `logging`
 # The supervisor is in raftkv.supervision, because it must start without importing the client.
 

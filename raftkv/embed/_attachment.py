@@ -6,18 +6,17 @@ or a cancellation cannot leave a lock behind. `raftkv.supervision.run_directory`
 
 import contextlib
 import functools
-import http.client
 import os
-import socket
 import threading
 from concurrent.futures import Future
+from pathlib import Path
 
 from raftkv.client._process import threads
 from raftkv.embed._log import LogRelay, logger
+from raftkv.embed._settings import IDENTITY, keep_peers, peer_urls
 from raftkv.supervision import daemon
-from raftkv.supervision.process import responds
-from raftkv.supervision.run_directory import Launch, RunDirectory, open_file
-from raftkv.system import files, processes, sockets
+from raftkv.supervision.run_directory import Launch, RunDirectory, is_lost, open_file
+from raftkv.system import files, processes
 from raftkv.system.clocks import real_monotonic
 from raftkv.system.timeouts import STOP_SECONDS
 
@@ -27,8 +26,6 @@ _WAITING_POLL_SECONDS = 0.02
 """Time between two checks while the application waits."""
 _RETRY_SECONDS = 1.0
 """Minimum time between two starts of a supervisor by one process."""
-_PROBE_SECONDS = 2.0
-"""Timeout of a request for the member's state."""
 _REMINDER_SECONDS = 5.0
 """Time after which a wait for a quorum is logged."""
 
@@ -38,7 +35,7 @@ class EmbedError(RuntimeError):
 
 
 class SettingsConflict(EmbedError):
-    """Another process is attached to the member of this data directory, with other settings."""
+    """Another process is attached to the member of this data directory, under another name or cluster token."""
 
 
 class _Abandoned(Exception):
@@ -48,17 +45,19 @@ class _Abandoned(Exception):
 class Attachment:
     """Keeps the member of a run directory alive, until `close` or the end of this process."""
 
-    def __init__(self, directory: RunDirectory, launch: Launch, *, quorum: bool, timeout: float) -> None:
+    def __init__(self, directory: RunDirectory, launch: Launch | None, *, quorum: bool, timeout: float) -> None:
         """Begin to attach. `ready` completes when the member has started, or fails with the reason.
 
         Args:
             directory: the run directory of the member.
-            launch: the member that this process wants.
+            launch: the member that this process wants. None: it is a guest, which starts and writes nothing.
             quorum: whether `ready` also waits for a quorum.
             timeout: the seconds after which `ready` fails with TimeoutError.
         """
         self._directory = directory
         self._launch = launch
+        self._recorded = launch
+        """The launch that was last seen in the directory, in case that is lost."""
         self._log = LogRelay(directory)
         self._lock: int | None = None
         """The descriptor with the shared lock. A forked child inherits it, and so is attached from its first moment."""
@@ -106,11 +105,7 @@ class Attachment:
             late = f"is still not ready after {timeout:g} s"
             while not self._try_to_attach():
                 self._pause(deadline, f"{late}: its previous run has not ended")
-            self._wait_for("/version", deadline, f"{late}: it has not started")
-            if quorum:
-                peers = self._launch.settings["--initial-cluster"]
-                need = f"a majority of {peers} must be running and reach each other; at the first start, all must"
-                self._wait_for("/readyz", deadline, f"{late}: {need}", f"waiting for a quorum: {need}")
+            self._wait_for("/readyz" if quorum else "/version", deadline, late)
         except Exception as error:
             self.ready.set_exception(error)
             return False
@@ -120,57 +115,83 @@ class Attachment:
 
     def _try_to_attach(self) -> bool:
         directory = self._directory
+        if self._launch is None and not (directory.is_supervised() or directory.is_used()):
+            raise self._not_running()
         with directory.gate() as held:
-            if not held:
+            if not held or (self._launch is not None and not self._record(self._launch)):
                 return False
-            recorded = directory.read_launch()
-            if directory.is_used():
-                self._check_agreement(recorded)
-            elif recorded != self._launch:
-                # The member is at most in its grace period. Without a launch, its supervisor ends it at once.
-                directory.launch.unlink(missing_ok=True)
-                if directory.is_supervised():
-                    return False
-                directory.write_launch(self._launch)
-            self._lock = open_file(directory.attached)
-            files.lock(self._lock, shared=True)
-            directory.failure.unlink(missing_ok=True)
-            os.utime(directory.attached)
+            self._take_lock()
         return True
 
-    def _check_agreement(self, recorded: Launch | None) -> None:
-        if recorded is None:
-            raise EmbedError(f"{self._directory.launch} is missing or damaged: stop all processes that use the member")
-        # A setting that only one side knows is from another release, during an upgrade.
-        differences = [
-            f"{name} is {recorded.settings[name] or 'empty'} there and {value or 'empty'} here"
-            for name, value in self._launch.settings.items()
-            if recorded.settings.get(name, value) != value
-        ]
-        if differences:
-            raise SettingsConflict(
-                f"another process uses the member in {self._directory.path.parent} with other settings "
-                f"({'; '.join(differences)}): pass the same, stop that process first, or choose another data_dir"
-            )
+    def _not_running(self) -> EmbedError:
+        owner = self._directory.other_owner()
+        why = "" if owner is None else f", and only user {owner}, who owns it, may start it"
+        return EmbedError(f"the member in {self._directory.path.parent} does not run{why}: start the application first")
 
-    def _wait_for(self, page: str, deadline: float, late: str, reminder: str = "") -> None:
-        remind_at = real_monotonic() + _REMINDER_SECONDS
+    def _take_lock(self) -> None:
+        self._lock = open_file(self._directory.attached)
+        files.lock(self._lock, shared=True)
+        self._directory.failure.unlink(missing_ok=True)
+        os.utime(self._directory.attached)
+
+    def _record(self, launch: Launch) -> bool:
+        """Ask for a launch, behind the gate. Return False if another member must stop first."""
+        directory, key = self._directory, (self._directory.path.resolve(), repr((launch.settings, launch.grace)))
+        recorded, is_used = Launch.read(directory.launch), directory.is_used()
+        if recorded is not None and (differences := recorded.differences(launch, IDENTITY)):
+            if is_used:
+                raise SettingsConflict(
+                    f"another process uses {directory.path.parent} for another member ({'; '.join(differences)}): "
+                    "pass the same, stop that process first, or choose another data_dir"
+                )
+            # Without a launch, a supervisor in its grace period ends at once.
+            directory.launch.unlink()
+            recorded = None
+        is_running = is_used or directory.is_supervised()
+        if recorded is None and is_running and not is_used:
+            return False
+        if not is_running:
+            # There is nothing to keep running, so settings that fail are an error. They may ask for a restore.
+            directory.working.unlink(missing_ok=True)
+        if recorded is not None:
+            launch = recorded if is_running and key in _asked_for else keep_peers(launch, recorded)
+        if launch != recorded or not is_running:
+            launch.write(directory.launch)
+        self._recorded = launch
+        _asked_for.add(key)
+        return True
+
+    def _wait_for(self, page: str, deadline: float, late: str) -> None:
+        remind_at, reminder = real_monotonic() + _REMINDER_SECONDS, ""
         while True:
             try:
                 self._ensure_supervisor()
             except OSError as error:
                 raise EmbedError(f"cannot start the member's supervisor: {error}") from error
-            if responds(_UnixConnection(str(self._directory.socket)), page):
+            if not (problem := self._directory.problem(page)):
                 return
             with contextlib.suppress(FileNotFoundError):
                 cause = self._directory.failure.read_text(encoding="utf-8")
                 raise EmbedError(f"the member in {self._directory.path.parent} cannot start: {cause}")
             with contextlib.suppress(OSError):
-                self._log.relay()
-            if reminder and real_monotonic() >= remind_at:
-                logger.warning("%s", reminder)
-                reminder = ""
-            self._pause(deadline, late)
+                self._relay()
+            need = self._advise(problem)
+            if need != reminder and real_monotonic() >= remind_at:
+                logger.warning("waiting for the member: %s", need)
+                reminder = need
+            self._pause(deadline, f"{late}: {need}")
+
+    def _advise(self, problem: str) -> str:
+        if "waiting to be added" in problem:
+            return f"{problem}: call `reconcile` at a copy that is a member already, and has the new peers"
+        if self._recorded is None or len(peer_urls(self._recorded)) == 1 or "restore" in problem:
+            return problem
+        peers = self._recorded.settings["--initial-cluster"]
+        return f"a majority of {peers} must be running and reach each other; at the first start, all must"
+
+    def _relay(self) -> None:
+        if self._launch is not None:
+            self._log.relay()
 
     def _pause(self, deadline: float, late: str) -> None:
         if real_monotonic() >= deadline:
@@ -179,28 +200,50 @@ class Attachment:
             raise _Abandoned
 
     def _ensure_supervisor(self) -> None:
-        if real_monotonic() < self._next_start or self._directory.is_supervised():
+        if self._launch is None or real_monotonic() < self._next_start or self._directory.is_supervised():
             return
         with self._directory.gate() as held:
             if held and not self._directory.is_supervised():
                 self._next_start = real_monotonic() + _RETRY_SECONDS
-                daemon.start(self._directory)
+                daemon.start(self._directory, self._launch)
 
     def _watch(self) -> None:
         problem = ""
         while not self._closing.wait(_POLL_SECONDS):
             try:
+                if self._lock is None or is_lost(self._lock, self._directory.attached):
+                    self._replace_directory()
+                    continue
+                self._recorded = Launch.read(self._directory.launch) or self._recorded
                 self._ensure_supervisor()
-                self._log.relay()
+                self._relay()
             except Exception as error:
                 # Go on whatever has failed, even a filter of `logging`: this may be the only attached process.
                 if problem != str(error):
                     problem = str(error)
                     logger.error("cannot supervise the member in %s: %s", self._directory.path.parent, error)
 
+    def _replace_directory(self) -> None:
+        """Attach to a new run directory, from which the member will rejoin its cluster."""
+        directory, launch = self._directory, self._recorded
+        if self._launch is None or launch is None or len(peer_urls(launch)) == 1:
+            # A sole member would found a new cluster, in which the application's locks and revisions mean nothing.
+            raise EmbedError("its directory is lost: put it back or restore a backup, and restart the application")
+        # Let the deletion finish, and the old supervisor notice it.
+        if self._closing.wait(_RETRY_SECONDS):
+            return
+        directory.close()
+        directory.create()
+        with directory.gate() as held:
+            if held:
+                if not directory.launch.exists():
+                    launch.write(directory.launch)
+                self._release()
+                self._take_lock()
+
     def _leave(self) -> None:
         try:
-            if self._release():
+            if self._release() and self._launch is not None:
                 with contextlib.suppress(OSError):
                     if not self._launch.grace:
                         self._wait_for_stop()
@@ -234,19 +277,9 @@ def _running_future() -> Future[None]:
     return future
 
 
-class _UnixConnection(http.client.HTTPConnection):
-    def __init__(self, path: str) -> None:
-        super().__init__("localhost")
-        self._path = path
-
-    def connect(self) -> None:
-        self.sock = socket.socket(sockets.unix_family())
-        self.sock.settimeout(_PROBE_SECONDS)
-        with sockets.ShortPath(self._path) as path:
-            self.sock.connect(path)
-
-
 _attachments: set[Attachment] = set()
+_asked_for: set[tuple[Path, str]] = set()
+"""The launches that this process and its parents have asked for. Asking again could revert a later deployment."""
 
 
 @functools.cache

@@ -2,15 +2,18 @@
 
 import asyncio
 import contextlib
+import math
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 from urllib.parse import quote
 
 from raftkv.client import AsyncClient, Client
 from raftkv.embed._attachment import Attachment
-from raftkv.embed._settings import PeerTls, plan, read_folder
+from raftkv.embed._log import logger
+from raftkv.embed._reconcile import apply_peers
+from raftkv.embed._settings import PeerTls, peer_urls, plan, read_folder
 from raftkv.supervision.run_directory import RunDirectory
 from raftkv.system import platforms, sockets
 
@@ -25,7 +28,7 @@ class EmbeddedMember:
     Entering the block may raise these errors:
 
     - `EmbedError`: the member cannot start, for example because a port is in use or a certificate cannot be read.
-    - `SettingsConflict`: another process is attached with other settings.
+    - `SettingsConflict`: another process is attached under another name or cluster token.
     - `TimeoutError`: the member is not ready after `timeout` seconds.
     - `OSError`: the data directory cannot be written.
     """
@@ -41,13 +44,15 @@ class EmbeddedMember:
         client_port: int | None = None,
         flags: Sequence[str] = (),
         grace: float = 10.0,
+        attach_only: bool = False,
         wait_for_quorum: bool = True,
-        timeout: float = 60.0,
+        timeout: float | None = 180.0,
         client_options: Mapping[str, Any] | None = None,
     ) -> None:
         """Check the settings, without starting or writing anything.
 
-        Processes that share a member must agree on all arguments except `insecure_peers` and the last three.
+        If the member runs with other settings or from another installation, entering the block succeeds all the same.
+        The member restarts when its cluster can spare it, and returns to its old settings if the new ones fail.
 
         Args:
             name: the name of this member in `peers`.
@@ -60,8 +65,10 @@ class EmbeddedMember:
             flags: additional arguments of `raftkv`. `--auto-compaction-retention` is `1h` unless it is given here.
             grace: the seconds for which the member outlives the last attached process. With 0, that process waits at
                 the end of its block until the member has stopped.
+            attach_only: use a member that runs, with the settings that it has. Otherwise raise `EmbedError`. This is
+                implied if the directory belongs to another user.
             wait_for_quorum: False enters the block as soon as the member has started. Calls fail until it has a quorum.
-            timeout: the seconds to wait when entering the block; `math.inf`: no limit.
+            timeout: the seconds to wait when entering the block; None: no limit.
             client_options: arguments of the client, such as `timeout`, `user` and `password`.
 
         Raises:
@@ -71,9 +78,10 @@ class EmbeddedMember:
         platforms.require_unix("an embedded member")
         if not os.fspath(data_dir):
             raise ValueError("data_dir is empty: pass the path of a directory")
-        if not timeout > 0:
-            raise ValueError(f"timeout must be more than 0 seconds, not {timeout}; math.inf means no limit")
+        if timeout is not None and not timeout > 0:
+            raise ValueError(f"timeout must be more than 0 seconds, not {timeout}; None means no limit")
         self._data_dir = Path(data_dir).absolute()
+        self._is_relative = not os.path.isabs(data_dir)
         self._launch = plan(
             name,
             self._data_dir,
@@ -85,7 +93,8 @@ class EmbeddedMember:
             grace=grace,
         )
         self._wait_for_quorum = wait_for_quorum
-        self._timeout = timeout
+        self._attach_only = attach_only
+        self._timeout = timeout or math.inf
         self._client_options = dict(client_options or {})
         self._in_use = False
         self._exit = contextlib.ExitStack()
@@ -119,16 +128,39 @@ class EmbeddedMember:
         """
         return _endpoint(str(RunDirectory.of(self._data_dir).socket))
 
+    def reconcile(self, *, remove: Collection[str] = (), timeout: float = 600.0) -> None:
+        """Change the members of the cluster to `peers`. This blocks, and is safe to interrupt and to repeat.
+
+        Call it once after a deployment, at a copy that was a member before. It attaches like a block of its own.
+
+        Args:
+            remove: the names of the members to remove. They must be named, so that an old list removes none.
+            timeout: the seconds to wait for the new members.
+
+        Raises:
+            EmbedError: `peers` omits a member that `remove` does not name. Nothing has changed.
+            ClientError: the cluster refuses the list, or the user.
+            TimeoutError: a member has not started or caught up in time.
+        """
+        if isinstance(remove, str):
+            raise TypeError(f"remove={remove!r}: pass a list, such as {[remove]}")
+        with contextlib.ExitStack() as stack:
+            apply_peers(self._connect(stack), peer_urls(self._launch), remove, timeout)
+
     def __enter__(self) -> Client:
         """Attach to the member, wait until it is ready, and return a client of it."""
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._using())
-            client = Client(self._prepare(stack), **self._client_options)
-            attachment = self._attach()
-            stack.callback(lambda: attachment.close().result())
-            stack.enter_context(client)
-            attachment.ready.result()
+            client = self._connect(stack)
             self._exit = stack.pop_all()
+        return client
+
+    def _connect(self, stack: contextlib.ExitStack) -> Client:
+        client = Client(self._prepare(stack), **self._client_options)
+        attachment = self._attach()
+        stack.callback(lambda: attachment.close().result())
+        stack.enter_context(client)
+        attachment.ready.result()
         return client
 
     def __exit__(self, *_: object) -> None:
@@ -152,12 +184,20 @@ class EmbeddedMember:
     def _prepare(self, stack: contextlib.ExitStack | contextlib.AsyncExitStack) -> str:
         """Create the run directory, and return an endpoint that is valid until `stack` is closed."""
         directory = RunDirectory.of(self._data_dir)
-        directory.create()
+        if not self._is_guest():
+            if self._is_relative and not self._data_dir.exists():
+                logger.warning("creating a new store in %s, because data_dir is relative", self._data_dir)
+            directory.create()
         return _endpoint(stack.enter_context(sockets.ShortPath(str(directory.socket))))
+
+    def _is_guest(self) -> bool:
+        return self._attach_only or RunDirectory.of(self._data_dir).other_owner() is not None
 
     def _attach(self) -> Attachment:
         directory = RunDirectory.of(self._data_dir)
-        return Attachment(directory, self._launch, quorum=self._wait_for_quorum, timeout=self._timeout)
+        return Attachment(
+            directory, None if self._is_guest() else self._launch, quorum=self._wait_for_quorum, timeout=self._timeout
+        )
 
     @contextlib.contextmanager
     def _using(self) -> Iterator[None]:

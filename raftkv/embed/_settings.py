@@ -2,9 +2,9 @@
 
 import math
 import os
-import sys
+import sysconfig
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -13,15 +13,29 @@ from raftkv.server.config import Config, ConfigError, flag_types
 from raftkv.server.config.flags import FLAGS, SETTINGS, HelpRequested, VersionRequested, parse
 from raftkv.server.config.settings import check_first_start
 from raftkv.supervision.run_directory import Launch, RunDirectory
-from raftkv.system import sockets
+from raftkv.system import processes, sockets
 from raftkv.system.build_info import VERSION
 
 File = str | os.PathLike[str]
 
+_PACKAGES = Path(__file__).resolve().parents[2]
+"""Directory from which raftkv was imported."""
 _RETENTION = "1h"
 """History that an embedded member keeps by default."""
 _PATH_SETTINGS = ("data-dir", "listen-client-urls", "advertise-client-urls")
 """Settings that contain the data directory, which processes may reach by different paths."""
+IDENTITY = ("--name", "--initial-cluster-token")
+"""Settings that say which member is meant."""
+_PEER_SETTINGS = (
+    "--initial-cluster",
+    "--initial-advertise-peer-urls",
+    "--listen-peer-urls",
+    "--auto-rejoin",
+    "--peer-",
+)
+"""Prefixes of the settings with which a member reaches the others."""
+_NO_ADDRESS = "127.0.0.1:0"
+"""Address of a member without `peers`. No copy that is added later can have it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +61,8 @@ def read_folder(folder: File) -> tuple[str, dict[str, str], PeerTls, list[str]]:
     if not tls.ca:
         raise ValueError(f"raftkv.yaml in {folder} has no peer-trusted-ca-file: use a folder from `raftctl cluster`")
     flags = {flag: _text(config, flag) for flag in ("initial-cluster-token", "initial-cluster-state", "peer-crl-file")}
-    flags |= {"listen-peer-urls": ",".join(config.listen_peer_urls)}
+    if len(config.initial_cluster) > 1:
+        flags["listen-peer-urls"] = _text(config, "listen-peer-urls")
     return config.name, {name: urls[0] for name, urls in config.initial_cluster}, tls, _words(flags)
 
 
@@ -75,11 +90,11 @@ def plan(
         raise TypeError(f"tls must be a PeerTls, not {tls!r}")
     if not 0 <= grace < math.inf:
         raise ValueError(f"grace={grace}: pass a finite number of seconds, at least 0")
-    urls = _peer_urls(name, peers, "https" if tls else "http")
+    urls = _peer_urls(name, {name: _NO_ADDRESS} if peers is None else peers, "https" if tls else "http")
     client_urls = _client_urls(data_dir, client_port)
     defaults = {
         "auto-compaction-retention": _RETENTION,
-        "listen-peer-urls": _listen_url(urls.get(name)),
+        "listen-peer-urls": _listen_url(urls[name]) if len(urls) > 1 else "none",
         # A client sees only its own member, so it would not notice that the other copies are another cluster.
         # With this flag, they found one only if all of them are empty.
         "auto-rejoin": "true" if len(urls) > 1 else "false",
@@ -92,10 +107,9 @@ def plan(
         "log-format": "json",
         "log-outputs": "stderr",
         "config-file": os.devnull,
+        "initial-advertise-peer-urls": urls[name],
+        "initial-cluster": ",".join(f"{peer}={url}" for peer, url in urls.items()),
     }
-    if urls:
-        fixed["initial-advertise-peer-urls"] = urls[name]
-        fixed["initial-cluster"] = ",".join(f"{peer}={url}" for peer, url in urls.items())
     if tls:
         fixed["peer-client-cert-auth"] = "true"
         for flag, file in (("trusted-ca", tls.ca), ("cert", tls.certificate), ("key", tls.key)):
@@ -113,8 +127,36 @@ def plan(
     if not insecure_peers:
         _check_peers_are_protected(config, mutual_tls=tls is not None)
     settings = {f"--{flag}": _text(config, flag) for flag in SETTINGS if flag not in _PATH_SETTINGS}
-    settings |= {"client_port": str(client_port), "grace": f"{grace:g}"}
-    return Launch(arguments, grace, settings, f"{sys.executable} {VERSION}")
+    # Resolve a link such as `current`, which each deployment points elsewhere, but not that of a virtualenv's Python.
+    python = Path(processes.interpreter())
+    python = python.parent.resolve() / python.name
+    settings |= {"client_port": str(client_port), "raftkv": f"{VERSION} in {_PACKAGES}", "python": str(python.parent)}
+    return Launch(arguments, grace, settings, str(python), _python_path())
+
+
+def _python_path() -> str:
+    """Return the PYTHONPATH with which the interpreter finds this raftkv, however the application has found it."""
+    entries = [os.path.abspath(entry) for entry in os.getenv("PYTHONPATH", "").split(os.pathsep) if entry]
+    if _PACKAGES not in (Path(sysconfig.get_path(kind)).resolve() for kind in ("purelib", "platlib")):
+        entries.append(str(_PACKAGES))
+    return os.pathsep.join(entries)
+
+
+def peer_urls(launch: Launch) -> dict[str, str]:
+    """Return the peer URL of each member that a launch lists, by name."""
+    return dict(item.split("=", 1) for item in launch.settings["--initial-cluster"].split(","))
+
+
+def keep_peers(launch: Launch, recorded: Launch) -> Launch:
+    """Return a launch that lists other members if the recorded one does.
+
+    A list from before the cluster grew would otherwise close the peer port, and cut the member off.
+    """
+    if len(peer_urls(launch)) > 1 or len(peer_urls(recorded)) == 1:
+        return launch
+    kept = {name: value for name, value in recorded.settings.items() if name.startswith(_PEER_SETTINGS)}
+    words = [f"{name}={value}" for name, value in kept.items() if launch.settings.get(name, value) != value]
+    return replace(launch, arguments=[*launch.arguments, *words], settings=launch.settings | kept)
 
 
 def _words(flags: Mapping[str, str]) -> list[str]:
@@ -134,13 +176,13 @@ def _parse(arguments: Sequence[str]) -> Config:
 
 def _text(config: Config, flag: str) -> str:
     value = getattr(config, SETTINGS[flag].name)
-    return ",".join(f"{name}={urls[0]}" for name, urls in value) if flag == "initial-cluster" else str(value)
+    if flag == "initial-cluster":
+        return ",".join(f"{name}={urls[0]}" for name, urls in value)
+    return ",".join(map(str, value)) if isinstance(value, tuple) else str(value)
 
 
-def _peer_urls(name: str, peers: Mapping[str, str] | str | None, scheme: str) -> dict[str, str]:
+def _peer_urls(name: str, peers: Mapping[str, str] | str, scheme: str) -> dict[str, str]:
     """Return the peer URL of each member, sorted by name."""
-    if peers is None:
-        return {}
     if isinstance(peers, str):
         pairs = [(peer.strip(), rest.strip()) for peer, _, rest in (item.partition("=") for item in peers.split(","))]
     elif isinstance(peers, Mapping):
@@ -163,10 +205,8 @@ def _peer_urls(name: str, peers: Mapping[str, str] | str | None, scheme: str) ->
     return urls
 
 
-def _listen_url(own_url: str | None) -> str:
+def _listen_url(own_url: str) -> str:
     """Return the URL to bind for other members. A member cannot bind a host name, so that means all addresses."""
-    if own_url is None:
-        return "none"
     parts = urlsplit(own_url)
     try:
         flag_types.PEER_LISTEN_URLS.parse(own_url)
@@ -189,7 +229,7 @@ def _client_urls(data_dir: Path, port: int | None) -> list[str]:
 
 
 def _check_not_overridden(fixed: Mapping[str, str], flags: Sequence[str]) -> None:
-    reserved = {*fixed, "initial-cluster", "initial-advertise-peer-urls", "listen-client-http-urls"}
+    reserved = {*fixed, "listen-client-http-urls"}
     for word in flags:
         if word.startswith("-") and word.lstrip("-").partition("=")[0] in reserved:
             raise ValueError(f"flags has {word}, which EmbeddedMember sets from its other arguments: remove it")

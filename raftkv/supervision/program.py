@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
@@ -29,7 +28,7 @@ class Program:
     @classmethod
     def python(cls, module: str, **environment: str) -> "Program":
         """Return a program that runs a module with this interpreter, without searching the working directory."""
-        return cls((sys.executable, "-P", "-m", module), environment)
+        return cls((processes.interpreter(), "-P", "-m", module), environment)
 
 
 RAFTKV = Program.python("raftkv")

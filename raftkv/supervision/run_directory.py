@@ -8,38 +8,72 @@ processes that fork or are killed:
 - `gate`: the mutex for attaching, for starting or ending the supervisor, and for taking lines from the log.
 
 Invariants:
-1. `launch.json` changes only behind the gate, while no process is attached. It is written only while no supervisor
-   runs. So the member runs with the settings of every attached process.
+1. `launch.json` changes only behind the gate. A process that has been attached before leaves it as it is.
 2. A supervisor ends an unused member behind the gate. So no process attaches to a member that is stopping for lack of
    use.
 """
 
 import contextlib
 import dataclasses
+import http.client
 import json
 import os
-from collections.abc import Iterator
+import socket
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from raftkv.system import disk, files
+from raftkv.supervision.program import Program
+from raftkv.system import disk, files, processes, sockets
+
+_PROBE_SECONDS = 2.0
+"""Timeout of a request for the member's state."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Launch:
     """What the supervisor runs. Other releases of raftkv may read it during an upgrade, so keep these fields."""
 
-    arguments: list[str]
+    arguments: list[str] = dataclasses.field(compare=False)
     """The arguments of `raftkv`."""
     grace: float
     """Seconds for which the member outlives the last attached process."""
     settings: dict[str, str]
-    """The settings on which attached processes must agree, by name."""
-    installation: str
-    """The interpreter and the version of raftkv. A member of another installation is replaced only while unused."""
+    """The settings and the installation by name, without the spelling in which processes may differ."""
+    python: str = dataclasses.field(compare=False)
+    """The path of the interpreter."""
+    python_path: str = dataclasses.field(compare=False)
+    """Its PYTHONPATH."""
+
+    def program(self, module: str = "raftkv") -> Program:
+        """Return the program that runs a module of this launch's installation."""
+        return Program((self.python, "-P", "-m", module), {"PYTHONPATH": self.python_path})
+
+    def differences(self, other: "Launch", names: Iterable[str] | None = None) -> list[str]:
+        """Describe how the settings of a later launch differ: all of them, or those with these names."""
+        # A setting that only one side knows is from another release.
+        known = [name for name in names or self.settings if name in other.settings]
+        pairs = [(name, self.settings[name] or "empty", other.settings[name] or "empty") for name in known]
+        return [f"{name} changes from {old} to {new}" for name, old, new in pairs if old != new]
+
+    @classmethod
+    def read(cls, path: Path) -> "Launch | None":
+        """Return a recorded launch. None: there is none, or a power failure has damaged it."""
+        try:
+            recorded = json.loads(path.read_bytes())
+            return cls(**{field.name: recorded[field.name] for field in dataclasses.fields(cls)})
+        except (FileNotFoundError, ValueError, KeyError, TypeError):
+            return None
+
+    def write(self, path: Path) -> None:
+        """Record this launch."""
+        replace_text(path, json.dumps(dataclasses.asdict(self), indent=1))
 
 
 class RunDirectory:
     """The paths and the locks of the directory. Each thread needs its own object."""
+
+    TIMEOUT = "it does not respond"
+    """The result of `problem` if the request times out."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -54,6 +88,9 @@ class RunDirectory:
         self.attached = path / "attached"
         self.supervisor = path / "supervisor"
         self.launch = path / "launch.json"
+        """The launch that the newest process wants."""
+        self.working = path / "working.json"
+        """The last launch with which the member became ready."""
         self._gate: int | None = None
 
     @classmethod
@@ -96,17 +133,50 @@ class RunDirectory:
         """Return whether a supervisor runs."""
         return not _can_lock(self.supervisor, shared=True)
 
-    def read_launch(self) -> Launch | None:
-        """Return the recorded launch. None: there is none, or a power failure has damaged it."""
-        try:
-            recorded = json.loads(self.launch.read_bytes())
-            return Launch(**{field.name: recorded[field.name] for field in dataclasses.fields(Launch)})
-        except (FileNotFoundError, ValueError, KeyError, TypeError):
-            return None
+    def other_owner(self) -> int | None:
+        """Return the ID of the user to whom the member belongs, unless that is this process's user or nobody yet."""
+        data_dir, user = self.path.parent, processes.user_id()
+        for path in (self.path, data_dir / "member", data_dir):
+            with contextlib.suppress(FileNotFoundError):
+                owner = path.stat().st_uid
+                # An empty volume belongs to root, whichever user it is meant for.
+                return None if owner == user or (path == data_dir and owner == 0) else owner
+        return None
 
-    def write_launch(self, launch: Launch) -> None:
-        """Record a launch."""
-        replace_text(self.launch, json.dumps(dataclasses.asdict(launch), indent=1))
+    def problem(self, page: str) -> str:
+        """Request a page of the member, such as `/readyz`. Return why that fails; empty if it succeeds."""
+        try:
+            with contextlib.closing(_UnixConnection(str(self.socket))) as connection:
+                connection.request("GET", page)
+                with connection.getresponse() as response:
+                    text = response.read().decode(errors="replace")
+        except TimeoutError:
+            return self.TIMEOUT
+        except (OSError, http.client.HTTPException):
+            return "it has not started"
+        if response.status == http.HTTPStatus.OK:
+            return ""
+        return text.partition(" failed: ")[2].partition("\n")[0].rpartition("raftkv: ")[2] or response.reason
+
+
+class _UnixConnection(http.client.HTTPConnection):
+    def __init__(self, path: str) -> None:
+        super().__init__("localhost")
+        self._path = path
+
+    def connect(self) -> None:
+        self.sock = socket.socket(sockets.unix_family())
+        self.sock.settimeout(_PROBE_SECONDS)
+        with sockets.ShortPath(self._path) as path:
+            self.sock.connect(path)
+
+
+def is_lost(fd: int, path: Path) -> bool:
+    """Return whether an open file has been deleted or moved away from its path."""
+    try:
+        return not os.path.samestat(os.fstat(fd), path.stat())
+    except FileNotFoundError:
+        return True
 
 
 def open_file(path: Path) -> int:
@@ -121,7 +191,10 @@ def replace_text(path: Path, text: str) -> None:
 
 
 def _can_lock(path: Path, *, shared: bool) -> bool:
-    fd = open_file(path)
+    try:
+        fd = os.open(path, os.O_RDWR)
+    except FileNotFoundError:
+        return True
     try:
         with _trying(fd, shared=shared) as held:
             return held

@@ -1,6 +1,7 @@
 """Fork hooks, children that die with their parent, and the state and priority of processes and threads."""
 
 import contextlib
+import functools
 import os
 import sys
 from collections.abc import Callable
@@ -63,6 +64,21 @@ def thread_names() -> list[str] | None:
     return None
 
 
+def interpreter() -> str:
+    """Return the path of this environment's Python. `sys.executable` may be a program that embeds it, such as uWSGI."""
+    if not os.path.basename(sys.executable or "").lower().startswith("python"):
+        for name in (f"python3.{sys.version_info.minor}", "python3"):
+            if os.path.exists(path := os.path.join(sys.prefix, "bin", name)):
+                return path
+    return sys.executable
+
+
+@functools.cache
+def _base_interpreter() -> str:
+    """Return a Python that remains if this process outlives its virtual environment."""
+    return os.path.realpath(interpreter())
+
+
 def die_with_parent_prefix() -> list[str]:
     """Return the words to put before a command so that it is killed when this process ends.
 
@@ -70,7 +86,7 @@ def die_with_parent_prefix() -> list[str]:
     The thread that starts the command must call `wait_for_child` next.
     """
     launcher = _DIE_WITH_PARENT if sys.platform == "linux" else _GUARDED
-    return [sys.executable, "-I", "-S", "-c", launcher, str(os.getpid())]
+    return [_base_interpreter(), "-I", "-S", "-c", launcher, str(os.getpid())]
 
 
 def wait_for_child(pid: int) -> None:
@@ -103,6 +119,14 @@ def reset_signals() -> None:
 
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
+
+def user_id() -> int:
+    """Return the effective user ID of this process."""
+    if sys.platform == "win32":
+        raise UnsupportedSystem
+    else:
+        return os.geteuid()
 
 
 def process_exists(pid: int) -> bool:

@@ -11,13 +11,32 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
+from raftkv.embed import EmbeddedMember
 from raftkv.supervision.run_directory import RunDirectory
 from raftkv.testing import until
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS
+from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
 
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def member(data: Path, peers: dict[str, str] | None = None, name: str = "a", **options: Any) -> EmbeddedMember:
+    defaults: dict[str, Any] = {"grace": 0, "timeout": START_SECONDS, "client_options": {"timeout": CALL_SECONDS}}
+    return EmbeddedMember(name, data, peers, **defaults | options)
+
+
+def three_peers() -> dict[str, str]:
+    return {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+
+
+def runs_with(data: Path, word: str) -> bool:
+    """Return whether the member is ready, and has this word in its command line."""
+    with contextlib.suppress(OSError, IndexError):
+        command = Path(f"/proc/{member_pids(data)[-1]}/cmdline").read_text()
+        return word in command and not RunDirectory.of(data).problem("/readyz")
+    return False
 
 
 def is_supervised(data: Path) -> bool:

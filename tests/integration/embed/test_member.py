@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, Unavailable
-from raftkv.embed import EmbeddedMember, EmbedError, PeerTls, SettingsConflict
+from raftkv.embed import EmbedError, PeerTls
 from raftkv.errors import Compacted
 from raftkv.supervision.process import responds
 from raftkv.supervision.run_directory import RunDirectory
@@ -28,8 +28,11 @@ from tests.integration.embed.observing import (
     application,
     is_alive,
     is_supervised,
+    member,
     member_pids,
+    runs_with,
     supervisor_pid,
+    three_peers,
     wait_until_ended,
 )
 from tests.support.certificates import Authority, trusting
@@ -38,15 +41,6 @@ from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
 
 LONG_GRACE = 600
-
-
-def member(data, peers=None, name="a", **options):
-    defaults = {"grace": 0, "timeout": START_SECONDS, "client_options": {"timeout": CALL_SECONDS}}
-    return EmbeddedMember(name, data, peers, **defaults | options)
-
-
-def three_peers():
-    return {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
 
 
 def test_workers_that_start_at_once_share_one_member_until_the_last_one_leaves(root, caplog):
@@ -89,15 +83,13 @@ def test_the_grace_period_keeps_the_member_for_the_same_settings_only(root):
     data, other = root / "data", ["--max-txn-ops", "7"]
     with member(data, grace=LONG_GRACE) as client:
         client.put("k", "v")
-        with pytest.raises(SettingsConflict, match="--max-txn-ops is 128 there and 7 here"):
-            member(data, grace=LONG_GRACE, flags=other).__enter__()
     (root / "link").symlink_to(data)
     with member(data, grace=LONG_GRACE), member(root / "link", grace=LONG_GRACE, flags=["--max-txn-ops=128"]):
         (first,) = member_pids(data)
     with member(data, grace=LONG_GRACE, flags=other) as client:
+        until(lambda: runs_with(data, "--max-txn-ops\x007"), "the member has the new settings")
         assert not is_alive(first)
         assert client.get("k").value == b"v"
-        assert "--max-txn-ops\x007" in Path(f"/proc/{member_pids(data)[-1]}/cmdline").read_text()
         for pid in (supervisor_pid(data), *member_pids(data)[-1:]):
             os.kill(pid, signal.SIGHUP)
         client.put("k", "after SIGHUP")
@@ -150,7 +142,7 @@ def test_the_member_and_its_supervisor_are_restarted(root, caplog):
 
 def test_a_busy_port_raises_at_the_start_and_only_delays_a_restart(root, caplog):
     data, (port,) = root / "data", free_ports(1)
-    embedded = member(data, {"a": f"127.0.0.1:{port}"}, grace=LONG_GRACE)
+    embedded = member(data, client_port=port, grace=LONG_GRACE)
     cause = f"cannot listen on http://127.0.0.1:{port}: address already in use"
     with socket.create_server(("127.0.0.1", port)), pytest.raises(EmbedError, match=cause):
         embedded.__enter__()

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.embed import EmbeddedMember, PeerTls
-from raftkv.embed._settings import plan
+from raftkv.embed._settings import keep_peers, plan
 from raftkv.server.config.flags import parse
 
 REMOTE = {"a": "10.0.0.1:2380", "b": "10.0.0.2:2380", "c": "10.0.0.3:2380"}
@@ -37,7 +37,18 @@ def test_tls_is_mutual_and_its_files_do_not_depend_on_the_working_directory():
 
 
 def test_a_member_with_a_host_name_listens_on_all_addresses():
-    assert config("a=web-0:2380", insecure_peers=True).listen_peer_urls == ("http://0.0.0.0:2380",)
+    assert config("a=web-0:2380,b=web-1:2380", insecure_peers=True).listen_peer_urls == ("http://0.0.0.0:2380",)
+
+
+def test_a_sole_member_has_no_peer_port():
+    assert config().listen_peer_urls == config("a=127.0.0.1:2380").listen_peer_urls == ()
+
+
+def test_a_list_from_before_the_cluster_grew_changes_only_the_other_settings():
+    flags = ["--max-txn-ops=7"]
+    kept = keep_peers(launch(flags=flags), launch(REMOTE, tls=TLS))
+    assert kept == launch(REMOTE, tls=TLS, flags=flags)
+    assert parse(kept.arguments, {}) == config(REMOTE, tls=TLS, flags=flags)
 
 
 def test_the_spelling_of_settings_does_not_matter():

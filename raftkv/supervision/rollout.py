@@ -1,0 +1,137 @@
+"""Keeps an embedded member running with the newest launch that works (docs/decisions/0038)."""
+
+import contextlib
+import logging
+import signal
+import subprocess
+import time
+from pathlib import Path
+
+from raftkv.supervision.process import ServerProcess, read_lines
+from raftkv.supervision.run_directory import Launch, RunDirectory, replace_text
+from raftkv.supervision.supervisor import Supervisor
+from raftkv.system.backoff import Backoff
+from raftkv.system.signals import SIGUSR1
+from raftkv.system.timeouts import STOP_SECONDS
+
+logger = logging.getLogger(__name__)
+
+TRIAL_SECONDS = 30.0
+"""Time in which a member that was ready must be ready again with a new launch."""
+FROZEN_PROBES = 5
+"""Number of consecutive probes that time out before a member counts as frozen. They take about 10 s."""
+_PROBE_INTERVAL_SECONDS = 2.0
+_FIRST_RESTART_SECONDS, _MAX_RESTART_SECONDS = 0.1, 10.0
+_CAUSE_BYTES = 16 << 10
+"""Size of the end of the log in which the cause of a failure is looked for."""
+
+
+class Rollout:
+    """The member's process. It is replaced when the wanted launch changes, and again if the new one fails."""
+
+    def __init__(self, directory: RunDirectory, wanted: Launch) -> None:
+        """Start the member."""
+        self._directory = directory
+        self.wanted = wanted
+        """The newest launch, whether or not it works."""
+        self._working = Launch.read(directory.working)
+        self._is_stopping = False
+        """Whether the member has been asked to make way for `wanted`."""
+        self._was_ready = True
+        """Whether the member was ready when it was asked. If not, a lack of readiness says nothing about `wanted`."""
+        self._ready_pid = 0
+        """The latest process that has become ready."""
+        self._probe_at, self._timeouts = 0.0, 0
+        self._start(wanted)
+
+    def check(self) -> None:
+        """Do what is due. This may wait for one probe of the member."""
+        recorded = Launch.read(self._directory.launch)
+        if recorded is not None and recorded != self.wanted:
+            self._ask_to_restart(recorded)
+        if not self.member.running():
+            self._after_exit()
+        elif self._ready_pid == self.member.pid:
+            self._kill_if_frozen()
+        elif not self._directory.problem("/readyz"):
+            self._ready_pid, self._timeouts = self.member.pid, 0
+            self._record_success()
+        elif self._is_on_trial() and self._was_ready and time.monotonic() > self._started_at + TRIAL_SECONDS:
+            self._roll_back(f"it is not ready after {TRIAL_SECONDS:g} s")
+
+    def skip_delay(self) -> None:
+        """If a restart is pending, let the next `check` carry it out."""
+        self._supervisor.skip_delay()
+
+    def stop(self) -> None:
+        """Stop the member in order, or kill it if that takes too long."""
+        if self.member.running():
+            self.member.signal(signal.SIGTERM)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self.member.wait(STOP_SECONDS)
+        self.member.kill()
+
+    def _start(self, launch: Launch) -> None:
+        self._launch, self._started_at, self._is_stopping = launch, time.monotonic(), False
+        self.member = ServerProcess("member", launch.arguments, self._directory.log, program=launch.program())
+        backoff = Backoff(_FIRST_RESTART_SECONDS, _MAX_RESTART_SECONDS)
+        self._supervisor = Supervisor(self.member, backoff, _report, on_error=self._record_failure)
+        self._supervisor.start()
+        logger.info("started the member with PID %d", self.member.pid)
+
+    def _ask_to_restart(self, wanted: Launch) -> None:
+        self.wanted = wanted
+        if changes := self._launch.differences(wanted):
+            logger.warning("the member restarts when its cluster can spare it: %s", "; ".join(changes))
+            self._is_stopping, self._was_ready = True, not self._directory.problem("/readyz")
+            if self._was_ready:
+                self._record_success()
+            self.member.signal(SIGUSR1)
+
+    def _after_exit(self) -> None:
+        if self._is_stopping:
+            self._start(self.wanted)
+        elif self._is_on_trial():
+            status = self.member.exit_status or 0
+            self._roll_back(last_words(self._directory.log) if status > 0 else "it has ended")
+        else:
+            self._supervisor.check()
+
+    def _is_on_trial(self) -> bool:
+        return self._working is not None and bool(self._working.differences(self._launch)) and not self._is_stopping
+
+    def _roll_back(self, cause: str) -> None:
+        assert self._working is not None
+        logger.error("the member returns to its last working settings, because the new ones fail: %s", cause)
+        self.stop()
+        self._start(self._working)
+
+    def _kill_if_frozen(self) -> None:
+        if time.monotonic() < self._probe_at:
+            return
+        self._probe_at = time.monotonic() + _PROBE_INTERVAL_SECONDS
+        self._timeouts = self._timeouts + 1 if self._directory.problem("/version") == RunDirectory.TIMEOUT else 0
+        if self._timeouts >= FROZEN_PROBES:
+            logger.error("killing the member, because it does not respond")
+            self.member.kill()
+
+    def _record_success(self) -> None:
+        if self._working != self._launch:
+            self._working = self._launch
+            # A full disk must not end the supervision.
+            with contextlib.suppress(OSError):
+                self._launch.write(self._directory.working)
+
+    def _record_failure(self) -> None:
+        with contextlib.suppress(OSError):
+            replace_text(self._directory.failure, last_words(self._directory.log))
+
+
+def _report(text: str) -> None:
+    logger.warning("member %s", text)
+
+
+def last_words(log: Path) -> str:
+    """Return the last line of a log that is not JSON: that of a fatal error, or the end of a traceback."""
+    lines, _ = read_lines(log, max(0, log.stat().st_size - _CAUSE_BYTES))
+    return next((line.removeprefix("raftkv: ") for line in reversed(lines) if line[:1] != "{"), f"see {log}")
