@@ -353,8 +353,10 @@ def test_a_storm_of_large_writes_with_a_backup_at_256_mib(tmp_path: Path) -> Non
 
 
 @soak
-def test_a_snapshot_is_sent_and_received_at_256_mib(tmp_path: Path) -> None:
-    with limited(tmp_path, 3, 256 * MIB) as running:
+@pytest.mark.parametrize("by_snapshot", [True, False])
+def test_a_follower_catches_up_at_256_mib(tmp_path: Path, by_snapshot: bool) -> None:
+    flags = ["--snapshot-catchup-entries=4999"] if by_snapshot else []
+    with limited(tmp_path, 3, 256 * MIB, *flags) as running:
         leader = running.leader()
         follower = next(member for member in running.members if member is not leader)
         fill(leader, 100_000, 400)
@@ -367,5 +369,6 @@ def test_a_snapshot_is_sent_and_received_at_256_mib(tmp_path: Path) -> None:
             follower.start()
             follower.wait_listening()
             with repeatedly(*[partial(listed, follower, serializable=True, limit=100_000 + n) for n in range(3)]):
-                until(lambda: "continues from a snapshot" in follower.log(), "it is installed", SECONDS)
+                until(lambda: follower.log().count("ready to serve client requests") > 1, "it has caught up", SECONDS)
+        assert ("continues from a snapshot" in follower.log()) == by_snapshot
         assert listed(follower) == 100_000
