@@ -55,6 +55,11 @@ A client receives at most one window per iteration. grpc-go enlarges its window 
 than ever before. Without the delay, an idle member would set a record that a busy one cannot beat, and the window would
 stay too small under load.
 """
+FIRST_BDP_PING_SECONDS = 0.005
+SECOND_BDP_PING_SECONDS = 0.02
+"""Shorter delays for a connection that begins with a large response, which gets only 64 KiB per round trip."""
+LARGE_RESPONSE_BYTES = 512 << 10
+"""Data that must still wait for the shorter delays to apply. It leads to a window of twice the size."""
 BDP_SAMPLE_BYTES = 32 << 10
 """Data that must be sent between two responses to BDP pings before `BDP_PING_SECONDS` begin.
 
@@ -119,6 +124,7 @@ class Connection(StreamOwner):
         """`_complete_reads` and `_block_stream` when the timer was started."""
         self._pings = PingLimiter(ping_seconds)
         self._bdp_timer: asyncio.TimerHandle | None = None
+        self._bdp_seconds = BDP_PING_SECONDS
         self._bdp_sample_start = 0
         """Bytes of data that were sent before the last response to a BDP ping."""
         self._bdp_sample_small = False
@@ -415,8 +421,25 @@ class Connection(StreamOwner):
 
     def _delay_bdp_ping(self) -> None:
         self._bdp_sample_small = self._sent_bytes() - self._bdp_sample_start < BDP_SAMPLE_BYTES
-        seconds = IDLE_BDP_PING_SECONDS if self._bdp_sample_small else BDP_PING_SECONDS
-        self._bdp_timer = self._loop.call_later(seconds, self._answer_bdp_ping)
+        if self._bdp_sample_small:
+            self._bdp_timer = self._loop.call_later(IDLE_BDP_PING_SECONDS, self._answer_bdp_ping)
+        elif self._bdp_sample_start:
+            self._bdp_timer = self._loop.call_later(self._bdp_seconds, self._answer_bdp_ping)
+        else:
+            self._bdp_timer = self._loop.call_later(FIRST_BDP_PING_SECONDS, self._check_first_ping, self._sent_bytes())
+
+    def _check_first_ping(self, sent_before: int) -> None:
+        """Answer the first BDP ping now, if the second will beat its record and leave a window for a busy member."""
+        # grpc-go opens the window of a stream for the whole message, of which only a part is queued here.
+        waiting = sum([self._initial_window + stream.window_offset for stream in self._ready])
+        first_rate = (self._sent_bytes() - sent_before) / FIRST_BDP_PING_SECONDS
+        # It divides a sample by the mean of the round trips so far.
+        second_rate = waiting / ((FIRST_BDP_PING_SECONDS + SECOND_BDP_PING_SECONDS) / 2)
+        if waiting >= LARGE_RESPONSE_BYTES and second_rate > first_rate:
+            self._answer_bdp_ping()
+            self._bdp_seconds = SECOND_BDP_PING_SECONDS
+        else:
+            self._bdp_timer = self._loop.call_later(BDP_PING_SECONDS - FIRST_BDP_PING_SECONDS, self._answer_bdp_ping)
 
     def _output_written(self) -> None:
         if self._bdp_sample_small and self._sent_bytes() - self._bdp_sample_start >= BDP_SAMPLE_BYTES:
@@ -426,6 +449,7 @@ class Connection(StreamOwner):
 
     def _answer_bdp_ping(self) -> None:
         self._bdp_timer, self._bdp_sample_small, self._bdp_sample_start = None, False, self._sent_bytes()
+        self._bdp_seconds = BDP_PING_SECONDS
         self.write_frames(frames.frame(frames.PING, frames.ACK, 0, GRPC_GO_BDP_PING))
 
     def _receive_goaway(self, last_stream: int) -> None:

@@ -7,7 +7,14 @@ import pytest
 
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.asgi import Receive, Scope, Send
-from raftkv.transport.http.connection import BDP_PING_SECONDS, BDP_SAMPLE_BYTES, GRPC_GO_BDP_PING, IDLE_BDP_PING_SECONDS
+from raftkv.transport.http.connection import (
+    BDP_PING_SECONDS,
+    BDP_SAMPLE_BYTES,
+    FIRST_BDP_PING_SECONDS,
+    GRPC_GO_BDP_PING,
+    IDLE_BDP_PING_SECONDS,
+    SECOND_BDP_PING_SECONDS,
+)
 from raftkv.transport.http.http2 import _WRITE_BYTES
 from raftkv.transport.http.stream import ITERATION_BYTES
 from tests.support import virtual
@@ -94,6 +101,31 @@ def test_grpc_go_measures_the_round_trip_of_a_busy_member() -> None:
             assert [frame.payload for frame in client.received() if frame.kind == frames.PING] == [bytes(8)]
             await asyncio.sleep(BDP_PING_SECONDS * 0.2)
             assert [(frame.flags, frame.payload) for frame in client.received()] == [(frames.ACK, GRPC_GO_BDP_PING)]
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("size", "read", "delays"),
+    [
+        (1_000_000, 150_000, [FIRST_BDP_PING_SECONDS, SECOND_BDP_PING_SECONDS, BDP_PING_SECONDS]),
+        (500_000, 50_000, [BDP_PING_SECONDS] * 2),
+        (2_000_000, 900_000, [BDP_PING_SECONDS] * 2),
+    ],
+    ids=["large", "too small for a large window", "too fast to beat"],
+)
+def test_a_large_first_response_gets_its_window_sooner(size: int, read: int, delays: list[float]) -> None:
+    async def scenario() -> None:
+        client = Client(App(plain(bytes(size))))
+        client.send(client.headers(1, GET), frames.number_frame(frames.WINDOW_UPDATE, 1, size))
+        await run_iterations()
+        for delay in delays:
+            client.send(frames.frame(frames.PING, 0, 0, GRPC_GO_BDP_PING))
+            client.send(frames.number_frame(frames.WINDOW_UPDATE, 0, read))
+            await asyncio.sleep(delay * 0.9)
+            assert frames.PING not in [frame.kind for frame in client.received()]
+            await asyncio.sleep(delay * 0.2)
+            assert frames.PING in [frame.kind for frame in client.received()]
 
     virtual.run(scenario())
 
