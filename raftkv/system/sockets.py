@@ -171,3 +171,14 @@ if sys.platform == "linux":
             kernel.send(head + identity)
             answer = kernel.recv(4096)
         return int.from_bytes(answer[_DIAG_INODE], sys.byteorder) if len(answer) >= _DIAG_INODE.stop else 0
+
+
+def unsent_bytes(connection: socket.socket) -> int:
+    """Return the bytes that the kernel has accepted but not sent yet; 0 unless this is TCP on Linux."""
+    if sys.platform == "linux":
+        # The position of tcpi_notsent_bytes in struct tcp_info (linux/tcp.h).
+        start, end = 144, 148
+        with contextlib.suppress(OSError):
+            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, end)
+            return int.from_bytes(info[start:end], sys.byteorder)
+    return 0

@@ -127,14 +127,14 @@ def check_healthy(running: MemberGroup, members: Iterable[MemberProcess] = ()) -
 
 
 @contextlib.contextmanager
-def writing(client: Client) -> Iterator[None]:
+def writing(client: Client, value: bytes = b"x") -> Iterator[None]:
     """Keep writing in a thread, because the doctor can only judge a disk that is in use."""
     stop = threading.Event()
 
     def write() -> None:
         while not stop.wait(0.02):
             with contextlib.suppress(ClientError):
-                client.put("load", "x")
+                client.put("load", value)
 
     thread = threading.Thread(target=write)
     thread.start()

@@ -323,6 +323,8 @@ class Metrics:
         yield counter(f"{prefix}_peer_received_bytes_total", "Bytes received.", received)
         yield counter(f"{prefix}_peer_sent_failures_total", "Streams that ended.", failed)
         yield histogram(f"{prefix}_peer_round_trip_time_seconds", "Round-trip times of pings.", round_trips)
+        unsent = by_peer("To", transport.unsent_bytes)
+        yield gauge("raftkv_peer_unsent_bytes", "Size of the entries that wait for the link.", unsent)
         authenticator = transport.authenticator
         strangers = [({"member": f"{member:x}"}, 1) for member in authenticator.strangers()]
         yield gauge("raftkv_history", "Always 1. The label is the history ID.", [({"id": authenticator.history}, 1)])

@@ -3,8 +3,8 @@
 facts     the observations, as plain data
 gather    collects the facts; `pages` fetches /metrics, /readyz and certificates for it
 histories sets members of other histories apart, and reports them
-rules     turns facts into a report without I/O, using `availability`, `repairs`, `data`, `speed` and `backups`
-          (with its table `backup_problems`)
+rules     turns facts into a report without I/O, using `availability`, `repairs`, `data`, `speed`, `network` and
+          `backups` (with its table `backup_problems`)
 report    the findings, and the measurements of each member
 remedies  all the advice that a finding can give
 wording   formats numbers and lists

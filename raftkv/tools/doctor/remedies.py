@@ -114,6 +114,10 @@ class Remedy(Enum):
     WAIT_FOR_CATCH_UP = "After a start it catches up by itself."
     FIND_BOTTLENECK = "Otherwise check its disk, processor and link."
     FASTER_LINK = "Check the network between the peer URLs, and whether the members are overloaded."
+    MORE_BANDWIDTH = "Give the link more bandwidth, or write less: the leader sends every write to each member."
+    CLOSER_LEADER = (
+        "Unless most clients are next to it, move the leadership to {name}. A later election may move it back."
+    )
     FIT_TIMERS = (
         "If the distance is intended, restart the members one at a time with --election-timeout {election}, and then "
         "once more with --heartbeat-interval {heartbeat}."

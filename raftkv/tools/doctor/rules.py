@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
-from raftkv.tools.doctor import availability, backups, data, histories, repairs, speed
+from raftkv.tools.doctor import availability, backups, data, histories, network, repairs, speed
 from raftkv.tools.doctor.facts import CA_CERTIFICATE, Facts, MemberFacts
 from raftkv.tools.doctor.remedies import Remedy, advise
 from raftkv.tools.doctor.report import SEVERITIES, Finding, MemberReport, Report
@@ -66,9 +66,12 @@ RULES = (
     data.space,
     availability.silent_members,
     speed.disks,
+    speed.unequal_disks,
+    network.full_links,
     availability.members_that_do_not_serve,
     speed.lag,
-    speed.links,
+    network.slow_links,
+    network.distant_leader,
     speed.elections,
     data.compaction,
     backups.members_without_backup,

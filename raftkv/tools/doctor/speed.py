@@ -1,14 +1,11 @@
 """Rules about slow members and frequent elections.
 
-A busy machine delays some requests, but a slow disk or link delays all of them. So these rules judge the fastest read
-and the majority of the syncs, and never the slowest.
+A busy machine delays some syncs, but a slow disk delays all of them. So warnings rest on the majority of the syncs.
 """
 
-import math
 from collections.abc import Iterator
-from statistics import median
 
-from raftkv.tools.doctor.facts import MIN_READS, Facts, MemberFacts, Observation
+from raftkv.tools.doctor.facts import Facts, MemberFacts, Observation
 from raftkv.tools.doctor.remedies import Remedy, advise
 from raftkv.tools.doctor.report import Finding, Severity
 from raftkv.tools.doctor.wording import duration, plural
@@ -20,12 +17,15 @@ SLOW_SECONDS = 0.1
 """Mean sync or round trip that is a problem: the default heartbeat interval."""
 MIN_SYNC_SECONDS = 0.5
 """Minimum time spent in syncs before a disk is judged."""
+UNEQUAL_BUCKET = "0.016"
+"""Bound above which a sync is slow if those of another member are `UNEQUAL_FACTOR` times faster, in seconds."""
+UNEQUAL_FACTOR = 5
+PAUSE_BUCKET = "0.512"
+"""Bound above which a single sync is noted if another member had no slow one, in seconds."""
 LAG_SECONDS = 1.0
 """Time after its commit by which every member should have applied an entry."""
 ELECTIONS, ELECTION_SECONDS = 4, 900.0
 """Rate of leader changes that causes a warning: `ELECTIONS` in `ELECTION_SECONDS`."""
-MAX_HEARTBEAT_MS = 5000
-"""Longest heartbeat interval that is suggested: a tenth of the longest election timeout that members accept."""
 
 
 def sync_seconds(seen: Observation) -> float | None:
@@ -87,6 +87,35 @@ def disks(facts: Facts) -> Iterator[Finding]:
             yield Finding("note", "slow-disk", [name], summary, evidence, advice, ["raftctl doctor --observe 30s"])
 
 
+def _syncs_above(seen: Observation, bound: str) -> float:
+    return seen.increase(f"{SYNCS}_count") - seen.increase(f"{SYNCS}_bucket", le=bound)
+
+
+def unequal_disks(facts: Facts) -> Iterator[Finding]:
+    """Note a disk that is much slower than another member's. A majority hides it, until one of them fails."""
+    means = [(mean, one) for one in facts.members if (mean := sync_seconds(one.seen))]
+    if not means:
+        return
+    best_mean, best = min(means, key=lambda pair: pair[0])
+    for mean, one in means:
+        seen, count = one.seen, one.seen.increase(f"{SYNCS}_count")
+        if seen.stalled or _slow_now(seen) or mean * count < MIN_SYNC_SECONDS:
+            continue
+        if _syncs_above(seen, UNEQUAL_BUCKET) > count / 2 and mean >= UNEQUAL_FACTOR * best_mean:
+            bound = UNEQUAL_BUCKET
+        elif _syncs_above(seen, PAUSE_BUCKET) and not _syncs_above(best.seen, SLOW_BUCKET):
+            bound = PAUSE_BUCKET
+        else:
+            continue
+        slow = f"{_syncs_above(seen, bound):,.0f} of {plural(count, 'sync')}"
+        evidence = [
+            f"Within {facts.seconds:g} s, {slow} of its log took more than {duration(float(bound))}.",
+            f"The mean was {duration(mean)}, and {duration(best_mean)} on {best.name}.",
+        ]
+        summary = f"The disk of {one.name} is slower than that of {best.name}."
+        yield Finding("note", "slow-disk", [one.name], summary, evidence, advise(Remedy.FASTER_DISK), ["iostat -x 1"])
+
+
 def _entries_behind(seen: Observation, leader: Observation) -> int:
     """Return how many entries a member has not applied `LAG_SECONDS` after the leader committed them.
 
@@ -118,50 +147,9 @@ def lag(facts: Facts) -> Iterator[Finding]:
             yield Finding("warning", "lagging", [one.name], summary, evidence, advice, commands)
 
 
-def _peer_seconds(seen: Observation) -> float:
-    """Return how long the fastest read waited for other members; 0 if too few reads succeeded to tell."""
-    reads = [read.seconds for read in seen.reads if not read.error]
-    if len(reads) < MIN_READS or not seen.samples:
-        return 0.0
-    return max(0.0, min(reads) - min(one.seconds for one in seen.samples))
-
-
-def _load_seconds(facts: Facts) -> float:
-    """Estimate the part of a round trip that is due to CPU load, which delays Status as much as a Raft message."""
-    typical = [
-        median(sample.seconds for sample in one.seen.samples)
-        for one in facts.members
-        if one.seen.serves and one.seen.samples
-    ]
-    return 2 * max(typical, default=0.0)
-
-
-def links(facts: Facts) -> Iterator[Finding]:
-    """Report slow links. A read takes a round trip from the leader to a majority, and on a follower one more."""
-    if (leader := facts.leader) is None:
-        return
-
-    def waits_for_disk(seen: Observation) -> bool:
-        return bool(seen.stalled or _slow_now(seen) or _entries_behind(seen, leader.seen))
-
-    # Accept a round trip up to the configured heartbeat interval. etcd does not report its interval, so the default is
-    # assumed.
-    limit = max(SLOW_SECONDS, leader.seen.after.total("raftkv_heartbeat_interval_seconds")) + _load_seconds(facts)
-    for one in facts.members:
-        seconds = _peer_seconds(one.seen) - (0 if one is leader else _peer_seconds(leader.seen))
-        involved = facts.members if one is leader else [one, leader]
-        if seconds < limit or any(waits_for_disk(other.seen) for other in involved):
-            continue
-        other = "a majority" if one is leader else f"the leader, {leader.name},"
-        evidence = [f"Even its fastest linearizable read waited {duration(seconds)} for that round trip."]
-        # Suggest 1.25 round trips, rounded up to 100 ms, so that jitter does not bring the finding back.
-        heartbeat = min(100 * math.ceil(12.5 * seconds), MAX_HEARTBEAT_MS)
-        # The timeout is raised first, because followers with the old one would not wait for the rarer heartbeats.
-        advice = advise(Remedy.FASTER_LINK, Remedy.FIT_TIMERS, election=10 * heartbeat, heartbeat=heartbeat)
-        summary = f"The link between {one.name} and {other} is slow."
-        yield Finding(
-            "warning", "slow-link", [one.name], summary, evidence, advice, ["raftctl endpoint health --cluster"]
-        )
+def waits_for_disk(seen: Observation, leader: Observation) -> bool:
+    """Return whether a member's reads may be slow for another reason than its links."""
+    return bool(seen.stalled or _slow_now(seen) or _entries_behind(seen, leader))
 
 
 def elections(facts: Facts) -> Iterator[Finding]:

@@ -14,6 +14,7 @@ from typing import cast
 from urllib.parse import unquote, urlsplit
 
 from raftkv.protocol.status import Code, StatusError
+from raftkv.system import sockets
 from raftkv.transport.grpc import framing
 from raftkv.transport.grpc.inflight import within
 from raftkv.transport.http import ServerLoad, frames
@@ -271,6 +272,14 @@ class ClientStream(PeerConnection):
     def congested(self) -> bool:
         """Whether data written now would have to wait."""
         return self._writing_paused or bool(self._stream.unsent)
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Size of the written data that has not left this machine."""
+        if self._transport is None or self._transport.is_closing():
+            return 0
+        in_kernel = sockets.unsent_bytes(self._transport.get_extra_info("socket"))
+        return self._stream.unsent_bytes + self._transport.get_write_buffer_size() + in_kernel
 
     def write(self, message: bytes) -> None:
         """Send a request message; data that cannot be sent yet is buffered."""

@@ -47,6 +47,11 @@ class Lane:
         """Whether a message would be passed to the kernel at once."""
         return self.call is not None and not self.call.congested
 
+    @property
+    def unsent_bytes(self) -> int:
+        """Size of the messages that wait for the link; 0 without a connection."""
+        return 0 if self.call is None else self._queued_bytes + self.call.unsent_bytes
+
     def put(self, message: Message) -> bool:
         """Queue a message. Return False if the lane is full, so that this message or the oldest one is lost."""
         full = self._is_full()

@@ -234,6 +234,11 @@ class PeerTransport:
         """Whether there is a stream to each peer."""
         return {peer: self.is_connected(peer) for peer in self._streams}
 
+    @property
+    def unsent_bytes(self) -> Mapping[NodeId, int]:
+        """Size of the entries and forwarded writes that wait for the link to each peer."""
+        return {peer: stream.unsent_bytes for peer, stream in self._streams.items()}
+
     def is_connected(self, peer: NodeId) -> bool:
         """Whether both lanes have a stream to the listed address of a peer."""
         stream = self._streams.get(peer)
@@ -427,6 +432,10 @@ class _Stream:
     @property
     def connected(self) -> bool:
         return self._bulk.call is not None
+
+    @property
+    def unsent_bytes(self) -> int:
+        return self._bulk.unsent_bytes
 
     def peer_is_up(self) -> None:
         """Reconnect now, because the peer has opened its own stream. An election should not wait for the backoff."""

@@ -13,6 +13,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observation, ReadProbe, Sample
 from raftkv.tools.doctor.histories import separate_strangers
+from raftkv.tools.doctor.network import PINGS
 from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.report import Finding
 from raftkv.tools.doctor.rules import judge
@@ -74,7 +75,18 @@ class World:
         both = (earlier, earlier + during)
         self.metric(n, f"{SYNCS}_count", *map(len, both))
         self.metric(n, f"{SYNCS}_sum", *map(sum, both))
-        self.metric(n, f'{SYNCS}_bucket{{le="0.064"}}', *(sum(one <= 0.064 for one in some) for some in both))
+        for bound in (0.016, 0.064, 0.512):
+            counts = (sum(one <= bound for one in some) for some in both)
+            self.metric(n, f'{SYNCS}_bucket{{le="{bound}"}}', *counts)
+
+    def place(self, *positions: float) -> None:
+        """Put the members on a line, on which distances are round trips in seconds."""
+        for n, here in enumerate(positions, start=1):
+            trips = [abs(here - there) for there in positions]
+            self.seen[n].reads = [ReadProbe(0.001 + sorted(trips)[len(trips) // 2])] * 7
+            for peer in set(self.numbers) - {n}:
+                for bound in [*(0.0001 * 2**power for power in range(16)), "+Inf"]:
+                    self.metric(n, f'{PINGS}_bucket{{To="{peer}",le="{bound}"}}', int(trips[peer - 1] <= float(bound)))
 
     def mute(self, n: int) -> None:
         for other in set(self.numbers) - {n}:
@@ -318,6 +330,62 @@ def test_a_slow_leader_should_transfer_leadership_and_its_links_are_not_blamed(w
     world.seen[3].reads = [ReadProbe(0.3)] * 7
     assert world.found() == ["warning slow-disk m1", "warning slow-disk m2"]
     assert world.findings()[0].commands[0] == "raftctl move-leader 3 --endpoints m1:2379"
+
+
+@pytest.mark.parametrize(
+    ("own", "others", "noted"),
+    [
+        ([0.03] * 50, [0.002] * 50, True),
+        ([0.03] * 50, [0.02] * 50, False),
+        ([0.01] * 99, [0.001] * 99, False),
+        ([0.002] * 99 + [0.7], [0.002] * 99, True),
+        ([0.002] * 99 + [0.7], [0.002] * 99 + [0.4], False),
+    ],
+)
+def test_a_disk_is_compared_with_the_others(world: World, own: list[float], others: list[float], noted: bool) -> None:
+    for n in world.numbers:
+        world.syncs(n, [], own if n == 2 else others)
+    assert world.found() == ["note slow-disk m2"] * noted
+
+
+def test_a_full_link_is_told_from_a_burst_a_slow_link_and_a_dead_member(world: World) -> None:
+    unsent = 'raftkv_peer_unsent_bytes{To="3"}'
+    world.metric(1, unsent, 0, 1 << 20)
+    assert world.found() == []
+    world.metric(1, unsent, 1 << 20)
+    world.metric(3, _received(1), 0, 300 << 20)
+    assert world.found() == []
+    world.metric(3, _received(1), 0, 3 << 20)
+    world.seen[3].reads = [ReadProbe(0.25)] * 7
+    assert world.found() == ["warning full-link m3"]
+    assert "It delivered 1.0 MiB/s." in world.findings()[0].evidence
+    world.kill(3)
+    assert world.found() == ["warning down m3"]
+
+
+@pytest.mark.parametrize(
+    ("positions", "better"),
+    [
+        ((0, 0.05, 0.051), 2),
+        ((0, 0.001, 0.05), None),
+        ((0, 0.05, 0.1), None),
+        ((0, 0.004, 0.004), None),
+        ((0, 0.05), None),
+        ((0, 0, 0.05, 0.05, 0.05), 3),
+        ((0, -0.05, -0.05, 0.05, 0.05), None),
+    ],
+)
+def test_a_leader_is_distant_if_another_is_closer_to_a_majority(positions: list[float], better: int | None) -> None:
+    world = World(len(positions))
+    world.place(*positions)
+    commands = [one.commands for one in world.findings() if one.code == "distant-leader"]
+    assert commands == ([[f"raftctl move-leader {better} --endpoints m1:2379"]] if better else [])
+
+
+def test_a_dead_neighbour_does_not_make_a_better_leader(world: World) -> None:
+    world.place(0, 0.05, 0.05)
+    world.kill(3)
+    assert world.found() == ["warning down m3"]
 
 
 def test_a_stalled_disk(world: World) -> None:
