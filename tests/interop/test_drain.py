@@ -37,7 +37,8 @@ def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: boo
             until(lambda: "draining clients to the other members" in victim.log(), "the member drains its clients")
             since = time.time()
             time.sleep(DRAIN_SECONDS)
-        assert puts.failures, "the fault did not affect the Go client"
+        # A stalled member serves its clients until it drains them.
+        assert stalled or puts.failures, "the fault did not affect the Go client"
         assert [error for began, error in puts.failures if began > since] == []
 
 

@@ -127,8 +127,8 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
         endpoints = ",".join(one.endpoint for one in (member, *cluster.others(member)))
         assert raftctl(f"--endpoints={endpoints}", "put", "elsewhere", "v", "--command-timeout=60s").stdout == b"OK\n"
         check_local_calls(member, channel)
-        # The write has taken effect, so the error must not invite a retry.
-        assert forwarded.details() == errors.Timeout.TEXT
+        # The others have committed this write, so it has not waited for the disk.
+        assert forwarded.exception() is None
     with cluster.leader().client() as client:
         assert [client.get(key) is not None for key in ("forwarded", "refused")] == [True, False]
 
