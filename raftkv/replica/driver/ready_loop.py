@@ -16,8 +16,8 @@ from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
 from raftkv.replica.state.state_machine import ReplicatedState
 
-BATCH_BYTES = 1 << 20
-"""Maximum size of an entry with several proposals."""
+BATCH_BYTES = 256 << 10
+"""Maximum size of an entry with several proposals. On a slow link, its first proposal waits for its last one."""
 
 
 class ReadyLoop:
