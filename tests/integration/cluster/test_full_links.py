@@ -55,6 +55,7 @@ def test_an_import_costs_no_election_session_or_put(tmp_path: Path, size: int, t
                 reader.get("other", timeout=TRANSFER_SECONDS / 2)
             put.result()
         assert {member.status().raft_term for member in cluster.members} == {term}
+        assert "nothing received" not in writer.log()
 
 
 def test_a_slow_snapshot_is_not_interrupted(tmp_path: Path) -> None:
