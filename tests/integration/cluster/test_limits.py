@@ -183,6 +183,7 @@ PEER_CALLS = [
     "Introduce",
     "Describe",
     "Probe",
+    "DescribeRestart",
     "ChangeMembers",
     "Rejoin",
     "LeaseRenew",

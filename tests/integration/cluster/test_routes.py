@@ -55,6 +55,7 @@ TABLE = """
     metrics stranger /readyz/                   data_corruption serializable_read linearizable_read non_learner
     peer    member   /                          members version
     peer    member   /raftkvpb.Peer/            Messages Snapshot Vote Introduce Describe Probe DescribeArchiver
+    peer    member   /raftkvpb.Peer/            DescribeRestart
     peer    member   /raftkvpb.Peer/            ChangeMembers Reconcile Rejoin LeaseRenew LeaseTimeToLive
     peer    member   /raftkvpb.Peer/            HashState SendStore ReadValue
 """

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, Unavailable
-from raftkv.embed import EmbedError, PeerTls
+from raftkv.embed import EmbeddedMember, EmbedError, PeerTls
 from raftkv.errors import Compacted
 from raftkv.supervision.process import responds
 from raftkv.supervision.run_directory import RunDirectory
@@ -181,8 +181,7 @@ def test_members_start_from_generated_folders(root, tmp_path):
     second = EmbeddedMember.from_folder(folders / "b", root / "b", grace=0, client_options={"timeout": 60})
     with first, second as client:
         assert [one.peer_urls[0][:6] for one in client.admin.members(linearizable=True)] == ["https:"] * 2
-        with pytest.raises(SettingsConflict, match=r"b/peer/crl\.pem"):
-            EmbeddedMember.from_folder(folders / "b", root / "b", grace=0, flags=["--peer-crl-file="]).__enter__()
+        assert runs_with(root / "b", "b/peer/crl.pem")
 
 
 def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):

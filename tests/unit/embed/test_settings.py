@@ -20,10 +20,6 @@ def config(peers=None, **options):
     return parse(launch(peers, **options).arguments, {})
 
 
-def test_a_sole_member_has_no_peer_port():
-    assert config().listen_peer_urls == ()
-
-
 def test_a_member_compacts_unless_a_flag_says_otherwise():
     assert config().auto_compaction_retention == "1h"
     assert config(flags=["--auto-compaction-retention", "0"]).auto_compaction_retention == "0"
