@@ -24,4 +24,5 @@ def test_puts_fail_only_in_the_first_seconds(fault: str, tmp_path: Path) -> None
             puts = measure(cluster, fault, seconds=30.0, rate=15, leader=False)
         except NotPermitted as error:
             pytest.skip(str(error))
-    assert 0 < len(puts.failures) < 0.2 * puts.count / 3
+        assert any("draining clients" in member.log() for member in cluster.members), "the fault had no effect"
+    assert len(puts.failures) < 0.2 * puts.count / 3
