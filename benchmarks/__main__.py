@@ -5,7 +5,18 @@ import shlex
 import signal
 import sys
 
-from benchmarks.commands import backup_cost, cloud, compare, failover, fleet, kubernetes, outage, pairs, run
+from benchmarks.commands import (
+    backup_cost,
+    cloud,
+    compare,
+    failover,
+    fleet,
+    idle_workers,
+    kubernetes,
+    outage,
+    pairs,
+    run,
+)
 
 PROGRAM = "python -m benchmarks"
 COMMANDS = {
@@ -18,6 +29,7 @@ COMMANDS = {
     "cloud": cloud,
     "kubernetes": kubernetes,
     "backup-cost": backup_cost,
+    "idle-workers": idle_workers,
 }
 
 

@@ -8,6 +8,7 @@ The keys of a queue begin with its name and `/.raftkv/`:
     owners/ID/LEASE      the lease that reserves it: the worker's, or for a delay one that nobody renews
     dead/ID              the record of a job that is not tried again
     done/ID/LEASE        the receipt of a completion, attached to the worker's lease
+    idle/RANDOM          an idle worker, attached to its lease; the revisions of these keys give the order of the line
     barrier              written to stop a put that got no response from taking effect later
 
 PLACE is a revision that was read before the job joined the waiting ones, so the order of the keys is the order of the

@@ -1,5 +1,6 @@
 """`queue`, with both clients, against raftkv and etcd."""
 
+import asyncio
 import contextlib
 import gc
 import time
@@ -11,10 +12,12 @@ from raftkv.client import DecodeError, JobLost, OutcomeUnknown, Put, Refused, co
 from raftkv.client._core.jobs import Record
 from raftkv.testing import until
 from tests.support.interceptor import Interceptor
+from tests.support.load.idle_workers import MAX_REQUESTS, requests_per_job
 from tests.support.processes import CALL_SECONDS
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""
+LINE = "q/.raftkv/idle/"
 FAILURES = {
     "exception": "ZeroDivisionError: no luck",
     "release": "busy",
@@ -254,14 +257,66 @@ def test_competing_workers_get_each_job_once(queue):
     assert sorted(number for numbers in results for number in numbers) == list(range(30))
 
 
-def test_an_idle_worker_sends_no_requests(proxy, remote, queue):
+def test_an_idle_worker_only_joins_the_line_and_leaves_it(keys, proxy, remote, queue):
     queue.put("other")
     with ThreadPoolExecutor() as pool, queue.claim(ttl=LONG) as other:
-        idle = pool.submit(remote.claim, ttl=LONG, timeout=1)
+        idle = pool.submit(remote.claim, ttl=LONG, timeout=2)
         other.complete()
         with pytest.raises(TimeoutError):
             idle.result()
-    assert (proxy.calls["Txn"], proxy.calls["Range"], proxy.calls["LeaseGrant"]) == (1, 0, 0)
+    assert (proxy.calls["Txn"], proxy.calls["Range"], proxy.calls["LeaseGrant"]) == (2, 0, 1)
+    assert keys.count() == 0
+
+
+@pytest.mark.parametrize("workers", [1, 30])
+def test_the_cost_of_a_job_does_not_grow_with_the_idle_workers(live, prefix, workers):
+    sent = asyncio.run(requests_per_job(live, prefix, workers, jobs=10))
+    assert sum(sent.values()) <= MAX_REQUESTS, sent
+
+
+def line_up(pool, keys, queue, ttl=LONG):
+    """Return the future of a claim, once its worker is in the line."""
+    with keys.watch(prefix=LINE) as line:
+        claim = pool.submit(queue.claim, ttl=ttl, timeout=CALL_SECONDS)
+        while line.next(CALL_SECONDS).deleted:
+            pass
+    return claim
+
+
+def test_idle_workers_get_jobs_in_the_order_of_their_arrival(keys, queue):
+    keys.put(LINE + "copied without its lease", "")
+    with ThreadPoolExecutor() as pool:
+        claims = [line_up(pool, keys, queue) for _ in range(3)]
+        for value in "abc":
+            queue.put(value)
+        assert [claim.result().value for claim in claims] == [b"a", b"b", b"c"]
+
+
+def test_a_silent_worker_holds_up_the_line_only_until_its_lease_ends(keys, proxy, remote, queue):
+    with ThreadPoolExecutor() as pool:
+        silent, second = line_up(pool, keys, remote, ttl=2), line_up(pool, keys, queue)
+        with proxy.outage():
+            queue.put("a")
+            second.result().complete()
+        queue.put("b")
+        assert silent.result().value == b"b"
+
+
+@pytest.mark.parametrize("loss", ["lease", "key", "response"])
+def test_a_worker_that_has_lost_its_place_still_gets_a_job(keys, proxy, remote, queue, loss):
+    with ThreadPoolExecutor() as pool:
+        if loss == "response":
+            proxy.intercept(LINE.encode(), lambda send: send())
+        claims = [line_up(pool, keys, remote) for _ in range(2)]
+        for place in keys.range(prefix=LINE):
+            if loss == "lease":
+                keys.revoke_lease(place.lease)
+            elif loss == "key":
+                keys.delete(place.key)
+        for value in "ab":
+            queue.put(value)
+        assert sorted((claim.result().value, claim.result().attempt) for claim in claims) == [(b"a", 1), (b"b", 1)]
+    assert keys.count(LINE) == 0
 
 
 def test_a_waiting_worker_outlasts_an_outage_with_a_compaction(client, proxy, remote, queue, keys):

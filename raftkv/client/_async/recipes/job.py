@@ -24,12 +24,8 @@ from raftkv.pb import rpc_pb2
 V = TypeVar("V")
 
 
-class AsyncJob(AsyncHolder[V]):
-    """One claim of a job, with its own lease and fencing token. Its loss raises `JobLost`.
-
-    The end of an `async with` block completes the job. The attempt fails if the block raises an exception, with
-    `release`, or after the TTL if the worker dies or its last reference to the job is gone.
-    """
+class AsyncAttempt(AsyncHolder[V]):
+    """One claim of a job, apart from the meaning of its value."""
 
     LOST = JobLost
     NOUN = "job"
@@ -87,11 +83,6 @@ class AsyncJob(AsyncHolder[V]):
                     await self.release(delay=delay, error="".join(traceback.format_exception_only(error)).strip())
                 else:
                     await self.release()
-
-    @cached_property
-    def value(self) -> V:
-        """The value of the job. It is decoded here, so that a `DecodeError` fails only this attempt."""
-        return self._info.value
 
     def complete(
         self, *, then: Iterable[Operation[Value[V]]] = (), timeout: float | None = None
@@ -209,3 +200,16 @@ class AsyncJob(AsyncHolder[V]):
         except OutcomeUnknown:
             self._unanswered = True
             raise
+
+
+class AsyncJob(AsyncAttempt[V]):
+    """One claim of a job, with its own lease and fencing token. Its loss raises `JobLost`.
+
+    The end of an `async with` block completes the job. The attempt fails if the block raises an exception, with
+    `release`, or after the TTL if the worker dies or its last reference to the job is gone.
+    """
+
+    @cached_property
+    def value(self) -> V:
+        """The value of the job. It is decoded here, so that a `DecodeError` fails only this attempt."""
+        return self._info.value

@@ -1,20 +1,18 @@
 """A work queue: first in, first out, and each job is completed at most once.
 
-`raftkv.client._core.jobs` describes the keys. A claim reads only the first waiting keys, and two counts.
+`raftkv.client._core.jobs` describes the keys.
 """
 
-import contextlib
-import itertools
 import secrets
 from collections.abc import AsyncGenerator
-from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
 from raftkv import errors
 from raftkv.client import codecs
 from raftkv.client._async.holder import AsyncHolder
-from raftkv.client._async.keyspace import AsyncKeyspace, back_off, drop_lease
-from raftkv.client._async.lease import AsyncLease, valid_ttl
+from raftkv.client._async.keyspace import AsyncKeyspace, drop_lease
+from raftkv.client._async.lease import valid_ttl
+from raftkv.client._async.recipes.claim import BATCH, AsyncClaim
 from raftkv.client._async.recipes.job import AsyncJob
 from raftkv.client._async.runtime import opens, sleep
 from raftkv.client._async.session import AsyncSession
@@ -22,22 +20,13 @@ from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, Record, Retries, delay_seconds, job_id
-from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn
+from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put
 from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
-from raftkv.client._results import Event, Item, Range
 from raftkv.client.codecs import Value
-from raftkv.client.errors import ClientError, NotConnected, OutcomeUnknown, Refused, is_transient
+from raftkv.client.errors import ClientError, OutcomeUnknown, Refused, is_transient
 from raftkv.protocol.status import Code
 
 V = TypeVar("V")
-
-CANDIDATES = 8
-"""Number of waiting jobs that a claim tries in one transaction, because other workers may take the first ones."""
-BATCH = 32
-"""Maximum jobs that one transaction moves or lists. Servers allow 128 operations by default."""
-SEARCHED = 128
-"""Maximum reserved jobs that are read at once, in the search for those without an owner."""
-ABANDONED = "the claim ended without a result: the worker has died, or lost its lease"
 
 
 class AsyncQueue(Generic[V]):
@@ -124,6 +113,7 @@ class AsyncQueue(Generic[V]):
 
         The claim is kept alive for as long as the job takes. If the worker fails, it ends after `ttl` seconds. Outages
         only delay the claim. If it is cancelled or gets no response, it is undone, or else counts as an attempt.
+        Idle workers wait in line. One that freezes or dies there delays the next job by at most its `ttl`.
 
         etcd RPCs: `KV.Txn` and `Lease.LeaseGrant`, and `Watch.Watch` while waiting.
 
@@ -133,8 +123,8 @@ class AsyncQueue(Generic[V]):
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
-        deadline, ttl = Deadline(timeout), valid_ttl(ttl)
-        return await self._session.repeat(lambda _: self._claim(ttl, deadline), deadline)
+        claim = AsyncClaim(self._session, self._scope, self._name, self._retries, valid_ttl(ttl))
+        return await claim.run(AsyncJob, Deadline(timeout))
 
     async def count(self, *, timeout: float | None = None) -> int:
         """Return the number of jobs that are waiting, delayed or running. Dead ones do not count.
@@ -231,142 +221,3 @@ class AsyncQueue(Generic[V]):
             return await repeat(lambda limit: in_history(barrier, limit), deadline)
         except (ClientError, TimeoutError) as error:
             raise OutcomeUnknown(Code.UNAVAILABLE, f"job {job} may have been added to {self!r}: {error}") from error
-
-    async def _claim(self, ttl: int, deadline: Deadline) -> AsyncJob[V]:
-        """Wait for a job and claim it. After an error, this can be called again."""
-        reads = [GetRange(prefix="waiting/", limit=CANDIDATES)]
-        reads += [GetRange(prefix="reserved/", limit=1), GetRange(prefix="owners/", limit=1)]
-        # Retry lost races for at least the client's timeout. Otherwise a busy queue would look empty to a caller that
-        # does not wait.
-        conflicts, contention = itertools.count(), Deadline(max(deadline.remaining, self._session.timeout))
-        while True:
-            seconds = deadline.request_seconds(self._session.timeout)
-            state = await self._keys.txn(then=reads, timeout=seconds)
-            waiting, reserved, owners = (state[read] for read in reads)
-            # After a compaction, the queue is read again.
-            with contextlib.suppress(errors.Compacted):
-                if reserved.count > owners.count and await self._recover(state.revision, seconds):
-                    continue
-                if not waiting:
-                    await self._wait_for_work(state.revision, deadline)
-                    conflicts = itertools.count()
-                elif job := await self._take(waiting, ttl, seconds):
-                    return job
-                else:
-                    await back_off(next(conflicts), contention, f"other workers took each job of {self!r}")
-
-    async def _take(self, candidates: Range[bytes], ttl: int, timeout: float) -> AsyncJob[V] | None:
-        """Claim the first of some waiting jobs that no other worker has claimed, if there is one."""
-        lease = await AsyncLease.grant(self._session, ttl, timeout=timeout)
-        try:
-            await lease.__aenter__()
-            attempts: list[Operation[bytes]] = []
-            claims = []
-            for waiting in reversed(candidates.items):
-                job, record = job_id(waiting.key), Record.decode(waiting.value)
-                read, record = Get(f"jobs/{job}"), Record("running", record.attempts + 1, record.error)
-                then = [read, Delete(waiting.key), *record.writes(job, lease=lease.id)]
-                attempts = [Txn(when=[Key(waiting.key).revision == waiting.revision], then=then, otherwise=attempts)]
-                claims.append((job, record, read))
-            result = await self._keys.txn(then=attempts, timeout=timeout)
-            for job, record, read in (claim for claim in claims if claim[2] in result):
-                if (item := result[read]) is not None:
-                    info = JobInfo(job, record.state, record.attempts, record.error, item.value, self._scope)
-                    return AsyncJob(
-                        self._session,
-                        self._scope,
-                        self._name,
-                        info,
-                        lease,
-                        retries=self._retries,
-                        token=result.revision,
-                    )
-                # Someone has deleted the value.
-                await self._keys.txn(then=[Delete(f"reserved/{job}"), Delete(prefix=f"owners/{job}/")], timeout=timeout)
-        except errors.LeaseNotFound:
-            pass
-        except BaseException as error:
-            try:
-                if not isinstance(error, Refused | NotConnected):
-                    await self._put_back(candidates, lease.id, timeout)
-            finally:
-                await lease.__aexit__()
-            raise
-        await lease.__aexit__()
-        return None
-
-    async def _put_back(self, candidates: Range[bytes], lease: int, timeout: float) -> None:
-        """Undo a claim that may have taken effect, if the cluster responds in time.
-
-        The end of its lease would free the job too, but as a failed attempt. So a job could die without ever running.
-        """
-        undo: list[Operation[bytes]] = []
-        for waiting in candidates:
-            job = job_id(waiting.key)
-            owner = f"owners/{job}/{lease:x}"
-            then: list[Operation[bytes]] = [Delete(owner), Delete(f"reserved/{job}"), Put(waiting.key, waiting.value)]
-            undo.append(Txn(when=[Key(owner).exists], then=then))
-        with contextlib.suppress(ClientError):
-            await self._session.repeat(lambda limit: self._keys.txn(then=undo, timeout=limit), Deadline(timeout))
-
-    async def _recover(self, revision: int, timeout: float) -> bool:
-        """Move on the reserved jobs without an owner, as of this recent revision. Return whether there were any."""
-        unowned = await self._unowned(0, None, revision, timeout)
-        for first in range(0, len(unowned), BATCH):
-            moves: list[Operation[bytes]] = []
-            timers = {0: 0}
-            for reserved in unowned[first : first + BATCH]:
-                record = Record.decode(reserved.value)
-                if record.state == "running":
-                    record, delay = self._retries.after(record.attempts, ABANDONED)
-                else:
-                    record, delay = replace(record, state="waiting"), 0
-                if delay not in timers:
-                    timers[delay] = (await self._keys.lease(delay, timeout=timeout)).id
-                move: list[Operation[bytes]] = [] if delay else [Delete(reserved.key)]
-                move += record.writes(job_id(reserved.key), revision=revision, lease=timers[delay])
-                moves.append(Txn(when=[Key(reserved.key).revision == reserved.revision], then=move))
-            # If a timer has expired already, the caller finds these jobs again.
-            with contextlib.suppress(errors.LeaseNotFound):
-                await self._keys.txn(then=moves, timeout=timeout)
-        return bool(unowned)
-
-    async def _unowned(self, low: int, high: int | None, revision: int, timeout: float) -> list[Item[bytes]]:
-        """Return the reserved jobs without an owner whose IDs begin with a revision in [low, high); None: no limit.
-
-        There may be very many delayed jobs, so this halves the range, and skips any part whose two counts are equal.
-        """
-        middle = (low + (revision + 1 if high is None else high)) // 2
-        first, end, limit = f"{low:016x}", "~" if high is None else f"{high:016x}", SEARCHED if middle > low else 0
-        reads = [GetRange(folder + first, folder + end, limit=limit) for folder in ("reserved/", "owners/")]
-        result = await self._keys.txn(then=reads, timeout=timeout)
-        reserved, owners = (result[read] for read in reads)
-        if reserved.count <= owners.count:
-            return []
-        if reserved.more:
-            earlier = await self._unowned(low, middle, revision, timeout)
-            return earlier + await self._unowned(middle, high, revision, timeout)
-        owned = {owner.key.split("/")[1] for owner in owners}
-        return [item for item in reserved if job_id(item.key) not in owned]
-
-    async def _wait_for_work(self, after: int, deadline: Deadline) -> None:
-        """Wait until a job is added after this revision, a delay ends, or a worker fails."""
-        if deadline.remaining:
-            seconds = deadline.request_seconds(self._session.timeout)
-            async with self._keys.watch("owners/", "waiting0", start_revision=after + 1, timeout=seconds) as changes:
-                while await changes.wait(deadline.remaining):
-                    if _offers_work((await changes.next_batch()).events):
-                        return
-        raise deadline.error(f"{self!r} had no job")
-
-
-def _offers_work(events: list[Event[bytes]]) -> bool:
-    """Return whether the events show a new waiting job, or a reserved job whose lease has ended."""
-    # A worker that ends its claim also changes the job's record in that revision. A lease that ends does not.
-    recorded = {(job_id(event.key), event.revision) for event in events if event.key.startswith("reserved/")}
-    return any(
-        event.key.startswith("owners/") and (event.key.split("/")[1], event.revision) not in recorded
-        if event.deleted
-        else event.key.startswith("waiting/")
-        for event in events
-    )

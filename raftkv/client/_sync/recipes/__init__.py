@@ -3,6 +3,7 @@
 
 - `lock`, `election`: mutual exclusion and leader election.
 - `queue`, `job`: a work queue, and one claimed job.
+- `claim`, `line`: how a worker gets a job, and waits behind other idle workers.
 - `mirror`: a local copy of a prefix.
 - `registration`: a key that exists while a program runs.
 - `follower`: lists and then watches a prefix, for mirrors and elections.

@@ -25,12 +25,8 @@ from raftkv.pb import rpc_pb2
 V = TypeVar("V")
 
 
-class Job(Holder[V]):
-    """One claim of a job, with its own lease and fencing token. Its loss raises `JobLost`.
-
-    The end of a `with` block completes the job. The attempt fails if the block raises an exception, with
-    `release`, or after the TTL if the worker dies or its last reference to the job is gone.
-    """
+class Attempt(Holder[V]):
+    """One claim of a job, apart from the meaning of its value."""
 
     LOST = JobLost
     NOUN = "job"
@@ -88,11 +84,6 @@ class Job(Holder[V]):
                     self.release(delay=delay, error="".join(traceback.format_exception_only(error)).strip())
                 else:
                     self.release()
-
-    @cached_property
-    def value(self) -> V:
-        """The value of the job. It is decoded here, so that a `DecodeError` fails only this attempt."""
-        return self._info.value
 
     def complete(self, *, then: Iterable[Operation[Value[V]]] = (), timeout: float | None = None) -> None:
         """Remove the job from the queue, and run the operations of `then` in the same transaction: at most once.
@@ -204,3 +195,16 @@ class Job(Holder[V]):
         except OutcomeUnknown:
             self._unanswered = True
             raise
+
+
+class Job(Attempt[V]):
+    """One claim of a job, with its own lease and fencing token. Its loss raises `JobLost`.
+
+    The end of a `with` block completes the job. The attempt fails if the block raises an exception, with
+    `release`, or after the TTL if the worker dies or its last reference to the job is gone.
+    """
+
+    @cached_property
+    def value(self) -> V:
+        """The value of the job. It is decoded here, so that a `DecodeError` fails only this attempt."""
+        return self._info.value
