@@ -35,12 +35,16 @@ class AsyncNamespace(AsyncKeyspace[V]):
             raise TypeError(f"codec must be one of raftkv.client.codecs or a Codec(encode, decode), not {codec!r}")
         return AsyncNamespace(self._session, Scope(self._scope.key(prefix), codec or self._scope.codec))
 
-    def lock(self, name: AnyKey, *, ttl: int = 10, timeout: float | None = None) -> AsyncLock:
+    def lock(self, name: AnyKey, *, ttl: int = 10, timeout: float | None = None, owner: str | None = None) -> AsyncLock:
         """Return a lock for `async with`. If its holder fails, it is released after `ttl` seconds.
 
-        `timeout` is the number of seconds to wait for the lock; 0: do not wait, None: no limit.
+        Args:
+            name: the name of the lock. Its keys begin with it and a slash.
+            ttl: the TTL of the holder's lease, in seconds.
+            timeout: the seconds to wait for the lock; 0: do not wait, None: no limit.
+            owner: the name that `AsyncLock.owner` and the console show for the holder; None: HOST:PID.
         """
-        return AsyncLock(self._session, self._scope, name, ttl, timeout)
+        return AsyncLock(self._session, self._scope, name, ttl, timeout, owner)
 
     def election(self, name: AnyKey, *, ttl: int = 10) -> AsyncElection[V]:
         """Return an election to campaign in or to observe. If the leader fails, it is replaced after `ttl` seconds."""

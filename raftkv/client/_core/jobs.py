@@ -42,6 +42,7 @@ class Record:
     state: JobState = "waiting"
     attempts: int = 0
     error: str = ""
+    owner: str = ""
 
     def encode(self) -> bytes:
         """Return the record as JSON."""
@@ -52,7 +53,7 @@ class Record:
         """Return a stored record. A damaged one counts as new, because an error would stop every worker."""
         try:
             fields = json.loads(stored)
-            return cls(fields["state"], int(fields["attempts"]), str(fields["error"]))
+            return cls(fields["state"], int(fields["attempts"]), str(fields["error"]), str(fields["owner"]))
         except (ValueError, TypeError, KeyError):
             return cls()
 
@@ -117,6 +118,8 @@ class JobInfo(Generic[V]):
     """Number of times that the job has been claimed."""
     error: str
     """Why the last attempt that has ended failed; empty if none has."""
+    owner: str
+    """The worker of a running job, as HOST:PID; otherwise empty."""
     stored: bytes = field(repr=False)
     """The encoded value."""
     _scope: Scope[V] = field(repr=False)

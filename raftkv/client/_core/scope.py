@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Generic, TypeVar, cast
 
+from raftkv.client._core.owners import LOCK_MARK
 from raftkv.client._results import Event, Item, Range
 from raftkv.client.codecs import BYTES, Codec, Value
 from raftkv.client.errors import DecodeError
@@ -114,7 +115,7 @@ class Scope(Generic[V]):
             self.decode("", stored)
         except DecodeError:
             return False
-        return stored != b""
+        return stored != b"" and not stored.startswith(LOCK_MARK)
 
     def visible(self, response: rpc_pb2.RangeResponse) -> Sequence[kv_pb2.KeyValue]:
         """Return the keys of a response with values, except for those that are hidden."""

@@ -4,11 +4,12 @@ import asyncio
 import contextlib
 import os
 import signal
+import socket
 from collections.abc import Callable
 
 import pytest
 
-from raftkv.client import AsyncClient, Client, HeldLock, LockLost, Namespace, Put
+from raftkv.client import AsyncClient, Client, HeldLock, LockLost, Namespace, Put, codecs
 from raftkv.testing import until
 from tests.integration.client.streams import (
     background,
@@ -263,3 +264,13 @@ def test_an_interrupted_wait_leaves_no_key_behind(live: str) -> None:
             assert other.count("interrupted/") == 1
     finally:
         signal.signal(signal.SIGUSR1, before)
+
+
+def test_a_lock_shows_its_owner_without_becoming_data(keys):
+    lock = keys.lock("named", ttl=600)
+    assert lock.owner() is None
+    with lock:
+        assert lock.owner() == f"{socket.gethostname()}:{os.getpid()}"
+    with keys.lock("named", ttl=600, owner="billing"):
+        assert lock.owner() == "billing"
+        assert list(keys.namespace(codec=codecs.TEXT).scan()) == []

@@ -3,11 +3,13 @@
 import weakref
 from typing import Any
 
-from raftkv.client._async.holder import AsyncHolder
+from raftkv.client import rpcs
+from raftkv.client._async.holder import AsyncHolder, oldest
 from raftkv.client._async.lease import valid_ttl
 from raftkv.client._async.runtime import current_owner, opens
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._core.deadline import Deadline
+from raftkv.client._core.owners import lock_owner, lock_value
 from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client._process.forks import INHERITED
 from raftkv.client.errors import LockLost
@@ -26,7 +28,9 @@ class AsyncLock:
     Waiters acquire the lock in the order of their arrival. The lock is not reentrant.
     """
 
-    def __init__(self, session: AsyncSession, scope: Scope[Any], name: AnyKey, ttl: int, timeout: float | None) -> None:
+    def __init__(
+        self, session: AsyncSession, scope: Scope[Any], name: AnyKey, ttl: int, timeout: float | None, owner: str | None
+    ) -> None:
         """Create a lock without acquiring it. Programs use `AsyncClient.lock`.
 
         Args:
@@ -35,7 +39,11 @@ class AsyncLock:
             name: name of the lock within the namespace.
             ttl: TTL of each acquisition's lease, in seconds.
             timeout: default seconds to wait for the lock; None: no limit.
+            owner: the name that others see while it is held; None: that of the acquiring process.
         """
+        if not isinstance(owner, str | None):
+            raise TypeError(f"owner must be text, not {owner!r}")
+        self._owner = owner
         self._session = session
         self._scope = scope
         self._name = name
@@ -59,6 +67,14 @@ class AsyncLock:
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         return (await self._acquire(self._timeout if timeout is None else timeout)).kept()
+
+    async def owner(self, *, timeout: float | None = None) -> str | None:
+        """Return the name of the current holder, or None if the lock is free. It is empty for etcd's own clients.
+
+        etcd RPC: `KV.Range`.
+        """
+        response = await self._session.connections.call(rpcs.RANGE, oldest(self._name).request(self._scope), timeout)
+        return lock_owner(response.kvs[0].value) if response.kvs else None
 
     async def __aenter__(self) -> AsyncHeldLock:
         """Wait for the lock, with the errors of `acquire`.
@@ -111,4 +127,5 @@ class AsyncLock:
         return held
 
     async def _acquire(self, timeout: float | None) -> AsyncHeldLock:
-        return await AsyncHeldLock.acquire(self._session, self._scope, self._name, b"", self._ttl, Deadline(timeout))
+        value = lock_value(self._owner)
+        return await AsyncHeldLock.acquire(self._session, self._scope, self._name, value, self._ttl, Deadline(timeout))

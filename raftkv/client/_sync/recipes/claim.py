@@ -15,6 +15,7 @@ from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.jobs import JobInfo, Record, Retries, job_id
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn
+from raftkv.client._core.owners import this_process
 from raftkv.client._core.scope import RECIPE_MARK, Scope, key_text
 from raftkv.client._results import Event, Item
 from raftkv.client._sync.keyspace import Keyspace, back_off
@@ -113,14 +114,16 @@ class Claim:
             claims = []
             for waiting in reversed(candidates):
                 job, record = job_id(waiting.key), Record.decode(waiting.value)
-                read, record = Get(f"jobs/{job}"), Record("running", record.attempts + 1, record.error)
+                read, record = Get(f"jobs/{job}"), Record("running", record.attempts + 1, record.error, this_process())
                 then = [read, Delete(waiting.key), Delete(self._place.key), *record.writes(job, lease=lease.id)]
                 attempts = [Txn(when=[Key(waiting.key).revision == waiting.revision], then=then, otherwise=attempts)]
                 claims.append((job, record, read))
             result = self._keys.txn(then=attempts, timeout=timeout)
             for job, record, read in (claim for claim in claims if claim[2] in result):
                 if (item := result[read]) is not None:
-                    info = JobInfo(job, record.state, record.attempts, record.error, item.value, self._scope)
+                    info = JobInfo(
+                        job, record.state, record.attempts, record.error, record.owner, item.value, self._scope
+                    )
                     self._place.hand_over()
                     return kind(
                         self._session,

@@ -4,10 +4,12 @@
 import weakref
 from typing import Any
 
+from raftkv.client import rpcs
 from raftkv.client._core.deadline import Deadline
+from raftkv.client._core.owners import lock_owner, lock_value
 from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client._process.forks import INHERITED
-from raftkv.client._sync.holder import Holder
+from raftkv.client._sync.holder import Holder, oldest
 from raftkv.client._sync.lease import valid_ttl
 from raftkv.client._sync.runtime import current_owner
 from raftkv.client._sync.session import Session
@@ -27,7 +29,9 @@ class Lock:
     Waiters acquire the lock in the order of their arrival. The lock is not reentrant.
     """
 
-    def __init__(self, session: Session, scope: Scope[Any], name: AnyKey, ttl: int, timeout: float | None) -> None:
+    def __init__(
+        self, session: Session, scope: Scope[Any], name: AnyKey, ttl: int, timeout: float | None, owner: str | None
+    ) -> None:
         """Create a lock without acquiring it. Programs use `Client.lock`.
 
         Args:
@@ -36,7 +40,11 @@ class Lock:
             name: name of the lock within the namespace.
             ttl: TTL of each acquisition's lease, in seconds.
             timeout: default seconds to wait for the lock; None: no limit.
+            owner: the name that others see while it is held; None: that of the acquiring process.
         """
+        if not isinstance(owner, str | None):
+            raise TypeError(f"owner must be text, not {owner!r}")
+        self._owner = owner
         self._session = session
         self._scope = scope
         self._name = name
@@ -59,6 +67,14 @@ class Lock:
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         return (self._acquire(self._timeout if timeout is None else timeout)).kept()
+
+    def owner(self, *, timeout: float | None = None) -> str | None:
+        """Return the name of the current holder, or None if the lock is free. It is empty for etcd's own clients.
+
+        etcd RPC: `KV.Range`.
+        """
+        response = self._session.connections.call(rpcs.RANGE, oldest(self._name).request(self._scope), timeout)
+        return lock_owner(response.kvs[0].value) if response.kvs else None
 
     def __enter__(self) -> HeldLock:
         """Wait for the lock, with the errors of `acquire`.
@@ -111,4 +127,5 @@ class Lock:
         return held
 
     def _acquire(self, timeout: float | None) -> HeldLock:
-        return HeldLock.acquire(self._session, self._scope, self._name, b"", self._ttl, Deadline(timeout))
+        value = lock_value(self._owner)
+        return HeldLock.acquire(self._session, self._scope, self._name, value, self._ttl, Deadline(timeout))
