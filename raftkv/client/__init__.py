@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from raftkv.client._async.recipes.mirror import AsyncMirror
     from raftkv.client._async.recipes.queue import AsyncQueue
     from raftkv.client._async.recipes.registration import AsyncRegistration
+    from raftkv.client._async.recipes.schedule import AsyncRun, AsyncSchedule, AsyncWorker
     from raftkv.client._async.stm import AsyncTransaction
     from raftkv.client._async.watch import AsyncWatch
     from raftkv.client._core.cluster import Alarm, AuthStatus, KeyHash, Member, Permission, Snapshot, Status
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from raftkv.client._sync.recipes.mirror import Mirror
     from raftkv.client._sync.recipes.queue import Queue
     from raftkv.client._sync.recipes.registration import Registration
+    from raftkv.client._sync.recipes.schedule import Run, Schedule, Worker
     from raftkv.client._sync.stm import Transaction
     from raftkv.client._sync.watch import Watch
     from raftkv.client.codecs import Codec
@@ -88,9 +90,12 @@ __all__ = [
     "AsyncNamespace",
     "AsyncQueue",
     "AsyncRegistration",
+    "AsyncRun",
+    "AsyncSchedule",
     "AsyncTerm",
     "AsyncTransaction",
     "AsyncWatch",
+    "AsyncWorker",
     "Auth",
     "AuthStatus",
     "Batch",
@@ -136,6 +141,8 @@ __all__ = [
     "Range",
     "Refused",
     "Registration",
+    "Run",
+    "Schedule",
     "Snapshot",
     "Status",
     "Term",
@@ -145,6 +152,7 @@ __all__ = [
     "Unavailable",
     "Watch",
     "WatchCompacted",
+    "Worker",
     "codecs",
 ]
 
@@ -160,6 +168,7 @@ _MODULES = {
     "_async.recipes.mirror": "AsyncMirror",
     "_async.recipes.queue": "AsyncQueue",
     "_async.recipes.registration": "AsyncRegistration",
+    "_async.recipes.schedule": "AsyncRun AsyncSchedule AsyncWorker",
     "_async.stm": "AsyncTransaction",
     "_async.watch": "AsyncWatch",
     "_core.cluster": "Alarm AuthStatus KeyHash Member Permission Snapshot Status",
@@ -181,6 +190,7 @@ _MODULES = {
     "_sync.recipes.mirror": "Mirror",
     "_sync.recipes.queue": "Queue",
     "_sync.recipes.registration": "Registration",
+    "_sync.recipes.schedule": "Run Schedule Worker",
     "_sync.stm": "Transaction",
     "_sync.watch": "Watch",
     "codecs": "Codec",

@@ -95,7 +95,7 @@ class LeadershipLost(Lost):
 
 
 class JobLost(Lost):
-    """The claim of a job has ended. Another worker may have the job."""
+    """The claim of a job, or of a schedule's run, has ended. Another worker may have it."""
 
 
 class Unavailable(ClientError):

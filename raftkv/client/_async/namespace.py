@@ -8,9 +8,12 @@ from raftkv.client._async.recipes.lock import AsyncLock
 from raftkv.client._async.recipes.mirror import AsyncMirror
 from raftkv.client._async.recipes.queue import AsyncQueue
 from raftkv.client._async.recipes.registration import AsyncRegistration
+from raftkv.client._async.recipes.schedule import AsyncSchedule
 from raftkv.client._async.runtime import opens
 from raftkv.client._core.jobs import Retries
+from raftkv.client._core.schedules import MissedRuns
 from raftkv.client._core.scope import AnyKey, Scope
+from raftkv.client._core.timetable import Timetable
 from raftkv.client.codecs import Codec, Value
 
 V = TypeVar("V")
@@ -91,3 +94,34 @@ class AsyncNamespace(AsyncKeyspace[V]):
             max_backoff: the longest such delay in seconds.
         """
         return AsyncQueue(self._session, self._scope, name, Retries(max_attempts, backoff, max_backoff))
+
+    def schedule(
+        self,
+        name: AnyKey,
+        *,
+        every: int | None = None,
+        cron: str | None = None,
+        timezone: str = "UTC",
+        catch_up: int = 1,
+        max_late: float | None = None,
+        max_attempts: int | None = 5,
+        backoff: float = 2,
+    ) -> AsyncSchedule[V]:
+        """Return a periodic job that runs once among all its workers. Give the same arguments to all of them.
+
+        Args:
+            name: the name of the schedule. Its keys begin with it and a slash.
+            every: the seconds between due times, which are counted from 1970 in UTC.
+            cron: instead of `every`, an expression of Debian's cron. A sixth field, in front, gives the seconds.
+            timezone: the IANA name of the time zone for `cron`, such as "Europe/Berlin".
+            catch_up: how many of the latest due times are run, the oldest first, if several have passed.
+            max_late: the seconds after which a due time is skipped, unless its run has begun; None: no limit.
+            max_attempts: the number of claims after which a run that fails is given up; None: no limit.
+            backoff: the seconds between a failed attempt and the next one. Later due times wait meanwhile.
+
+        Raises:
+            TypeError: neither `every` nor `cron` is given, or both are.
+            ValueError: the expression, the time zone or a number is invalid.
+        """
+        times, missed = Timetable(every, cron, timezone), MissedRuns(catch_up, max_late)
+        return AsyncSchedule(self._session, self._scope, name, times, missed, Retries(max_attempts, backoff, backoff))

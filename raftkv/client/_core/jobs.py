@@ -20,6 +20,7 @@ are fewer owners than reserved jobs, a delay is over or a worker has failed. The
 
 import json
 import math
+import secrets
 from dataclasses import asdict, dataclass, field
 from typing import Generic, Literal, TypeVar
 
@@ -63,6 +64,11 @@ class Record:
             return [Put(f"waiting/{revision:016x}/{job}", self.encode())]
         owner = [] if self.state == "dead" else [Put(f"owners/{job}/{lease:x}", b"", lease=lease)]
         return [Put(FOLDERS[self.state] + job, self.encode()), *owner]
+
+
+def new_job_id(revision: int) -> str:
+    """Return the ID for a job that is added after this recent revision."""
+    return f"{revision:016x}-{secrets.token_hex(8)}"
 
 
 def job_id(key: str) -> str:

@@ -4,13 +4,16 @@
 from typing import Any, TypeVar, overload
 
 from raftkv.client._core.jobs import Retries
+from raftkv.client._core.schedules import MissedRuns
 from raftkv.client._core.scope import AnyKey, Scope
+from raftkv.client._core.timetable import Timetable
 from raftkv.client._sync.keyspace import Keyspace
 from raftkv.client._sync.recipes.election import Election
 from raftkv.client._sync.recipes.lock import Lock
 from raftkv.client._sync.recipes.mirror import Mirror
 from raftkv.client._sync.recipes.queue import Queue
 from raftkv.client._sync.recipes.registration import Registration
+from raftkv.client._sync.recipes.schedule import Schedule
 from raftkv.client.codecs import Codec, Value
 
 V = TypeVar("V")
@@ -87,3 +90,34 @@ class Namespace(Keyspace[V]):
             max_backoff: the longest such delay in seconds.
         """
         return Queue(self._session, self._scope, name, Retries(max_attempts, backoff, max_backoff))
+
+    def schedule(
+        self,
+        name: AnyKey,
+        *,
+        every: int | None = None,
+        cron: str | None = None,
+        timezone: str = "UTC",
+        catch_up: int = 1,
+        max_late: float | None = None,
+        max_attempts: int | None = 5,
+        backoff: float = 2,
+    ) -> Schedule[V]:
+        """Return a periodic job that runs once among all its workers. Give the same arguments to all of them.
+
+        Args:
+            name: the name of the schedule. Its keys begin with it and a slash.
+            every: the seconds between due times, which are counted from 1970 in UTC.
+            cron: instead of `every`, an expression of Debian's cron. A sixth field, in front, gives the seconds.
+            timezone: the IANA name of the time zone for `cron`, such as "Europe/Berlin".
+            catch_up: how many of the latest due times are run, the oldest first, if several have passed.
+            max_late: the seconds after which a due time is skipped, unless its run has begun; None: no limit.
+            max_attempts: the number of claims after which a run that fails is given up; None: no limit.
+            backoff: the seconds between a failed attempt and the next one. Later due times wait meanwhile.
+
+        Raises:
+            TypeError: neither `every` nor `cron` is given, or both are.
+            ValueError: the expression, the time zone or a number is invalid.
+        """
+        times, missed = Timetable(every, cron, timezone), MissedRuns(catch_up, max_late)
+        return Schedule(self._session, self._scope, name, times, missed, Retries(max_attempts, backoff, backoff))

@@ -1,4 +1,4 @@
-"""The background task of a mirror or a registration."""
+"""The background task of a mirror, a registration or a schedule's worker."""
 
 import weakref
 from abc import ABC, abstractmethod
@@ -25,7 +25,7 @@ class AsyncKeeper(ABC):
         # keeper.
         self.connections = session.connections
         self.name = name
-        """Description of the mirror or registration, for errors and logs."""
+        """Description of the handle, for errors and logs."""
         self.changed = Signal()
         """Notified after each step, and when the keeper ends."""
         self._stopped = ""
@@ -48,8 +48,9 @@ class AsyncKeeper(ABC):
             raise Closed(f"{self.name} has ended: {self.ended}") from self._failure
 
     def start(self, handle: object) -> None:
-        """Start the background task, which ends at the latest after `handle` is garbage collected."""
-        weakref.finalize(handle, self.stop, DROPPED).atexit = False
+        """Start the background task, which ends at the latest after `handle` is garbage collected, if it is not None."""
+        if handle is not None:
+            weakref.finalize(handle, self.stop, DROPPED).atexit = False
         self._running = True
         self._task.start(self._run)
 
@@ -58,9 +59,9 @@ class AsyncKeeper(ABC):
         self._stopped = self._stopped or reason
         self.changed.notify()
 
-    async def join(self) -> None:
-        """Wait for the end of a stopped task, but not for a request to a member that does not respond."""
-        await self.changed.wait_for(lambda: not self._running or self.connections.ended, Deadline(2 * CHECK_SECONDS).at)
+    async def join(self, seconds: float = 2 * CHECK_SECONDS) -> None:
+        """Wait up to `seconds` for the end of a stopped task. By default, do not wait out an unanswered request."""
+        await self.changed.wait_for(lambda: not self._running or self.connections.ended, Deadline(seconds).at)
 
     @abstractmethod
     async def _step(self) -> None:

@@ -4,7 +4,6 @@
 `raftkv.client._core.jobs` describes the keys.
 """
 
-import secrets
 from collections.abc import Generator
 from typing import Any, Generic, TypeVar
 
@@ -13,7 +12,7 @@ from raftkv.client import codecs
 from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.failover import PAUSE_SECONDS
-from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, Record, Retries, delay_seconds, job_id
+from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, Record, Retries, delay_seconds, job_id, new_job_id
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put
 from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
 from raftkv.client._sync.holder import Holder
@@ -85,7 +84,7 @@ class Queue(Generic[V]):
             record, timer = Record("delayed"), lease.id
         while True:
             now = self._session.repeat(self._revision, deadline)
-            job = f"{now:016x}-{secrets.token_hex(8)}"
+            job = new_job_id(now)
             writes = [Put(f"jobs/{job}", stored), *record.writes(job, revision=now, lease=timer)]
             # Half of the time is left for finding out the outcome.
             seconds = deadline.request_seconds(min(self._session.timeout, max(deadline.remaining / 2, 1.0)))
