@@ -14,14 +14,16 @@ from raftkv.client._async.keyspace import AsyncKeyspace, back_off
 from raftkv.client._async.recipes.job import AsyncAttempt
 from raftkv.client._async.recipes.line import AsyncPlace
 from raftkv.client._async.session import AsyncSession
+from raftkv.client._async.watch import AsyncWatch
 from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.jobs import JobInfo, Record, Retries, job_id
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn
 from raftkv.client._core.owners import this_process
-from raftkv.client._core.scope import RECIPE_MARK, Scope, key_text
+from raftkv.client._core.scope import RECIPE_MARK, Scope, key_range, key_text
 from raftkv.client._results import Event, Item
 from raftkv.client.errors import ClientError, NotConnected, Refused
+from raftkv.pb.rpc_pb2 import WatchCreateRequest
 
 A = TypeVar("A", bound=AsyncAttempt[Any])
 
@@ -50,7 +52,8 @@ class AsyncClaim:
         self._scope = scope
         self._name = name
         self._retries = retries
-        self._keys = AsyncKeyspace(session, Scope(scope.key(name + RECIPE_MARK), codecs.BYTES))
+        self._stored = Scope(scope.key(name + RECIPE_MARK), codecs.BYTES)
+        self._keys = AsyncKeyspace(session, self._stored)
         self._place = AsyncPlace(self._keys, ttl)
         self._title = f"<queue {key_text(name)!r}>"
 
@@ -96,12 +99,16 @@ class AsyncClaim:
     async def _wait(self, after: int, deadline: Deadline) -> list[Item[bytes]]:
         """Wait until the line moves after this revision, or as its first worker for work. Return any new jobs."""
         if deadline.remaining:
-            predecessor, seconds = self._place.predecessor, deadline.request_seconds(self._session.timeout)
-            key, end = (predecessor, None) if predecessor else ("owners/", "waiting0")
-            async with self._keys.watch(key, end, start_revision=after + 1, timeout=seconds) as changes:
+            predecessor = self._place.predecessor
+            first, end = (predecessor, None) if predecessor else ("owners/", "waiting0")
+            key, range_end = key_range(first, end, namespace=self._stored.prefix)
+            # Start at a revision that exists. On a busy store, a watch from the next one would be created twice.
+            request = WatchCreateRequest(key=key, range_end=range_end, start_revision=after)
+            changes = AsyncWatch(self._session, self._stored, request, reached=after)
+            async with changes:
                 while await changes.wait(deadline.remaining):
-                    events = (await changes.next_batch()).events
-                    if predecessor or _offers_work(events):
+                    events = [event for event in (await changes.next_batch()).events if event.revision > after]
+                    if (predecessor and events) or _offers_work(events):
                         return _new_jobs(events)
         raise deadline.error(f"{self._title} had no job")
 

@@ -16,13 +16,15 @@ from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.jobs import JobInfo, Record, Retries, job_id
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn
 from raftkv.client._core.owners import this_process
-from raftkv.client._core.scope import RECIPE_MARK, Scope, key_text
+from raftkv.client._core.scope import RECIPE_MARK, Scope, key_range, key_text
 from raftkv.client._results import Event, Item
 from raftkv.client._sync.keyspace import Keyspace, back_off
 from raftkv.client._sync.recipes.job import Attempt
 from raftkv.client._sync.recipes.line import Place
 from raftkv.client._sync.session import Session
+from raftkv.client._sync.watch import Watch
 from raftkv.client.errors import ClientError, NotConnected, Refused
+from raftkv.pb.rpc_pb2 import WatchCreateRequest
 
 A = TypeVar("A", bound=Attempt[Any])
 
@@ -51,7 +53,8 @@ class Claim:
         self._scope = scope
         self._name = name
         self._retries = retries
-        self._keys = Keyspace(session, Scope(scope.key(name + RECIPE_MARK), codecs.BYTES))
+        self._stored = Scope(scope.key(name + RECIPE_MARK), codecs.BYTES)
+        self._keys = Keyspace(session, self._stored)
         self._place = Place(self._keys, ttl)
         self._title = f"<queue {key_text(name)!r}>"
 
@@ -97,12 +100,16 @@ class Claim:
     def _wait(self, after: int, deadline: Deadline) -> list[Item[bytes]]:
         """Wait until the line moves after this revision, or as its first worker for work. Return any new jobs."""
         if deadline.remaining:
-            predecessor, seconds = self._place.predecessor, deadline.request_seconds(self._session.timeout)
-            key, end = (predecessor, None) if predecessor else ("owners/", "waiting0")
-            with self._keys.watch(key, end, start_revision=after + 1, timeout=seconds) as changes:
+            predecessor = self._place.predecessor
+            first, end = (predecessor, None) if predecessor else ("owners/", "waiting0")
+            key, range_end = key_range(first, end, namespace=self._stored.prefix)
+            # Start at a revision that exists. On a busy store, a watch from the next one would be created twice.
+            request = WatchCreateRequest(key=key, range_end=range_end, start_revision=after)
+            changes = Watch(self._session, self._stored, request, reached=after)
+            with changes:
                 while changes.wait(deadline.remaining):
-                    events = (changes.next_batch()).events
-                    if predecessor or _offers_work(events):
+                    events = [event for event in (changes.next_batch()).events if event.revision > after]
+                    if (predecessor and events) or _offers_work(events):
                         return _new_jobs(events)
         raise deadline.error(f"{self._title} had no job")
 
