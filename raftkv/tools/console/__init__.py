@@ -6,6 +6,7 @@ keys       the calls that browse, edit and watch keys
 tree       lists keys as folders
 values     converts keys and values to and from text
 listings   the calls for leases, locks, users and roles
+queues     the calls for queues and schedules
 diagnosis  the calls for the Doctor and Space pages
 static/    the page itself, beginning with main.js
 """
@@ -17,6 +18,7 @@ from raftkv.tools.console.diagnosis import Diagnosis
 from raftkv.tools.console.keys import KeyBrowser
 from raftkv.tools.console.listings import Listings
 from raftkv.tools.console.overview import Overview
+from raftkv.tools.console.queues import Queues
 from raftkv.tools.console.site import Site
 from raftkv.tools.console.values import ObjectFormat
 
@@ -48,3 +50,5 @@ def connect(
     site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.save, keys.delete, keys.changes)
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
     site.add_calls(diagnosis.doctor, diagnosis.usage)
+    queues = Queues(client)
+    site.add_calls(queues.queue_names, queues.queue)

@@ -4,13 +4,17 @@ import asyncio
 
 from raftkv import errors
 from raftkv.client import AsyncClient, LeaseInfo, Permission, Refused
+from raftkv.client._core.owners import lock_owner
 from raftkv.client._core.scope import RECIPE_MARK, key_bytes
 from raftkv.protocol.prefix import prefix_end
 from raftkv.protocol.status import Code
+from raftkv.tools.console.queues import queue_name
 from raftkv.tools.console.site import Json
 from raftkv.tools.console.values import key_text
 
 LEASE_PAGE = 200
+OWNER_CHARACTERS = 80
+"""Maximum length of an owner. That of an election is its value, which may be large."""
 SHOWN_KEYS = 3
 """Maximum number of keys listed for a lease."""
 
@@ -51,7 +55,12 @@ class Listings:
     async def _lock(self, name: str) -> Json:
         found = await self._client.range(prefix=f"{name}/", sort_by="create_revision")
         queue = [
-            {"key": key_text(item.key), "lease": f"{item.lease:x}", "revision": item.create_revision}
+            {
+                "key": key_text(item.key),
+                "lease": f"{item.lease:x}",
+                "revision": item.create_revision,
+                "owner": lock_owner(item.value)[:OWNER_CHARACTERS],
+            }
             for item in found.items
             if _is_lock_key(item.key, item.lease)
         ]
@@ -80,7 +89,7 @@ def _lock_name(key: str) -> str:
 
 def _is_lock_key(key: str, lease: int) -> bool:
     """Return whether a key has the form NAME/LEASE of etcd's locks and elections."""
-    return bool(lease) and key.endswith(f"/{lease:x}")
+    return bool(lease) and key.endswith(f"/{lease:x}") and queue_name(key_bytes(key)) is None
 
 
 def _permission(permission: Permission) -> Json:

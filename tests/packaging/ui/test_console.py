@@ -224,13 +224,28 @@ def test_keys_and_values_are_never_html(page: Page, client: Client, url: str) ->
 
 @both_servers
 def test_leases_and_locks_are_listed(page: Page, client: Client, url: str) -> None:
-    with client.lock("jobs/nightly", ttl=600):
+    client.queue("not a lock").put("", delay=600)
+    with client.lock("jobs/nightly", ttl=600, owner="billing"):
         (holder,) = client.range(prefix="jobs/").items
         client.put("jobs/nightly/1", "", lease=client.lease(900, lease_id=1).id)
         page.goto(url + "#leases")
         cells = named(page, "region", "Locks and elections").get_by_role("cell")
-        expect(cells).to_have_text(["jobs/nightly", f"{holder.lease:x}", f"{holder.create_revision:,}", "1"])
+        expect(cells).to_have_text(["jobs/nightly", "billing", f"{holder.create_revision:,}", "1"])
         expect(page.get_by_role("row", name="of 900 s jobs/nightly/1")).to_be_visible()
+        check_usable(page)
+
+
+@both_servers
+def test_queues_and_schedules_are_listed(page: Page, client: Client, url: str) -> None:
+    mail, tick = client.queue("app/mail"), client.schedule("app/tick", every=1)
+    for delay in (0, 0, 0, 600):
+        mail.put("", delay=delay)
+    mail.claim(ttl=600, timeout=0).reject("no such address")
+    with mail.claim(ttl=600, timeout=0), tick.claim(ttl=600, timeout=60) as run:
+        page.goto(url + "#queues?prefix=app/")
+        queue, schedule = (named(page, "region", name).get_by_role("cell") for name in ("Queues", "Schedules"))
+        expect(queue).to_have_text(["app/mail", "1", "2", "1", "0", tick.owner(), "no such address"])
+        expect(schedule).to_contain_text(["app/tick", "every 1 s", run.due.isoformat(), tick.owner()])
         check_usable(page)
 
 

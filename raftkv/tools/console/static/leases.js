@@ -13,7 +13,7 @@ export function leasesPage(page) {
     const scope = (more || index > 0) && html("small", "Of the leases on this page");
     const paging = [html("small", plural(total, "lease")), index > 0 && link("Previous", -1), more && link("Next", 1)];
     const lockTable = table(
-      ["Name", "Held by lease", "#Fencing token", "Waiting"],
+      ["Name", "Held by", "#Fencing token", "Waiting"],
       locks.map(lockRow),
       "No lock is held.",
     );
@@ -24,7 +24,7 @@ export function leasesPage(page) {
 }
 
 function lockRow({ name, queue: [holder, ...waiting] }) {
-  const link = ({ key, lease }) => html("div", keyLink(key, { text: lease }));
+  const link = ({ key, lease, owner }) => html("div", keyLink(key, { text: owner || lease }));
   return [html("b.mono", showKey(name)), link(holder), number(holder.revision), waiting.map(link)];
 }
 

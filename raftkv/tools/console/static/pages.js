@@ -6,6 +6,7 @@ import { doctorPage } from "./doctor.js";
 import { keysPage } from "./keys.js";
 import { leasesPage } from "./leases.js";
 import { overviewPage } from "./overview.js";
+import { queuesPage } from "./queues.js";
 import { spacePage } from "./space.js";
 
 export const consolePages = {
@@ -15,5 +16,6 @@ export const consolePages = {
   space: { title: "Space", create: spacePage },
   changes: { title: "Changes", create: changesPage },
   leases: { title: "Leases and locks", create: leasesPage },
+  queues: { title: "Jobs", create: queuesPage },
   access: { title: "Users and roles", create: accessPage },
 };
