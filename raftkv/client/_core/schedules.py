@@ -1,10 +1,10 @@
 """What a schedule remembers, and which due time runs next. Without I/O. Times are in seconds since 1970.
 
-A schedule is a queue (`raftkv.client._core.jobs`) with at most one unfinished job, whose value is its due time. One more
-key holds the `Progress`. A single transaction adds the job and records its due time as used.
+A schedule is a queue (`raftkv.client._core.jobs`) with at most one unfinished job, whose value is its due time. One
+more key holds the `Progress`. A single transaction adds the job and records its due time as used.
 
-The record has spans of used time instead of the last due time. Otherwise a worker whose clock is a year ahead would stop
-the schedule for a year. This way it uses a span of its own, and the others continue theirs.
+The record has spans of used time instead of the last due time. Otherwise a worker whose clock is a year ahead would
+stop the schedule for a year. This way it uses a span of its own, and the others continue theirs.
 """
 
 import itertools

@@ -34,7 +34,8 @@ def test_a_lock_uses_the_keys_of_etcds_clients(keys: Keys) -> None:
     with keys.lock("plain") as held:
         item = keys.get(held.key)
         assert item is not None
-        assert (held.key, item.lease, item.value) == (f"plain/{held.lease.id:x}", held.lease.id, b"")
+        assert (held.key, item.lease) == (f"plain/{held.lease.id:x}", held.lease.id)
+        assert item.value.decode() == f"raftkv lock of {socket.gethostname()}:{os.getpid()}"
         assert held.token == item.create_revision == held.revision
         held.check()
     assert keys.get(held.key) is None

@@ -48,7 +48,7 @@ class AsyncKeeper(ABC):
             raise Closed(f"{self.name} has ended: {self.ended}") from self._failure
 
     def start(self, handle: object) -> None:
-        """Start the background task, which ends at the latest after `handle` is garbage collected, if it is not None."""
+        """Start the background task, which ends at the latest after `handle`, if any, is garbage collected."""
         if handle is not None:
             weakref.finalize(handle, self.stop, DROPPED).atexit = False
         self._running = True
