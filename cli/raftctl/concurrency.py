@@ -57,6 +57,8 @@ async def _lock(client: AsyncClient, name: str, command: Sequence[str], ttl: int
         response = await client.call(rpcs.RANGE, rpc_pb2.RangeRequest(key=raw(held.key)))
         if not response.kvs:
             raise Failure(_EXPIRED)
+        # Scripts expect the output of etcdctl, whose locks do not name their owner.
+        response.kvs[0].ClearField("value")
         printer.keys(response)
         await first(stop.asked, lost)
         if not stop.asked.is_set():
