@@ -9,6 +9,7 @@ ACCEPTED = (
     # The test does not apply to one of its variants.
     "needs plain Python: ",
     "etcd supports RangeStream since 3.7",
+    "uWSGI is built for another Python",
     # The machine does not allow it, although all programs are installed.
     "a private one fails: ",
     "not permitted here: ",

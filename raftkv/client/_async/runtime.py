@@ -40,6 +40,9 @@ class Signal:
                 else:
                     waiter.get_loop().call_soon_threadsafe(_wake, waiter)
 
+    def block_for(self, condition: Callable[[], object], deadline: float) -> None:
+        """Do nothing: a function that is not a coroutine cannot wait for other tasks."""
+
     async def wait_for(self, condition: Callable[[], object], deadline: float) -> bool:
         """Wait until `condition` returns a true value, or until a time on the monotonic clock. Return the condition."""
         loop = asyncio.get_running_loop()

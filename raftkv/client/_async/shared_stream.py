@@ -18,6 +18,7 @@ from raftkv.client._async.transport import BidiStream
 from raftkv.client._core import causes
 from raftkv.client._core.channels import FORKING
 from raftkv.client._core.failover import PAUSE_SECONDS
+from raftkv.client._process import uwsgi
 from raftkv.client.errors import ClientError, classify, is_transient
 from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.protocol.status import Code, StatusError
@@ -93,6 +94,7 @@ class AsyncSharedStream(ABC, Generic[Q, A]):
         self._task.start(self._run)
 
     async def _run(self) -> None:
+        uwsgi.warn_about_thread()
         try:
             while not self.connections.ended:
                 self._run_actions()

@@ -158,6 +158,10 @@ class Transport:
         # thread in the child, and would consume the parent's notifications.
         return forks.HOOK.inheritance.value
 
+    def has_outlived_loop(self) -> bool:
+        """Return whether the event loop of the transport is closed."""
+        return self._loop is not None and self._loop.is_closed()
+
     def check_usable(self) -> None:
         """Bind the transport to the running event loop.
 
@@ -167,7 +171,7 @@ class Transport:
         loop = asyncio.get_running_loop()
         self._loop = self._loop or loop
         if loop is not self._loop:
-            raise RuntimeError("an AsyncClient belongs to the event loop of its first call: create one for each loop")
+            raise RuntimeError("an AsyncClient serves one event loop until that is closed: create one for each loop")
 
     async def configure(self, target: str, settings: ChannelSettings) -> None:
         """Set the settings of a target. If they have changed, its channel is replaced."""
@@ -280,6 +284,10 @@ class Transport:
                     spawn("raftkv-channel", lambda: run_all(closing))
                 else:
                     self._loop.call_soon_threadsafe(lambda: _keep(asyncio.create_task(self.close())))
+
+    def has_channels(self) -> bool:
+        """Return whether any channel is open."""
+        return bool(self._channels)
 
     def interrupt_streams(self) -> None:
         """Cancel the streams before a fork. Any thread may call this."""

@@ -7,4 +7,5 @@
 - `greenlets`: adapts grpcio to gevent.
 - `threads`: starts threads and waits for them, without locks.
 - `defaults`: lets a test fixture redirect the clients that were created without endpoints.
+- `uwsgi`: whether uWSGI will fork this process.
 """

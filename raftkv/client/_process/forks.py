@@ -4,7 +4,9 @@ grpcio runs threads of its own, and a child inherits their locks but not the thr
 is closed. So before a fork, this module holds back new calls, lets running ones finish, closes the channels of all
 clients and waits for those threads. Both processes open new channels when they need them.
 
-Nothing here uses a lock, because a signal handler may fork or raise an exception at any point.
+A host such as uWSGI forks without calling Python's hooks. So clients also compare the process ID at each use.
+
+The hooks use no lock, because a signal handler may fork or raise an exception at any point.
 """
 
 import functools
@@ -17,7 +19,7 @@ from enum import Enum
 from typing import Protocol
 
 from raftkv.client._process import gates, grpc_threads
-from raftkv.client._process.threads import poll_until, run_all, spawn
+from raftkv.client._process.threads import POLL_SECONDS, poll_until, run_all, spawn
 from raftkv.system import processes
 
 GRACE_SECONDS = 1.0
@@ -31,6 +33,7 @@ SHORT_STOP_SECONDS = 0.2
 SEND_SECONDS = 0.2
 """Pause in which grpcio sends its queued requests, so that the child does not send them too. Its queue is hidden."""
 
+_UWSGI = " (under uWSGI, use --lazy-apps)"
 INHERITED = "it belongs to the parent process, which goes on using it: create a new one after the fork"
 
 
@@ -42,12 +45,12 @@ class Inheritance(Enum):
     RUNNING = (
         "gRPC was still in use when this process was forked, by the watches, leases or calls of an AsyncClient, or by "
         "another library: close them before the fork, or start processes with the method 'spawn' or 'forkserver'"
-    )
+    ) + _UWSGI
     """grpcio has restarted its threads itself. Blocking calls usually work, but need a time limit of their own."""
     DAMAGED = (
         "gRPC could not be stopped when this process was forked, because a call was in progress or another library "
         "was using it: fork between calls, or start processes with the method 'spawn' or 'forkserver'"
-    )
+    ) + _UWSGI
     """Any use of grpcio could hang, or disturb the connections of the parent."""
 
 
@@ -56,6 +59,9 @@ class ForkParticipant(Protocol):
 
     def is_behind(self) -> bool:
         """Return whether the shared streams have work that should not wait for new channels."""
+
+    def has_channels(self) -> bool:
+        """Return whether any channel is open."""
 
     def interrupt_streams(self) -> None:
         """End the streams that closing the channels cannot end. They are opened again after the fork."""
@@ -81,6 +87,26 @@ class ForkHook:
         self._stop_seconds = STOP_SECONDS
         self._child_states: dict[int, Inheritance] = {}
         """The state that the child will inherit, by the ID of the forking thread."""
+        self._pid = os.getpid()
+        """The process to which the clients' connections belong."""
+        self._noticing: dict[int, int] = {}
+        """The thread that is replacing those connections, by the ID of its process."""
+
+    def notice_fork(self) -> None:
+        """Give all clients new connections if this process was forked without Python's hooks."""
+        while (pid := os.getpid()) != self._pid:
+            thread = threading.get_ident()
+            if self._noticing.get(pid) == thread:
+                return
+            try:
+                if self._noticing.setdefault(pid, thread) != thread:
+                    time.sleep(POLL_SECONDS)
+                elif pid != self._pid:
+                    self._begin_child()
+                    self._pid = pid
+            finally:
+                if self._noticing.get(pid) == thread:
+                    del self._noticing[pid]
 
     def add(self, client: ForkParticipant) -> None:
         """Include a client in all forks, for as long as it exists."""
@@ -102,11 +128,14 @@ class ForkHook:
         processes.register_at_fork(
             before=if_first(self._before_fork),
             after_in_parent=if_first(self._after_fork_in_parent),
-            after_in_child=if_first(self._after_fork_in_child),
+            after_in_child=if_first(self.notice_fork),
         )
         self._installations.append(token)
 
     def _before_fork(self) -> None:
+        self.notice_fork()
+        # Python forks even if a signal handler raises an exception here.
+        self._child_states[threading.get_ident()] = Inheritance.DAMAGED
         while self.inheritance is not Inheritance.DAMAGED:
             pid, state = os.getpid(), self._stop_grpc()
             # If another greenlet has forked in the meantime, this one also exists in that child, and starts again.
@@ -119,9 +148,8 @@ class ForkHook:
             gate.open()
         self._child_states.pop(threading.get_ident(), None)
 
-    def _after_fork_in_child(self) -> None:
-        # Python forks even if a signal handler has raised an exception in `_before_fork`. Then there is no entry.
-        self.inheritance = self._child_states.get(threading.get_ident(), Inheritance.DAMAGED)
+    def _begin_child(self) -> None:
+        self.inheritance = self._child_states.get(threading.get_ident()) or self._unprepared_state()
         if self.inheritance is Inheritance.RUNNING and grpc_threads.were_not_restarted():
             self.inheritance = Inheritance.DAMAGED
         self._child_states.clear()
@@ -129,6 +157,14 @@ class ForkHook:
             gate.reset()
         for client in self._live_clients():
             client.forked()
+
+    def _unprepared_state(self) -> Inheritance:
+        """Return the state of grpcio after a fork for which it was not stopped."""
+        if self.inheritance is Inheritance.DAMAGED or gates.WRITES.threads():
+            return Inheritance.DAMAGED
+        if any(client.has_channels() for client in self._live_clients()):
+            return Inheritance.RUNNING if grpc_threads.wait_for_restart(STOP_SECONDS) else Inheritance.DAMAGED
+        return self.inheritance
 
     def _live_clients(self) -> list[ForkParticipant]:
         return [client for reference in tuple(self._clients) if (client := reference()) is not None]

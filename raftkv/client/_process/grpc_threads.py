@@ -55,6 +55,11 @@ def were_not_restarted() -> bool:
     return len(processes.thread_names() or ()) == 1
 
 
+def wait_for_restart(seconds: float) -> bool:
+    """Return whether grpcio has restarted its threads in a child that may have others. Assume so if that is hidden."""
+    return processes.thread_names() is None or poll_until(_core_is_running, seconds)
+
+
 def _poller_is_running() -> bool:
     return any(thread.name.endswith(_POLLER_SUFFIX) for thread in threading.enumerate())
 

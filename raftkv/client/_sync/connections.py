@@ -3,6 +3,7 @@
 
 import contextlib
 import math
+import os
 import time
 from collections.abc import Callable, Generator
 from typing import TypeVar
@@ -36,13 +37,27 @@ class Connections:
         self.rotation = Rotation(settings.targets)
         self.login = Login(settings.user, settings.token)
         self._transport = Transport()
-        self.ended = self._transport.obstacle()
-        """Why no more calls are possible; empty while they are."""
+        self._ended = self._transport.obstacle()
+        self._pid = os.getpid()
         self.changed = Signal()
         """Notified when the connections end."""
         self._working: set[str] = set()
         """Targets whose channel has the right settings, as far as is known."""
         self._follower = Background("raftkv-members")
+
+    @property
+    def inherited(self) -> bool:
+        """Whether the connections belong to a parent process."""
+        return self._pid != os.getpid()
+
+    @property
+    def ended(self) -> str:
+        """Why no more calls are possible; empty while they are."""
+        return self._ended or (forks.INHERITED if self.inherited else "")
+
+    def has_outlived_loop(self) -> bool:
+        """Return whether the connections belong to an event loop that is closed."""
+        return self._transport.has_outlived_loop()
 
     def check(self) -> None:
         """Make sure that the caller may use the connections.
@@ -56,13 +71,19 @@ class Connections:
 
     def end(self, reason: str) -> None:
         """Refuse all further calls, with this message."""
-        self.ended = self.ended or reason
+        self._ended = self.ended or reason
         self.changed.notify()
 
     def abandon(self, reason: str) -> None:
         """End and release the connections without waiting. A finalizer may call this."""
         self.end(reason)
+        if self.inherited:
+            self._transport.disown()
         self._transport.abandon()
+
+    def has_channels(self) -> bool:
+        """Return whether any channel is open."""
+        return self._transport.has_channels()
 
     def interrupt_streams(self) -> None:
         """End the streams that closing the channels cannot end, before a fork."""

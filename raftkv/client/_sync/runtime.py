@@ -49,6 +49,10 @@ class Signal:
         for waiter in tuple(self._waiters):
             waiter.put(None)
 
+    def block_for(self, condition: Callable[[], object], deadline: float) -> None:
+        """Wait as `wait_for` does, in a function that cannot wait in the asyncio client."""
+        self.wait_for(condition, deadline)
+
     def wait_for(self, condition: Callable[[], object], deadline: float) -> bool:
         """Wait until `condition` returns a true value, or until a time on the monotonic clock. Return the condition."""
         if condition():

@@ -33,6 +33,7 @@ class Session:
         self.locks: MutableMapping[object, MutableMapping[bytes, Any]] = weakref.WeakKeyDictionary()
         """The lock objects that each thread has entered, by their stored names."""
         self._closed = False
+        forks.HOOK.notice_fork()
         self._connect(settings)
         forks.HOOK.add(self)
         if settings.from_environment:
@@ -41,41 +42,70 @@ class Session:
     def __reduce__(self) -> NoReturn:
         raise TypeError("a client and its handles cannot be pickled or copied: create one in each process")
 
+    @property
+    def connections(self) -> Connections:
+        """The connections of this process."""
+        self._refresh()
+        return self._connections
+
+    @property
+    def watches(self) -> WatchStream:
+        """The watch stream of this process."""
+        self._refresh()
+        return self._watches
+
+    @property
+    def leases(self) -> LeaseStream:
+        """The lease stream of this process."""
+        self._refresh()
+        return self._leases
+
+    def _refresh(self) -> None:
+        """Replace connections that belong to a parent process, or to a closed event loop."""
+        forks.HOOK.notice_fork()
+        if self._connections.has_outlived_loop():
+            self._reconnect("its event loop is closed", self._connections.settings)
+
+    def _reconnect(self, reason: str, settings: Settings) -> None:
+        self._connections.end(reason)
+        # Greenlets survive a fork, so even then the streams must be woken to end.
+        self._finalizer()
+        self.held.clear()
+        if not self._closed:
+            self._connect(settings)
+
     def _connect(self, settings: Settings) -> None:
-        self.connections = Connections(settings)
-        self.watches = WatchStream(self.connections)
-        self.leases = LeaseStream(self.connections)
-        self._finalizer = weakref.finalize(self, _abandon, self.connections, self.watches, self.leases)
+        self._connections = Connections(settings)
+        self._watches = WatchStream(self._connections)
+        self._leases = LeaseStream(self._connections)
+        self._finalizer = weakref.finalize(self, _abandon, self._connections, self._watches, self._leases)
         self._finalizer.atexit = False
 
     def is_behind(self) -> bool:
         """Return whether the shared streams have work that should be finished before a fork."""
-        return not self.connections.ended and (self.leases.is_behind() or self.watches.is_behind())
+        return not self._connections.ended and (self._leases.is_behind() or self._watches.is_behind())
+
+    def has_channels(self) -> bool:
+        """Return whether any channel is open."""
+        return self._connections.has_channels()
 
     def interrupt_streams(self) -> None:
         """End the streams that closing the channels cannot end."""
-        self.connections.interrupt_streams()
+        self._connections.interrupt_streams()
 
     def detach_channels(self) -> list[Callable[[], None]]:
         """Stop using the current channels before a fork, and return the functions that close them."""
-        return self.connections.detach_channels()
+        return self._connections.detach_channels()
 
     def forked(self) -> None:
         """Create new connections in a child process. Inherited leases and watches keep the old, closed ones."""
-        self.connections.disown()
-        # Greenlets survive a fork, so the streams must be woken to end.
-        self._finalizer()
-        self.held.clear()
-        if not self._closed:
-            self._connect(self.connections.settings)
+        self._connections.disown()
+        self._reconnect(forks.INHERITED, self._connections.settings)
 
     def redirect(self, endpoints: str) -> None:
         """Connect to another cluster from now on. Leases and watches keep the old, closed connections."""
-        if not self._closed:
-            self.connections.end("a test fixture has moved the client to its own members")
-            self._finalizer()
-            self.held.clear()
-            self._connect(replace(self.connections.settings, targets=tuple(targets(endpoints))))
+        settings = replace(self.connections.settings, targets=tuple(targets(endpoints)))
+        self._reconnect("a test fixture has moved the client to its own members", settings)
 
     def deadline(self, timeout: float | None) -> Deadline:
         """Return the deadline of an operation that repeats its requests. The default allows for a failover."""
@@ -98,8 +128,9 @@ class Session:
     def close(self) -> None:
         """Close the connections, and wait for the end of the background threads."""
         self._closed = True
-        self.connections.close()
-        for stream in (self.watches, self.leases):
+        forks.HOOK.notice_fork()
+        self._connections.close()
+        for stream in (self._watches, self._leases):
             stream.wake()
             stream.join()
 

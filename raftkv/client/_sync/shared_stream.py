@@ -15,6 +15,7 @@ from typing import Generic
 from raftkv.client._core import causes
 from raftkv.client._core.channels import FORKING
 from raftkv.client._core.failover import PAUSE_SECONDS
+from raftkv.client._process import uwsgi
 from raftkv.client._sync.connections import Connections
 from raftkv.client._sync.login import LOGIN_RETRIES
 from raftkv.client._sync.runtime import Background, Signal
@@ -94,6 +95,7 @@ class SharedStream(ABC, Generic[Q, A]):
         self._task.start(self._run)
 
     def _run(self) -> None:
+        uwsgi.warn_about_thread()
         try:
             while not self.connections.ended:
                 self._run_actions()

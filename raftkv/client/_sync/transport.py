@@ -205,6 +205,10 @@ class Transport:
         inheritance = forks.HOOK.inheritance
         return inheritance.value if inheritance is forks.Inheritance.DAMAGED else ""
 
+    def has_outlived_loop(self) -> bool:
+        """Return False: the transport has no event loop."""
+        return False
+
     def check_usable(self) -> None:
         """Do nothing: any thread may use the transport."""
 
@@ -305,6 +309,10 @@ class Transport:
         """Close all channels without waiting. A finalizer may call this."""
         self._closed = True
         _close(self._take_channels(), 0)
+
+    def has_channels(self) -> bool:
+        """Return whether any channel is open."""
+        return bool(self._channels)
 
     def interrupt_streams(self) -> None:
         """Do nothing: closing a channel ends its streams."""

@@ -1,7 +1,13 @@
 """After a fork, clients work in the child or raise an error. What the parent holds remains its own."""
 
+import os
 import re
+import shutil
 import signal
+import socket
+import subprocess
+import sys
+import sysconfig
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,7 +16,7 @@ import pytest
 
 from raftkv.client import Client
 from tests.integration.client.programs import WAIT_SECONDS, eventually, forks, greenlets, run, started
-from tests.support.paths import ROOT
+from tests.support.paths import PYTHONPATH, ROOT
 from tests.support.processes import STABLE_LEADER, Process, cluster, free_ports
 from tests.support.servers import serve
 
@@ -139,6 +145,29 @@ def test_the_workers_of_gunicorn_use_a_preloaded_client(server: str, prefix: str
         eventually(request, lambda: workers)
         assert client.count(prefix + "master/", timeout=WAIT_SECONDS) == 1
         master.send_signal(signal.SIGTERM)
+
+
+@pytest.mark.parametrize("option", ["--single-interpreter", "--py-call-osafterfork"])
+def test_the_workers_of_uwsgi_notice_a_fork_without_hooks(server: str, prefix: str, option: str) -> None:
+    if not (program := shutil.which(f"uwsgi_python3{sys.version_info.minor}")):
+        pytest.skip("uWSGI is built for another Python" if shutil.which("uwsgi_python3") else "needs uWSGI")
+    code = "from tests.integration.client.programs import web\n"
+    code += f"application = web.create_without_threads({server!r}, {prefix!r})"
+    options = f"--master --enable-threads --max-requests 1 --min-worker-lifetime 0 --home /usr {option}"
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join([PYTHONPATH, sysconfig.get_path("platlib")])}
+    with socket.create_server(("127.0.0.1", 0)) as listener, Client(server, timeout=WAIT_SECONDS) as client:
+        client.put(prefix + "k", "old")
+        command = [program, *options.split(), "--http-socket", f"fd://{listener.fileno()}", "--eval", code]
+        with subprocess.Popen(command, env=environment, pass_fds=[listener.fileno()], start_new_session=True) as master:
+            try:
+                # The second worker is forked from a master whose mirror has the old value.
+                for value in ("old", "new"):
+                    client.put(prefix + "k", value)
+                    url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+                    with urllib.request.urlopen(url, timeout=WAIT_SECONDS) as response:
+                        assert response.read().decode() == f"True {value} None"
+            finally:
+                os.killpg(master.pid, signal.SIGKILL)
 
 
 def test_greenlets_that_wait_for_a_lock_do_not_block_others(live: str, prefix: str) -> None:

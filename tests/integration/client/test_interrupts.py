@@ -51,11 +51,18 @@ def test_a_process_with_open_clients_exits_silently(live: str, prefix: str) -> N
     run(lifetime.exits, live, prefix, seconds=WAIT_SECONDS)
 
 
-def test_an_async_client_refuses_a_second_event_loop(live: str) -> None:
+def test_an_async_client_serves_one_event_loop_after_another(live: str, prefix: str) -> None:
     client = AsyncClient(live, timeout=WAIT_SECONDS)
-    asyncio.run(client.get("k"))
-    with pytest.raises(RuntimeError, match="create one for each loop"):
-        asyncio.run(client.get("k"))
+
+    async def request() -> None:
+        async with client.watch(prefix) as watch, client.lock(prefix + "lock", ttl=60) as held:
+            assert await client.put(prefix, "", fence=held) == (await watch.next(WAIT_SECONDS)).revision
+
+    asyncio.run(request())
+    with asyncio.Runner() as second:
+        second.run(request())
+        with pytest.raises(RuntimeError, match="create one for each loop"):
+            asyncio.run(client.get("k"))
     asyncio.run(client.close())
 
 

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from raftkv.client._async.runtime import Background, Signal
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._core.deadline import Deadline
+from raftkv.client._process.forks import INHERITED
 from raftkv.client.errors import Closed
 
 CHECK_SECONDS = 0.5
@@ -38,6 +39,11 @@ class AsyncKeeper(ABC):
         """Why the keeper has ended; empty if it has not."""
         return self._stopped or self.connections.ended
 
+    @property
+    def inherited(self) -> bool:
+        """Whether only a fork has ended the keeper, which goes on in the parent process."""
+        return self.ended == INHERITED
+
     def check(self) -> None:
         """Check that the keeper is still running.
 
@@ -56,7 +62,9 @@ class AsyncKeeper(ABC):
 
     def stop(self, reason: str) -> None:
         """Let the background task end after its current step. A finalizer may call this."""
-        self._stopped = self._stopped or reason
+        # A greenlet stops itself after a fork. That must not hide a later `close`.
+        if self._stopped in ("", INHERITED):
+            self._stopped = reason
         self.changed.notify()
 
     async def join(self, seconds: float = 2 * CHECK_SECONDS) -> None:

@@ -1,6 +1,7 @@
 """A local mapping that follows a prefix."""
 
 import logging
+import os
 from collections.abc import AsyncGenerator, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import Generic, Self, TypeVar
 
@@ -14,7 +15,9 @@ from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.scope import Scope, key_text
 from raftkv.client._core.view import MirrorView
-from raftkv.client.errors import ClientError, is_transient
+from raftkv.client._process import uwsgi
+from raftkv.client.errors import ClientError, Unavailable, is_transient
+from raftkv.protocol.status import Code
 
 V = TypeVar("V")
 
@@ -29,6 +32,9 @@ class _Copier(AsyncKeeper, Generic[V]):
 
     def __init__(self, session: AsyncSession, scope: Scope[V]) -> None:
         super().__init__(session, f"the mirror of {key_text(scope.prefix)!r}")
+        self._scope = scope
+        self.reopening = False
+        """Whether the first attempt to replace the view of a parent process is still running."""
         stored = Scope(scope.prefix, codecs.BYTES)
         self.keys = AsyncKeyspace(session, stored)
         self.follower = AsyncFollower(session, stored, "")
@@ -39,6 +45,13 @@ class _Copier(AsyncKeeper, Generic[V]):
         """A revision that the watch has not reached in time."""
         self._compared: object = None
         """The watch and its `creations` when the view was last compared with the revision of the store."""
+
+    def successor(self) -> "_Copier[V]":
+        """Return the copier for a child process. It has this view until its first step has read all keys."""
+        copier = _Copier(self.session, self._scope)
+        copier.view, copier.reopening = self.view, True
+        copier.problem = Unavailable(Code.UNAVAILABLE, "the keys have not been read since the fork")
+        return copier
 
     async def load(self, timeout: float | None) -> None:
         """Read all keys."""
@@ -80,6 +93,8 @@ class _Copier(AsyncKeeper, Generic[V]):
             if (watch := self.follower.watch) is not None and (created := (watch, watch.creations)) != self._compared:
                 await self.store_revision(None)
                 self._compared = created
+            elif self.reopening:
+                await self.store_revision(None)
             if self._overdue > self.view.revision:
                 await self.load(None)
             elif (update := await self.follower.next(Deadline(CHECK_SECONDS), self.session.timeout)) is not None:
@@ -92,6 +107,7 @@ class _Copier(AsyncKeeper, Generic[V]):
                 log.warning("%s is out of date: %s", self.name, error)
             self.problem = error
             await sleep(PAUSE_SECONDS)
+        self.reopening = False
 
     async def _finish(self) -> None:
         await self.follower.close()
@@ -106,11 +122,38 @@ class AsyncMirror(Mapping[str, V]):
     During an outage the mirror keeps its last contents, and `problem` says so. It ends with `close`, at the end of
     an `async with` block, with its client, if the server refuses its watch, or if the store goes back to an older
     revision. From then on, every use raises `Closed`.
+
+    After a fork, the first use in the child reopens the mirror. With threads, that use waits for the current keys, up
+    to the timeout of the client. With asyncio it cannot wait, so `problem` is set until they have arrived.
     """
 
     def __init__(self, copier: _Copier[V]) -> None:
-        self._copier = copier
-        copier.start(self)
+        self._latest = copier
+        self._successors: dict[int, _Copier[V]] = {}
+        """The copier that has reopened the mirror in each process, so that racing tasks agree on one."""
+        self._deferred = uwsgi.will_fork()
+        """Whether no copier has been started, because its task could disturb a fork."""
+        if self._deferred:
+            copier.problem = Unavailable(Code.UNAVAILABLE, "the mirror is not updated in uWSGI's master")
+        else:
+            copier.start(self)
+
+    @property
+    def _copier(self) -> _Copier[V]:
+        """The copier that answers lookups."""
+        return self._latest if self._deferred and uwsgi.will_fork() else self._started()
+
+    def _started(self) -> _Copier[V]:
+        """Return the copier of this process, and start it if necessary."""
+        deferred, copier = self._deferred, self._latest
+        if copier.inherited or (deferred and not copier.ended):
+            copier = self._successors.setdefault(os.getpid(), copier.successor())
+            copier.session.connections.check()
+            copier.start(self)
+            self._latest, self._deferred = copier, False
+        if copier.reopening:
+            copier.changed.block_for(lambda: not copier.reopening or copier.ended, Deadline(copier.session.timeout).at)
+        return copier
 
     @classmethod
     async def start(cls, session: AsyncSession, scope: Scope[V], timeout: float | None) -> Self:
@@ -121,7 +164,7 @@ class AsyncMirror(Mapping[str, V]):
 
     def __repr__(self) -> str:
         return (
-            f"<{self._copier.name} at revision {self._copier.view.revision}{', ended' if self._copier.ended else ''}>"
+            f"<{self._latest.name} at revision {self._latest.view.revision}{', ended' if self._latest.ended else ''}>"
         )
 
     async def __aenter__(self) -> Self:
@@ -192,7 +235,7 @@ class AsyncMirror(Mapping[str, V]):
 
         Any change after the revision `since` counts, even one before this call. The default is the current revision.
         """
-        copier, seen = self._copier, self.revision if since is None else since
+        copier, seen = self._started(), self.revision if since is None else since
         await copier.changed.wait_for(lambda: copier.view.changed > seen or copier.ended, Deadline(timeout).at)
         return self.view().changed > seen
 
@@ -207,7 +250,7 @@ class AsyncMirror(Mapping[str, V]):
             Unavailable: the cluster did not respond.
             TimeoutError: the changes did not arrive in time.
         """
-        copier = self._copier
+        copier = self._started()
         copier.check()
         deadline = copier.session.deadline(timeout)
         revision = await copier.session.repeat(copier.store_revision, deadline)
@@ -216,6 +259,6 @@ class AsyncMirror(Mapping[str, V]):
 
     async def close(self) -> None:
         """End the mirror. This also ends the waits of other tasks."""
-        self._copier.stop("it is closed")
-        await self._copier.follower.close()
-        await self._copier.join()
+        self._latest.stop("it is closed")
+        await self._latest.follower.close()
+        await self._latest.join()

@@ -2,6 +2,7 @@
 """A local mapping that follows a prefix."""
 
 import logging
+import os
 from collections.abc import Generator, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import Generic, Self, TypeVar
 
@@ -10,12 +11,14 @@ from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.scope import Scope, key_text
 from raftkv.client._core.view import MirrorView
+from raftkv.client._process import uwsgi
 from raftkv.client._sync.keyspace import Keyspace
 from raftkv.client._sync.recipes.follower import Follower
 from raftkv.client._sync.recipes.keeper import CHECK_SECONDS, Keeper
 from raftkv.client._sync.runtime import sleep
 from raftkv.client._sync.session import Session
-from raftkv.client.errors import ClientError, is_transient
+from raftkv.client.errors import ClientError, Unavailable, is_transient
+from raftkv.protocol.status import Code
 
 V = TypeVar("V")
 
@@ -30,6 +33,9 @@ class _Copier(Keeper, Generic[V]):
 
     def __init__(self, session: Session, scope: Scope[V]) -> None:
         super().__init__(session, f"the mirror of {key_text(scope.prefix)!r}")
+        self._scope = scope
+        self.reopening = False
+        """Whether the first attempt to replace the view of a parent process is still running."""
         stored = Scope(scope.prefix, codecs.BYTES)
         self.keys = Keyspace(session, stored)
         self.follower = Follower(session, stored, "")
@@ -40,6 +46,13 @@ class _Copier(Keeper, Generic[V]):
         """A revision that the watch has not reached in time."""
         self._compared: object = None
         """The watch and its `creations` when the view was last compared with the revision of the store."""
+
+    def successor(self) -> "_Copier[V]":
+        """Return the copier for a child process. It has this view until its first step has read all keys."""
+        copier = _Copier(self.session, self._scope)
+        copier.view, copier.reopening = self.view, True
+        copier.problem = Unavailable(Code.UNAVAILABLE, "the keys have not been read since the fork")
+        return copier
 
     def load(self, timeout: float | None) -> None:
         """Read all keys."""
@@ -81,6 +94,8 @@ class _Copier(Keeper, Generic[V]):
             if (watch := self.follower.watch) is not None and (created := (watch, watch.creations)) != self._compared:
                 self.store_revision(None)
                 self._compared = created
+            elif self.reopening:
+                self.store_revision(None)
             if self._overdue > self.view.revision:
                 self.load(None)
             elif (update := self.follower.next(Deadline(CHECK_SECONDS), self.session.timeout)) is not None:
@@ -93,6 +108,7 @@ class _Copier(Keeper, Generic[V]):
                 log.warning("%s is out of date: %s", self.name, error)
             self.problem = error
             sleep(PAUSE_SECONDS)
+        self.reopening = False
 
     def _finish(self) -> None:
         self.follower.close()
@@ -107,11 +123,38 @@ class Mirror(Mapping[str, V]):
     During an outage the mirror keeps its last contents, and `problem` says so. It ends with `close`, at the end of
     a `with` block, with its client, if the server refuses its watch, or if the store goes back to an older
     revision. From then on, every use raises `Closed`.
+
+    After a fork, the first use in the child reopens the mirror. With threads, that use waits for the current keys, up
+    to the timeout of the client. With asyncio it cannot wait, so `problem` is set until they have arrived.
     """
 
     def __init__(self, copier: _Copier[V]) -> None:
-        self._copier = copier
-        copier.start(self)
+        self._latest = copier
+        self._successors: dict[int, _Copier[V]] = {}
+        """The copier that has reopened the mirror in each process, so that racing threads agree on one."""
+        self._deferred = uwsgi.will_fork()
+        """Whether no copier has been started, because its thread could disturb a fork."""
+        if self._deferred:
+            copier.problem = Unavailable(Code.UNAVAILABLE, "the mirror is not updated in uWSGI's master")
+        else:
+            copier.start(self)
+
+    @property
+    def _copier(self) -> _Copier[V]:
+        """The copier that answers lookups."""
+        return self._latest if self._deferred and uwsgi.will_fork() else self._started()
+
+    def _started(self) -> _Copier[V]:
+        """Return the copier of this process, and start it if necessary."""
+        deferred, copier = self._deferred, self._latest
+        if copier.inherited or (deferred and not copier.ended):
+            copier = self._successors.setdefault(os.getpid(), copier.successor())
+            copier.session.connections.check()
+            copier.start(self)
+            self._latest, self._deferred = copier, False
+        if copier.reopening:
+            copier.changed.block_for(lambda: not copier.reopening or copier.ended, Deadline(copier.session.timeout).at)
+        return copier
 
     @classmethod
     def start(cls, session: Session, scope: Scope[V], timeout: float | None) -> Self:
@@ -122,7 +165,7 @@ class Mirror(Mapping[str, V]):
 
     def __repr__(self) -> str:
         return (
-            f"<{self._copier.name} at revision {self._copier.view.revision}{', ended' if self._copier.ended else ''}>"
+            f"<{self._latest.name} at revision {self._latest.view.revision}{', ended' if self._latest.ended else ''}>"
         )
 
     def __enter__(self) -> Self:
@@ -193,7 +236,7 @@ class Mirror(Mapping[str, V]):
 
         Any change after the revision `since` counts, even one before this call. The default is the current revision.
         """
-        copier, seen = self._copier, self.revision if since is None else since
+        copier, seen = self._started(), self.revision if since is None else since
         copier.changed.wait_for(lambda: copier.view.changed > seen or copier.ended, Deadline(timeout).at)
         return self.view().changed > seen
 
@@ -208,7 +251,7 @@ class Mirror(Mapping[str, V]):
             Unavailable: the cluster did not respond.
             TimeoutError: the changes did not arrive in time.
         """
-        copier = self._copier
+        copier = self._started()
         copier.check()
         deadline = copier.session.deadline(timeout)
         revision = copier.session.repeat(copier.store_revision, deadline)
@@ -217,6 +260,6 @@ class Mirror(Mapping[str, V]):
 
     def close(self) -> None:
         """End the mirror. This also ends the waits of other threads."""
-        self._copier.stop("it is closed")
-        self._copier.follower.close()
-        self._copier.join()
+        self._latest.stop("it is closed")
+        self._latest.follower.close()
+        self._latest.join()

@@ -117,7 +117,6 @@ def handles(endpoint: str, prefix: str) -> None:
                 (LeadershipLost, lambda: term.proclaim("never")),
                 (Closed, term.release),
                 (Closed, lambda: next(watch)),
-                (Closed, lambda: mirror["k"]),
             ):
                 with raises(kind, PARENT):
                     action()
@@ -126,6 +125,7 @@ def handles(endpoint: str, prefix: str) -> None:
             with raises(TimeoutError):
                 keys.lock("lock", timeout=0).acquire()
             keys.put("k", "child")
+            assert (mirror["k"], mirror.problem) == (b"child", None)
             use(client, prefix)
     if not child:
         client.close()
