@@ -8,9 +8,11 @@ from raftkv import client
 _MARKER = re.compile(r"^<!-- client: (.+) -->$", re.MULTILINE)
 _INTERNAL = (
     "LOST, NOUN, after, compacted, compare, fence, finish, grant, kept, of, outcome, rejected, request, result, scope, "
-    "start"
+    "start, acquire"
 )
 """Members that only the client's own modules use."""
+_PUBLIC = ("Lock.acquire", "Schedule.start")
+"""The exceptions to `_INTERNAL`."""
 _CONSTRUCTED = ("Client", "Get", "GetRange", "Put", "Delete", "Txn")
 
 
@@ -46,7 +48,7 @@ def _directive(name: str) -> str:
     constructed = name in _CONSTRUCTED or (dataclasses.is_dataclass(found) and name not in ("BoundKey", "JobInfo"))
     lines = [f".. autoclass:: {name}"] if constructed else [f".. autoclass:: {name}()", ":class-doc-from: class"]
     if name not in ("Client", "Namespace"):
-        hidden = _INTERNAL if name == "Lock" else f"{_INTERNAL}, acquire"
+        hidden = ", ".join(one for one in _INTERNAL.split(", ") if f"{name}.{one}" not in _PUBLIC)
         lines += [
             ":members:",
             ":undoc-members:",

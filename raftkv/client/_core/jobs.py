@@ -124,11 +124,11 @@ class JobInfo(Generic[V]):
     """Number of times that the job has been claimed."""
     error: str
     """Why the last attempt that has ended failed; empty if none has."""
-    owner: str
-    """The worker of a running job, as HOST:PID; otherwise empty."""
     stored: bytes = field(repr=False)
     """The encoded value."""
     _scope: Scope[V] = field(repr=False)
+    owner: str = ""
+    """The worker of a running job, as HOST:PID; otherwise empty."""
 
     @property
     def value(self) -> V:

@@ -128,7 +128,7 @@ class AsyncClaim:
             for job, record, read in (claim for claim in claims if claim[2] in result):
                 if (item := result[read]) is not None:
                     info = JobInfo(
-                        job, record.state, record.attempts, record.error, record.owner, item.value, self._scope
+                        job, record.state, record.attempts, record.error, item.value, self._scope, record.owner
                     )
                     self._place.hand_over()
                     return kind(

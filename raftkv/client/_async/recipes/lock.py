@@ -29,7 +29,13 @@ class AsyncLock:
     """
 
     def __init__(
-        self, session: AsyncSession, scope: Scope[Any], name: AnyKey, ttl: int, timeout: float | None, owner: str | None
+        self,
+        session: AsyncSession,
+        scope: Scope[Any],
+        name: AnyKey,
+        ttl: int,
+        timeout: float | None,
+        owner: str | None = None,
     ) -> None:
         """Create a lock without acquiring it. Programs use `AsyncClient.lock`.
 

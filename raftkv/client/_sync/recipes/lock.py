@@ -30,7 +30,13 @@ class Lock:
     """
 
     def __init__(
-        self, session: Session, scope: Scope[Any], name: AnyKey, ttl: int, timeout: float | None, owner: str | None
+        self,
+        session: Session,
+        scope: Scope[Any],
+        name: AnyKey,
+        ttl: int,
+        timeout: float | None,
+        owner: str | None = None,
     ) -> None:
         """Create a lock without acquiring it. Programs use `Client.lock`.
 

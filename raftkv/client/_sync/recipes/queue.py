@@ -187,7 +187,7 @@ class Queue(Generic[V]):
         reads = [Get(f"jobs/{job}") for job, _ in records]
         result = self._keys.txn(then=reads, timeout=timeout)
         return [
-            JobInfo(job, record.state, record.attempts, record.error, record.owner, item.value, self._scope)
+            JobInfo(job, record.state, record.attempts, record.error, item.value, self._scope, record.owner)
             for (job, record), read in zip(records, reads, strict=True)
             if (item := result[read]) is not None
         ]
