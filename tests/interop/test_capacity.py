@@ -105,6 +105,7 @@ def test_a_member_holds_as_many_versions_as_etcd(tmp_path: Path, keys: int | Non
             # Without a restart, the leader might keep its log for the learner.
             leader.kill()
             leader.start(CONFINED)
+            until(lambda: leader.responds("/readyz") or not leader.running(), "it has loaded its store", SECONDS)
             leader.wait_ready()
             assert fill(leader, requests, part) == part
             catch_up(learner)
