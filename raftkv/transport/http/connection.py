@@ -517,7 +517,8 @@ class Connection(StreamOwner):
         """Return the flow-control window for request data that the application has read (WINDOW_UPDATE)."""
         self._acknowledge(size)
         stream.unacknowledged += size
-        if stream.unacknowledged >= STREAM_WINDOW_BYTES // 2 and not stream.request_ended:
+        # Return it in small steps: on a long link, whatever is held back is missing from every round trip.
+        if stream.unacknowledged >= STREAM_WINDOW_BYTES // 16 and not stream.request_ended:
             stream.receive_window += stream.unacknowledged
             self.write_frames(frames.number_frame(frames.WINDOW_UPDATE, stream.id, stream.unacknowledged))
             stream.unacknowledged = 0
