@@ -7,6 +7,7 @@ before they are durable on its own disk, and counts its own copy when `persisted
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from typing import Final
 
 from .config import RaftConfig
 from .configuration import NOBODY, ConfigurationHistory, NodeId
@@ -31,6 +32,10 @@ from .messages import (
 from .progress import Progress, ProgressState
 from .read_only import Read, ReadRounds
 from .ready import Fetch, Outbox, ReadState
+
+BURST_BYTES: Final = 2 << 20
+"""Data after which sending to a follower pauses until the next response or proposal. The driver encodes all messages of
+a Ready at once, so a whole window would hold up its other work."""
 
 
 class Leader:
@@ -251,7 +256,8 @@ class Leader:
         progress = self._progress[peer]
         if self._waits_for_space(peer, progress):
             return
-        while not progress.paused():
+        limit = progress.inflight_bytes + BURST_BYTES
+        while not progress.paused() and progress.inflight_bytes < limit:
             if not self._append_from(peer, progress, self._log.last_index + 1) or progress.next > self._log.last_index:
                 return
 

@@ -70,6 +70,11 @@ class Progress:
         """Ticks since the follower's last heartbeat response or, without one, since this leader began to track it."""
         return self.silent_ticks % NEVER
 
+    @property
+    def inflight_bytes(self) -> int:
+        """Size of the entry data that has not been acknowledged."""
+        return self._inflight_bytes
+
     def needs_snapshot(self, snapshot_index: int) -> bool:
         """Whether the next entry for the follower is no longer in a log that is compacted up to `snapshot_index`."""
         return self.next <= snapshot_index
