@@ -160,8 +160,12 @@ class QueuePlace:
     async def _check_permissions(self) -> None:
         """Refuse the caller before anything is proposed, so that no lease is left behind."""
         await check_read(self._replica, self._prefix, self._context)
-        auth = self._replica.state.auth
-        if auth.enabled and not auth.permissions(access.caller(self._context)).may_write(interval(self.key, b"")):
+        self._check_write()
+
+    def _check_write(self) -> None:
+        """Check that the user may write the key now, however old its token is."""
+        auth, user = self._replica.state.auth, access.caller(self._context).user
+        if auth.enabled and not auth.user_permissions(user).may_write(interval(self.key, b"")):
             raise errors.PermissionDenied
 
     def _entered(self, chunks: list[bytes]) -> rpc_pb2.TxnResponse:
@@ -180,7 +184,7 @@ class QueuePlace:
     async def wait(self) -> bool:
         """Wait until the key is the oldest one. Return False if it was deleted, together with its lease.
 
-        If this is cancelled or cannot be confirmed (Timeout, Stopped), the key is deleted.
+        The key is deleted if this is cancelled, cannot be confirmed (Timeout, Stopped), or is no longer permitted.
         """
         oldest = False
         try:
@@ -203,6 +207,9 @@ class QueuePlace:
                     await deletions.next()
         if waited:
             await self._replica.consensus.linearizable()
+            recheck_read(self._replica, self._prefix, self._context)
+            with without_codes():
+                self._check_write()
         # Report the current revision, even if we did not wait: the previous holder may have released the lock after we
         # joined the queue.
         self.revision = self._replica.state.store.revision

@@ -132,6 +132,22 @@ def test_streams_outlive_their_token_and_password_but_not_their_user(member, roo
     until(lambda: not root.get(f"/ann/lock/{lease.id:x}"), "ann has left the queue")
 
 
+@pytest.mark.parametrize("path", ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"])
+def test_a_waiter_who_may_no_longer_write_does_not_get_its_turn(member, root, path):
+    lease = root.lease(1000)
+    root.put("/ann/lock/1", "")
+    request = v3lock_pb2.LockRequest(name=b"/ann/lock", lease=lease.id).SerializeToString()
+    with grpc.insecure_channel(member.endpoint) as channel:
+        waiting = channel.unary_unary(path).future(request, timeout=CALL_SECONDS, metadata=as_user(member, "ann"))
+        until(lambda: root.get(f"/ann/lock/{lease.id:x}"), "ann waits")
+        for role in root.auth.user_roles("ann"):
+            root.auth.revoke_role("ann", role)
+        root.auth.grant_role("ann", "reader")
+        root.delete("/ann/lock/1")
+        assert waiting.details() == errors.PermissionDenied.TEXT
+    until(lambda: not root.get(f"/ann/lock/{lease.id:x}"), "ann has left the queue")
+
+
 # Logs
 
 
