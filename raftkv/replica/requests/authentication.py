@@ -23,6 +23,7 @@ from raftkv.replica.runtime.protocols import Linearizable, Proposer
 from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.system.slices import end_in_slices
+from raftkv.system.token_bucket import TokenBucket
 
 logger = logging.getLogger(__name__)
 
@@ -32,6 +33,10 @@ RESERVED_PER_CLIENT = 16
 """Number of waiting calls after which a host may fill only half of `MAX_WAITING`, and a connection only a quarter."""
 MAX_PROPOSED_LOGINS = 64
 """Maximum number of logins on their way through the log, and therefore ahead of another client's write."""
+NO_PERMISSION_LOGINS = 1000
+"""Simple tokens that a user without any permission can get at once. Each takes a log entry, and may evict another."""
+NO_PERMISSION_LOGINS_PER_SECOND = 10.0
+"""Rate at which it can get more, which is enough for health checks."""
 SIGNATURES_PER_ITERATION = 8
 """Maximum number of JSON web tokens issued per event loop iteration. An RSA signature takes about a millisecond."""
 
@@ -68,6 +73,8 @@ class Authenticator:
         self._waiting = 0
         self._waiting_by_client: Counter[tuple[str, bool] | Origin] = Counter()
         """Number of waiting calls of each `Origin.group`, and of each connection."""
+        self._allowances: dict[str, TokenBucket] = {}
+        """Remaining logins of the users without permissions."""
         self.streams: defaultdict[str, dict[Any, None]] = defaultdict(dict)
         """The cancel scopes of each user's streaming calls, which end when that user is deleted."""
         store.subscribe(self._end_streams_of_deleted)
@@ -131,7 +138,7 @@ class Authenticator:
             AuthNotEnabled: authentication is disabled.
             AuthFailed: the user does not exist, or the password is wrong.
             NoPasswordUser: the user can only authenticate with a certificate.
-            Overloaded: too many logins are waiting.
+            Overloaded: too many logins are waiting, or a user without permissions logs in too often.
         """
         with self._admitted(origin):
             await self._linearizable()
@@ -162,6 +169,10 @@ class Authenticator:
             # Keep the semaphore until the next iteration.
             await asyncio.sleep(0)
             return tokens.sign(name, revision) if revision == self._store.revision else None
+        if self._store.user_permissions(name).empty:
+            full = TokenBucket(NO_PERMISSION_LOGINS, NO_PERMISSION_LOGINS_PER_SECOND)
+            if not self._allowances.setdefault(name, full).take(asyncio.get_running_loop().time()):
+                raise Overloaded("logins of a user without permissions")
         request = log_pb2.LogIn(name=name, token_prefix=tokens.new_prefix(), revision=revision)
         try:
             _, token = await self._propose("log_in", request.SerializeToString())

@@ -30,6 +30,8 @@ class World:
         hashed = passwords.decode_hash(passwords.hash_password("right", COST))
         self.hashes = {"ann": hashed, "bob": hashed, "unset": b""}
         self.store = SimpleNamespace(enabled=True, revision=7, password_hash=self.hashes.get, subscribe=lambda _: None)
+        self.without_permissions: set[str] = set()
+        self.store.user_permissions = lambda name: SimpleNamespace(empty=name in self.without_permissions)
         self.proposals: list[tuple[log_pb2.LogIn, asyncio.Future[list[bytes]]]] = []
         self.bcrypts = 0
         self.work: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
@@ -114,6 +116,23 @@ def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(name: str, mon
     asyncio.run(scenario())
     assert world.bcrypts == 1
     assert checked == [b"$2b$%02d$" % COST]
+
+
+@in_virtual_time
+async def test_a_user_without_permissions_cannot_fill_the_log_with_logins() -> None:
+    world = World(simple())
+    world.without_permissions = {"ann", "bob"}
+    # A stranger's guess does not use up the allowance.
+    assert await world.outcomes([world.log_in("ann", "wrong")]) == [False]
+    assert all(await world.outcomes([world.log_in("ann", "right") for _ in range(module.NO_PERMISSION_LOGINS)]))
+    with pytest.raises(Overloaded):
+        await asyncio.wait_for(world.log_in("ann", "right"), 1)
+    assert not world.proposals
+    assert await world.outcomes([world.log_in("bob", "right")]) == [True]
+    await asyncio.sleep(1.5 / module.NO_PERMISSION_LOGINS_PER_SECOND)
+    assert await world.outcomes([world.log_in("ann", "right")]) == [True]
+    world.without_permissions.clear()
+    assert await world.outcomes([world.log_in("ann", "right")]) == [True]
 
 
 @pytest.mark.parametrize("threads", [1, 4])
