@@ -364,6 +364,8 @@ def check_first_start(config: Config) -> None:
             f'couldn\'t find local name "{config.name}" in the initial cluster configuration '
             f"({', '.join(members)}): set --name to one of these, or add {config.name} to --initial-cluster"
         )
+    if len(members) > 1 and not config.listen_peer_urls:
+        raise ConfigError("--listen-peer-urls is none, so the other members could not reach this one: give it a URL")
     advertised = ",".join(config.initial_advertise_peer_urls)
     for url in members[config.name]:
         if url not in config.initial_advertise_peer_urls:

@@ -15,7 +15,7 @@ from raftctl.failure import Failure
 from raftctl.main import raftctl
 from raftctl.session import Session
 from raftkv.client import Client
-from raftkv.server.config import Config
+from raftkv.server.config import Config, ConfigError
 from raftkv.server.config.flags import parse
 from raftkv.server.config.settings import check_first_start
 from raftkv.server.config.tls import check_files
@@ -63,6 +63,12 @@ def test_a_folder_works_wherever_it_is() -> None:
     other = settings(Path("other/members/b"))
     assert other.advertise_client_urls == ("https://localhost:2389",)
     assert len({one.initial_cluster_token for one in (*configs, other)}) == 2
+
+
+def test_only_a_sole_member_can_do_without_a_peer_port() -> None:
+    check_first_start(parse(["--listen-peer-urls=none"], {}))
+    with pytest.raises(ConfigError, match="could not reach"):
+        check_first_start(parse([f"--config-file={MEMBER}/raftkv.yaml", "--listen-peer-urls=none"], {}))
 
 
 def test_tls_files_are_still_found_in_the_working_directory() -> None:
