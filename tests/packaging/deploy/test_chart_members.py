@@ -14,7 +14,7 @@ from raftkv.client._core.tls import ClientTls
 from raftkv.testing import until
 from tests.packaging.deploy.chart import GUIDE, TLS, needs_helm
 from tests.packaging.deploy.pods import Pod, Pods, installed
-from tests.support.folders import prepare
+from tests.support.folders import manage, prepare
 from tests.support.lost_cluster import archive_of_a_lost_cluster
 from tests.support.processes import CALL_SECONDS, START_SECONDS
 
@@ -77,6 +77,13 @@ def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Pat
         first.execute("raftctl put /hello world")
         until(lambda: len(voters(first, tls)) == 3 and "" not in voters(first, tls), "all members have names")
         before = voters(first, tls)
+
+        # The runbook's step for a stolen key of the pods needs no restart.
+        assert manage(tmp_path / "folders", "revoke", "pods", "--replace").status == 0
+        closed = re.compile(r"peer\S*/crl.pem, which closes [1-9]")
+        until(lambda: any(closed.search(pod.log()) for pod in pods.all), "the old key is refused", START_SECONDS)
+        for pod in pods.all:
+            put(pod, "hello", tls)
 
         pods.upgrade(**values, extraArgs=["--log-format=json"])
         for pod, other in ((third, first), (second, third), (first, second)):
