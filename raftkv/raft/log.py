@@ -170,9 +170,12 @@ class RaftLog:
         Entries that were truncated during the write do not count as durable. That holds even if the same entry was
         appended again later, because a write that is queued in between will first remove it from the disk.
         """
-        self.durable = max(self.durable, self._writes.popleft())
+        durable = max(self.durable, self._writes.popleft())
         if self._early_bytes:
-            self._early_bytes = sum([_size(entry) for entry in self.slice(self.durable + 1, self.applying + 1)])
+            # Visit only the entries of this write: after a stall, thousands of writes end at once.
+            for entry in self.slice(self.durable + 1, min(durable, self.applying) + 1):
+                self._early_bytes -= _size(entry)
+        self.durable = durable
 
     def snapshot_persisted(self, index: int) -> None:
         """Record that the received snapshot of `index` is durable."""
