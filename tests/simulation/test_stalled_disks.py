@@ -390,3 +390,14 @@ def test_a_paused_leader_does_not_take_the_pause_for_a_stall(start: Start) -> No
     leader.loop.resume()
     stage.run_for(0.3)
     assert not leader.replica.node.disk.stalled_recently
+
+
+def test_a_member_whose_log_is_stalled_lets_no_other_restart(start: Start) -> None:
+    stage = start()
+    stage.stall(stage.others[0], 5.0)
+    stage.call(PUT, rpc_pb2.PutRequest(key=b"k").SerializeToString())
+    stage.run_for(0.1)
+    leader = stage.leader()
+    restart = leader.loop.create_task(leader.replica.components.rolling_restart.wait_until_dispensable())
+    assert not stage.cluster.run_until(restart.done, 4.0)
+    assert stage.cluster.run_until(restart.done, 10.0)

@@ -10,7 +10,7 @@ import random
 
 from raftkv.pb.peer_pb2 import RestartState
 from raftkv.raft import NodeId, RaftNode
-from raftkv.replica.requests.probes import CALL_SECONDS, Prober
+from raftkv.replica.requests.probes import CALL_SECONDS, READ_SECONDS, Prober
 from raftkv.replica.runtime.protocols import Until
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
@@ -75,5 +75,10 @@ class RollingRestart:
 
     async def answer(self) -> RestartState:
         """Return whether this member serves, and whether it is about to restart."""
-        serving = await self._prober.can_read() and not self._node.recovering
+        # A member reads even while its log is stalled, but cannot take the caller's place in a quorum then.
+        log, commit = self._node.log, self._node.log.commit
+        reads, writes = await asyncio.gather(
+            self._prober.can_read(), self._until(lambda: log.durable >= commit, READ_SECONDS)
+        )
+        serving = reads and writes and not self._node.recovering
         return RestartState(serving=serving, restarting=self._restarting)
