@@ -67,8 +67,10 @@ class TaskCancelScope(CancelScope):
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:
         self.close()
-        task, reason, self._reason = asyncio.current_task(), self._reason, None
-        if kind is asyncio.CancelledError and reason is not None and task is not None and task.uncancel() == 0:
+        reason, self._reason = self._reason, None
+        # The garbage collector may close an abandoned call when no loop is running.
+        task = asyncio.current_task() if kind is asyncio.CancelledError else None
+        if reason is not None and task is not None and task.uncancel() == 0:
             try:
                 raise reason from None
             finally:

@@ -1,4 +1,4 @@
-"""Calls that share a deadline."""
+"""Calls that are ended from outside."""
 
 import asyncio
 
@@ -23,3 +23,17 @@ def test_many_calls_with_one_deadline_end_over_several_iterations() -> None:
         assert all("deadline exceeded" in str(error) for error in errors)
 
     virtual.run(scenario())
+
+
+def test_an_abandoned_call_can_be_closed_after_its_loop() -> None:
+    async def call() -> None:
+        with TaskCancelScope():
+            await asyncio.sleep(0)
+
+    abandoned = call()
+
+    async def begin() -> None:
+        abandoned.send(None)
+
+    virtual.run(begin())
+    abandoned.close()
