@@ -30,6 +30,7 @@ class PeerNetwork:
         dial: Dialer,
         rng: random.Random,
         snapshot_bytes_per_second: int,
+        window_bytes: int,
     ) -> None:
         """Create the network, without connecting yet.
 
@@ -39,6 +40,7 @@ class PeerNetwork:
             dial: opens connections to peer URLs.
             rng: the transport's source of random numbers.
             snapshot_bytes_per_second: the maximum rate at which a snapshot is sent.
+            window_bytes: the window of the memory budget, which limits the queue of entries for each peer.
         """
         self.authenticator = identity.authenticator(membership)
         self._dial = dial
@@ -55,6 +57,7 @@ class PeerNetwork:
             is_removed=membership.is_removed,
             on_removed=lambda: self._replica.fail_stop.set_removed(),
             dial=dial,
+            window_bytes=window_bytes,
         )
 
     def attach(self, replica: Replica, remember: Remember) -> None:

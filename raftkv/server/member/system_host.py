@@ -150,7 +150,12 @@ class SystemHost:
         """
         config, rate = self._config, self._config.snapshot_send_bytes_per_second
         network = self._network = PeerNetwork(
-            identity, membership, dial=self._dial, rng=self._rng, snapshot_bytes_per_second=rate
+            identity,
+            membership,
+            dial=self._dial,
+            rng=self._rng,
+            snapshot_bytes_per_second=rate,
+            window_bytes=self._memory.window_bytes,
         )
         self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))

@@ -12,6 +12,7 @@ from collections import deque
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import AppendEntries, Message, Propose
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.connection import ClientStream
 
@@ -19,6 +20,8 @@ BULK_HEADER = "x-raftkv-bulk"
 """Request header that marks the stream of a bulk lane."""
 MAX_BULK_BYTES = 80 << 20
 """Capacity of the bulk lane. It exceeds `RaftConfig.max_inflight_bytes`, so that a slow link loses no entries."""
+BULK_WINDOWS = 4
+"""Its capacity under a memory limit, in windows of the budget. Forwarded writes stay in it after their calls end."""
 MAX_URGENT_MESSAGES = 4096
 MAX_WAITING_MESSAGES = 16
 """Maximum number of messages in a lane while it has no connection."""
@@ -34,8 +37,9 @@ def is_bulk(message: Message) -> bool:
 class Lane:
     """A limited queue of encoded messages. A message that was passed to a connection is never sent again."""
 
-    def __init__(self, *, bulk: bool) -> None:
+    def __init__(self, *, bulk: bool, window_bytes: int = UNLIMITED) -> None:
         self._bulk = bulk
+        self._max_bytes = min(MAX_BULK_BYTES, BULK_WINDOWS * window_bytes)
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self.call: ClientStream | None = None
@@ -69,7 +73,7 @@ class Lane:
             return len(self._queue) >= MAX_WAITING_MESSAGES
         if self._bulk:
             # The new message's size is left out: one that alone exceeds the limit must still reach the follower.
-            return self._queued_bytes >= MAX_BULK_BYTES
+            return self._queued_bytes >= self._max_bytes
         return len(self._queue) >= MAX_URGENT_MESSAGES
 
     def flush(self, history: str) -> int:

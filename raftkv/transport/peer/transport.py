@@ -42,6 +42,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.system.backoff import Backoff
 from raftkv.system.histogram import Histogram, doubling
+from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.grpc.inflight import within
 from raftkv.transport.peer import codec
@@ -106,6 +107,7 @@ class PeerTransport:
         is_removed: Callable[[NodeId], bool] = lambda _: False,
         on_removed: Callable[[], None] = lambda: None,
         dial: Dialer | None = None,
+        window_bytes: int = UNLIMITED,
     ) -> None:
         """Create a transport, which has no peers until `update`.
 
@@ -123,6 +125,7 @@ class PeerTransport:
             is_removed: returns whether a member was removed. Its calls are then refused with that explanation.
             on_removed: called when a peer refuses this member because it was removed.
             dial: opens connections; by default, with the system's certificate authorities.
+            window_bytes: the window of the memory budget, which limits the queue of entries for each peer.
         """
         self.authenticator = authenticator
         self._member_id = authenticator.member_id
@@ -138,6 +141,7 @@ class PeerTransport:
         self._is_removed = is_removed
         self.on_removed = on_removed
         self.dial = dial or Dialer()
+        self.window_bytes = window_bytes
         self._leaving: dict[_Stream, asyncio.TimerHandle] = {}
         self._incoming: dict[asyncio.Task[None], _Caller] = {}
         """Open streams from other members. Cancelling the task ends the stream."""
@@ -406,7 +410,7 @@ class _Stream:
         self.url: str | None = None
         self.task: asyncio.Task[None] | None = None
         self._urgent = Lane(bulk=False)
-        self._bulk = Lane(bulk=True)
+        self._bulk = Lane(bulk=True, window_bytes=transport.window_bytes)
         self._reported = False
         self._received_at_report = 0
         """Number of bytes received from the peer when the last loss was reported."""

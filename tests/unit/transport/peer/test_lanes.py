@@ -4,10 +4,13 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import AsyncIterator
+from unittest.mock import Mock
 
 import pytest
 
+from raftkv.server.config.memory import memory_budget
 from raftkv.transport.peer import connection, transport
+from raftkv.transport.peer.lanes import Lane
 from tests.support.waiting import until
 from tests.unit.transport.peer.hosts import Host, append, connect, heartbeat, hosts, run
 
@@ -102,3 +105,12 @@ def test_a_silent_first_url_is_not_waited_for() -> None:
                 assert a.transport.url(2) == b.url
 
     run(scenario())
+
+
+def test_the_queue_for_a_slow_link_fits_the_memory_limit() -> None:
+    memory = memory_budget(256 << 20)
+    lane = Lane(bulk=True, window_bytes=memory.window_bytes)
+    lane.call = Mock(congested=True, unsent_bytes=0)
+    while lane.put(append(1, 2, 1, 1 << 20)):
+        pass
+    assert 2 * memory.window_bytes < lane.unsent_bytes < memory.reserve_bytes + (1 << 20)
