@@ -79,7 +79,9 @@ class LoadedStore:
 class SnapshotReceiver:
     """Writes a snapshot to disk as it arrives. Every method blocks, and they are called one at a time."""
 
-    def __init__(self, disk: Disk, directory: str, generation: int, message: InstallSnapshot) -> None:
+    def __init__(
+        self, disk: Disk, directory: str, generation: int, message: InstallSnapshot, max_index_bytes: int = 0
+    ) -> None:
         """Prepare to receive a snapshot.
 
         Args:
@@ -87,9 +89,11 @@ class SnapshotReceiver:
             directory: the directory that receives the files.
             generation: the number of the new store, which no other store in the directory may have.
             message: the message that announces the snapshot.
+            max_index_bytes: the memory that its index may take; 0: unknown.
         """
         self.message = message
         self._unpacker = Unpacker(disk, directory, generation)
+        self._max_index_bytes = max_index_bytes
         self._kept = False
 
     def write(self, data: bytes) -> None:
@@ -104,7 +108,7 @@ class SnapshotReceiver:
             ValueError: it is incomplete, or its contents do not match its message.
         """
         failpoint("snapshot-received")
-        backend = self._unpacker.finish()
+        backend = self._unpacker.finish(self._max_index_bytes)
         try:
             failpoint("snapshot-aside")
             if metadata_of(backend) != self.message.metadata:
@@ -123,13 +127,19 @@ class SnapshotReceiver:
             self._unpacker.discard()
 
 
-def open_backend(disk: Disk, directory: str, recorded_index: int) -> Backend:
+def open_backend(disk: Disk, directory: str, recorded_index: int, max_index_bytes: int = 0) -> Backend:
     """Open the store that belongs to a log, without changing anything. Errors are those of `Backend`.
 
-    `recorded_index` is the last index before the start of the log. `Backend.tidy` then completes or undoes an
-    interrupted installation.
+    `Backend.tidy` then completes or undoes an interrupted installation.
+
+    Args:
+        disk: the file system of `directory`.
+        directory: the store's directory.
+        recorded_index: the last index before the start of the log.
+        max_index_bytes: the memory that the store's index may take; 0: unknown.
     """
-    return Backend(directory, disk, manifest=current_manifest(disk, directory, recorded_index))
+    manifest = current_manifest(disk, directory, recorded_index)
+    return Backend(directory, disk, manifest=manifest, max_index_bytes=max_index_bytes)
 
 
 def current_manifest(disk: Disk, directory: str, recorded_index: int) -> str:

@@ -189,7 +189,7 @@ def receiver_beside(store: Store, message: InstallSnapshot) -> SnapshotReceiver:
     if message.term == REPAIR_TERM:
         raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member is no longer repairing its store")
     files = store.backend.files
-    return SnapshotReceiver(files.disk, files.directory, files.generation + 1, message)
+    return SnapshotReceiver(files.disk, files.directory, files.generation + 1, message, store.backend.max_index_bytes)
 
 
 class IncomingSnapshots:

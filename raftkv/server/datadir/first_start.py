@@ -93,7 +93,14 @@ def _refusal(error: RefusedLog) -> StartError:
     return DataLost(error.problem, str(error)) if error.problem else StartError(str(error))
 
 
-def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, batch_keys: int = BATCH_ITEMS) -> Store:
+def open_store(
+    disk: Disk,
+    data_dir: DataDir,
+    contents: WalContents | None,
+    *,
+    batch_keys: int = BATCH_ITEMS,
+    max_index_bytes: int = 0,
+) -> Store:
     """Open the store without changing it. Blocks.
 
     Args:
@@ -101,6 +108,7 @@ def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, b
         data_dir: the locked data directory.
         contents: what the log held when it was opened; None if there is no log yet.
         batch_keys: the number of keys that the store handles in one step of a cooperative task.
+        max_index_bytes: the memory that its index may take; 0: unknown.
 
     Raises:
         StoreDamaged: the store is damaged, or is missing although there is a log.
@@ -110,7 +118,7 @@ def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, b
         if contents is not None:
             check_store_exists(disk, data_dir)
         index = 0 if contents is None else contents.snapshot[0]
-        backend = with_retries(disk, lambda: open_backend(disk, data_dir.store, index))
+        backend = with_retries(disk, lambda: open_backend(disk, data_dir.store, index, max_index_bytes))
     except UnsupportedFormat as error:
         raise StartError(str(error)) from error
     except OSError as error:

@@ -42,6 +42,8 @@ class Storage(Protocol):
     """Size of a segment of the log."""
     batch_keys: int
     """Number of keys that the store handles in one step."""
+    max_index_bytes: int
+    """Memory that the index of the store may take."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -148,7 +150,9 @@ def look(config: Config, storage: Storage, files: Files, failure: BaseException 
 
 def _open_store(storage: Storage, data_dir: DataDir, contents: WalContents) -> Store:
     failpoint("store-open")
-    store = open_store(storage.store_disk, data_dir, contents, batch_keys=storage.batch_keys)
+    store = open_store(
+        storage.store_disk, data_dir, contents, batch_keys=storage.batch_keys, max_index_bytes=storage.max_index_bytes
+    )
     with contextlib.ExitStack() as failing:
         failing.callback(store.backend.close)
         check_store_follows(data_dir, store, contents)

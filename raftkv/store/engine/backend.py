@@ -160,10 +160,23 @@ class Backend(Tables):
     3. `durable` holds the last manifest that was committed, and its segments.
     """
 
-    def __init__(self, directory: str | None = None, disk: Disk | None = None, *, manifest: str = MANIFEST) -> None:
+    def __init__(
+        self,
+        directory: str | None = None,
+        disk: Disk | None = None,
+        *,
+        manifest: str = MANIFEST,
+        max_index_bytes: int = 0,
+    ) -> None:
         """Open the store in a directory without changing it, or begin an empty one if there is none. Blocks.
 
-        `tidy` must be called before the first flush. Without a directory, the store is in memory and never flushed.
+        `tidy` must be called before the first flush.
+
+        Args:
+            directory: the store's directory. Without one, the store is in memory and never flushed.
+            disk: the file system of `directory`.
+            manifest: the name of the manifest's file.
+            max_index_bytes: the memory that the index may take; 0: unknown, so a long history is always compressed.
 
         Raises:
             OSError: a file cannot be opened.
@@ -180,12 +193,13 @@ class Backend(Tables):
             elif any(name.endswith(".seg") for name in names):
                 raise StoreDamaged(path, "is missing")
         super().__init__(tables_of(found))
+        self.max_index_bytes = max_index_bytes
         self._in_memory = directory is None
         self._received = manifest == RECEIVED
         self.files = Files(disk, directory or "", found.generation)
         try:
             segments = (load_segment(self.files, entry) for entry in found.segments)
-            self.history = RecordHistory(segments, end=found.end, swept=found.swept)
+            self.history = RecordHistory(segments, end=found.end, swept=found.swept, max_index_bytes=max_index_bytes)
         except BaseException:
             self.files.close()
             raise

@@ -1,8 +1,8 @@
 """Compression of the index of a long history, in memory. The files do not change, and no information is lost.
 
 Chains help only if a key repeats within a segment. A compressed segment shares a `KeyTable` with the others, and
-has narrower columns. It is slower to read, so a running member compresses only when memory is short. Loading always
-does, because the store may not fit otherwise. Loading runs in threads, so this module is not compiled.
+has narrower columns. It is slower to read, so a running member compresses only when memory is short. Loading does if
+the store might not fit otherwise. Loading runs in threads, so this module is not compiled.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -14,6 +14,8 @@ from raftkv.store.engine.segment import Segment
 
 LONG_RECORDS = 1 << 20
 """Number of records from which a history is compressed. Fewer fit under the lowest memory limit as they are."""
+LOADED_SHARE = 1 / 8
+"""Share of the index's limit that loaded records may take without compression. The keys may need all the rest."""
 STEP_CHAINS = 2048
 """Number of chains that one step looks up in the table."""
 

@@ -13,7 +13,7 @@ from typing import Final
 from google_crc32c import value as crc32c
 
 from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, Task
-from raftkv.store.engine.compression import Compressor
+from raftkv.store.engine.compression import LOADED_SHARE, Compressor
 from raftkv.store.engine.files import StoreDamaged
 from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, RECORD_BYTES, Segment, inverted
 
@@ -69,8 +69,15 @@ class RecordHistory:
     3. From `swept` on, no record is dead or missing.
     """
 
-    def __init__(self, segments: Iterable[Segment], *, end: int, swept: int) -> None:
-        """`segments` should load them one by one, so that few copies of a key are in memory at once."""
+    def __init__(self, segments: Iterable[Segment], *, end: int, swept: int, max_index_bytes: int) -> None:
+        """Load a history.
+
+        Args:
+            segments: should load them one by one, so that few copies of a key are in memory at once.
+            end: number of the next record.
+            swept: number of the first record that compaction has not visited.
+            max_index_bytes: the index's limit. A long history is compressed if it takes over `LOADED_SHARE` of it.
+        """
         self.segments: list[Segment] = []
         self._firsts: list[int] = []
         self.end = end
@@ -82,10 +89,12 @@ class RecordHistory:
         self.pending_bytes = 0
         """Size of the records that were appended since the last flush began."""
         compressor = Compressor(self.segments, self._alive)
+        room_bytes = int(max_index_bytes * LOADED_SHARE)
         for segment in segments:
             self._add(segment)
             self._share_keys(segment)
-            while (chosen := compressor.choose(swept, loading=True)) is not None:
+            room_bytes -= segment.memory_bytes
+            while room_bytes < 0 and (chosen := compressor.choose(swept, loading=True)) is not None:
                 list(compressor.steps(chosen, swept))
         self._begin_segment()
 

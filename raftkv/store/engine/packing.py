@@ -194,8 +194,10 @@ class Unpacker:
         self._expected += self._manifest.segments
         return bytes(head[end:])
 
-    def finish(self) -> Backend:
+    def finish(self, max_index_bytes: int = 0) -> Backend:
         """Make the store durable and open it. `Backend.install` then lets it replace the other one.
+
+        `Backend` explains `max_index_bytes`.
 
         Raises:
             OSError: the disk fails.
@@ -206,7 +208,7 @@ class Unpacker:
             raise ValueError("the snapshot is incomplete")
         files = self._files
         files.commit(encode_manifest(self._manifest), RECEIVED)
-        return Backend(files.directory, files.disk, manifest=RECEIVED)
+        return Backend(files.directory, files.disk, manifest=RECEIVED, max_index_bytes=max_index_bytes)
 
     def discard(self) -> None:
         """Remove everything that was written.

@@ -49,6 +49,8 @@ class SimulatedHost:
         self.volume: Volume | None = hardware.volume()
         self.segment_bytes = hardware.options.segment_bytes
         self.batch_keys = min(BATCH_ITEMS, hardware.options.large_keys)
+        # Simulated stores are tiny, and would otherwise never be compressed while they are loaded.
+        self.max_index_bytes = 0
         # Leave the version empty, or every release would change the sizes of entries, and so the runs of all seeds.
         self.version = ""
         self.audit: AuditLog | None = None

@@ -7,14 +7,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.raft import InstallSnapshot
+from raftkv.replica.persistence.snapshot_files import StoreCopy
+from raftkv.replica.persistence.snapshot_transfer import receiver_beside
 from raftkv.server.config.memory import memory_budget
-from raftkv.store.engine import compression
+from raftkv.store.engine import Backend, compression
 from raftkv.store.engine.columns import compressed
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.writer import Writer
+from raftkv.system.resources import UNLIMITED
 from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.store_steps import compact, compress, reclaim
-from tests.unit.store.engine.stores import new_store, open_store
+from tests.unit.store.engine.stores import DIRECTORY, new_store, open_store
 
 RECORDS = 1 << 13
 """A quarter of a full segment, so a number of keys stands for four times as many."""
@@ -61,6 +65,20 @@ def test_random_updates_take_less_memory_than_in_etcd(keys: int) -> None:
     # The rest is for the keys, and for the records that are not flushed.
     assert version_bytes * ETCD_VERSIONS < 0.9 * memory_budget(384 << 20).max_index_bytes
     assert open_store(disk).index_bytes() <= store.index_bytes()
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(UNLIMITED, False), (1 << 20, False), (1 << 14, True), (0, True)])
+def test_a_start_and_a_snapshot_compress_only_what_might_not_fit(limit: int, expected: bool) -> None:
+    disk = FaultyDisk()
+    store = new_store(disk)
+    for _ in range(3):
+        write_segment(store, list(range(100)))
+    started = Store(Backend(DIRECTORY, disk, max_index_bytes=limit))
+    copy = StoreCopy(store.backend)
+    receiver = receiver_beside(started, InstallSnapshot(1, 2, 1, copy.metadata()))
+    receiver.write(copy.read(0, copy.size_bytes))
+    for loaded in (started, receiver.keep().store):
+        assert any(segment.key_table for segment in loaded.history.segments) == expected
 
 
 def test_a_restart_between_a_compaction_and_its_rewrites_needs_little_memory() -> None:
