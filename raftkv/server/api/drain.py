@@ -107,6 +107,9 @@ class ClientDrain:
         if path == KEEP_ALIVE:
             # Renewals need the leader, but not this member's disk or log.
             return self._outage in (Outage.STALLED, Outage.NO_ROOM, Outage.BEHIND)
+        if path == WATCH and self._outage is Outage.BEHIND:
+            # Events are late here, but complete. The other members may already have compacted them.
+            return True
         return is_local(path, message)
 
     def _go_refusal(self, path: str, message: bytes, context: Context) -> Refusal | None:

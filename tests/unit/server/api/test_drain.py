@@ -55,7 +55,8 @@ def test_only_clients_that_resume_are_drained(cause: Outage | str) -> None:
         assert drain.refusal(PUT_PATH, b"", known)
         assert not drain.refusal(STATUS, b"", known)
         ended = {path for path in RULES if drain.ends_stream(path, known)}
-        assert ended == ({WATCH} if cause in (Outage.STALLED, Outage.NO_ROOM) else {WATCH, KEEP_ALIVE})
+        exceptions = {Outage.STALLED: {WATCH}, Outage.NO_ROOM: {WATCH}, Outage.BEHIND: set()}
+        assert ended == exceptions.get(cause, {WATCH, KEEP_ALIVE})
     drain.end()
     assert not drain.refusal(PUT_PATH, b"", context(GO))
 
