@@ -17,6 +17,7 @@ from raftkv.raft import InstallSnapshot, NodeId, RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.driver.applier import Applier
+from raftkv.replica.driver.commit_lag import CommitLag
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.driver.consensus import Consensus
 from raftkv.replica.driver.founding import Founding
@@ -368,6 +369,7 @@ class _Requests:
     prober: Prober
     rolling_restart: RollingRestart
     availability: Availability
+    commit_lag: CommitLag
 
 
 def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: HeaderEncoder) -> _Requests:
@@ -391,6 +393,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         passwords=PasswordChecker(environment.auth_threads, environment.auth_thread_count, options.bcrypt_cost),
     )
     forwarder = Forwarder(node, runtime.conditions.until, options.request_seconds)
+    commit_lag = CommitLag(node)
     leases = LeaseManager(
         node,
         state.leases,
@@ -401,6 +404,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         forwarder=forwarder,
         scheduler=runtime.scheduler,
         between_entries=state.between_entries,
+        log_is_slow=commit_lag.is_high,
         counts=state.store.counts,
         rng=environment.rng,
         election_seconds=options.election_seconds,
@@ -441,7 +445,17 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
     )
     availability = Availability(node, runtime.disk, lambda: state.index, options.request_ticks)
     return _Requests(
-        status, reader, authenticator, leases, scrubber, member_changes, reconciler, prober, restart, availability
+        status,
+        reader,
+        authenticator,
+        leases,
+        scrubber,
+        member_changes,
+        reconciler,
+        prober,
+        restart,
+        availability,
+        commit_lag,
     )
 
 
@@ -701,6 +715,7 @@ def _build_loops(
             requests.availability,
             inputs.leadership,
             inputs.inbox,
+            requests.commit_lag,
             requests.leases,
             requests.reader.shared,
             persistence.quota,

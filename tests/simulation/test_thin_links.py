@@ -6,13 +6,15 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.replica.driver import proposals, ready_loop
 from raftkv.replica.requests.availability import Outage
 from raftkv.tools.simulation import transport
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.network import Bottleneck
 from raftkv.tools.simulation.options import Options
 from raftkv.tools.simulation.scheduler import SECOND
-from tests.simulation.calls import PUT, begin, get, put
+from raftkv.tools.simulation.stalls import GRANT, KEEP_ALIVE
+from tests.simulation.calls import PUT, begin, call, get, put
 
 RATE = 20_000
 """Bytes per second of a thin link."""
@@ -37,8 +39,9 @@ def limit(cluster: SimulatedCluster, followers: int) -> list[int]:
     return [leader, *slow]
 
 
-def begin_import(cluster: SimulatedCluster, member: int, seconds: int):
-    return begin(cluster, member, PUT, rpc_pb2.PutRequest(key=b"b", value=bytes(seconds * RATE)).SerializeToString(), 9)
+def begin_import(cluster: SimulatedCluster, member: int, seconds: float):
+    request = rpc_pb2.PutRequest(key=b"b", value=bytes(int(seconds * RATE)))
+    return begin(cluster, member, PUT, request.SerializeToString(), 9)
 
 
 @pytest.mark.parametrize("lanes", [2, pytest.param(1, marks=pytest.mark.plain_python("replaces is_bulk"))])
@@ -86,3 +89,42 @@ def test_a_follower_drains_its_clients_while_only_its_own_calls_would_time_out(
     cluster.run_for(lag + 1)
     assert (write.exception() is None) == (followers == 1)
     assert changes == ([Outage.BEHIND, None] if drains else [])
+
+
+def grant(cluster: SimulatedCluster, ttl: int):
+    leader = cluster.leader()
+    call(cluster, leader.number, GRANT, rpc_pb2.LeaseGrantRequest(ID=7, TTL=ttl).SerializeToString())
+    return leader.replica.state.leases.get(7)
+
+
+def begin_renewal(cluster: SimulatedCluster, member: int):
+    return begin(cluster, member, KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=7).SerializeToString(), 60)
+
+
+@pytest.mark.plain_python("replaces constants")
+def test_the_reset_of_a_checkpoint_overtakes_queued_writes(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(proposals, "MAX_SUBMITTED_BYTES", RATE)
+    monkeypatch.setattr(ready_loop, "BATCH_BYTES", RATE // 4)
+    lease = grant(cluster, 24)
+    assert cluster.run_until(lambda: lease.deadline > 0, 20.0)
+    leader, follower, _ = limit(cluster, 2)
+    for _ in range(20):
+        begin_import(cluster, leader, 0.25)
+        cluster.run_for(0.01)
+    renewal = begin_renewal(cluster, follower)
+    cluster.run_for(3.0)
+    assert rpc_pb2.LeaseKeepAliveResponse.FromString(renewal.result()).TTL == 24
+
+
+def test_a_lease_gets_no_checkpoint_while_its_reset_would_wait(cluster: SimulatedCluster) -> None:
+    lease = grant(cluster, 15)
+    leader, follower, _ = limit(cluster, 2)
+    write = begin_import(cluster, leader, 20)
+    cluster.run_for(12.0)
+    assert write.exception()
+    renewal = begin_renewal(cluster, follower)
+    cluster.run_for(1.0)
+    assert rpc_pb2.LeaseKeepAliveResponse.FromString(renewal.result()).TTL == 15
+    assert cluster.run_until(lambda: lease.deadline > 0, 12.0)

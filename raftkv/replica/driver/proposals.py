@@ -35,6 +35,8 @@ MAX_SUBMITTED_BYTES = 8 << 20
 """Upper limit on that part, because the leader may have less memory than this member."""
 PROBE_SECONDS = 1.0
 """Interval at which one proposal is submitted beyond that limit. If the earlier ones were lost, its result shows it."""
+URGENT_OPERATION = "lease_checkpoints"
+"""The operation that overtakes all others in the queue and is never throttled, because renewals wait for it."""
 
 
 class _Call:
@@ -149,8 +151,19 @@ class Proposals:
         self._memory.reserve(COPIES * size)
         future: asyncio.Future[list[bytes]] = self._loop.create_future()
         call = self._waiting[proposal.id] = _Call(proposal, future, self._loop.time() + self.timeout_seconds)
-        self._queued.append(call)
+        if proposal.operation == URGENT_OPERATION:
+            self._queued.insert(self._urgent_end(), call)
+        else:
+            self._queued.append(call)
         return future
+
+    def _urgent_end(self) -> int:
+        """Return the position after the last urgent call in the queue. A reset must not overtake its checkpoint."""
+        end = 0
+        for position, call in enumerate(self._queued, 1):
+            if call.proposal.operation == URGENT_OPERATION:
+                end = position
+        return end
 
     # Submission to a leader
 
@@ -161,7 +174,7 @@ class Proposals:
 
     @property
     def throttled(self) -> bool:
-        """Whether only probes are submitted until earlier proposals have ended."""
+        """Whether only probes and urgent proposals are submitted until earlier proposals have ended."""
         in_flight = self._submitted_bytes - self._settled_bytes
         return in_flight > min(self._memory.window_bytes // WINDOW_PARTS, MAX_SUBMITTED_BYTES)
 
@@ -172,7 +185,7 @@ class Proposals:
 
         If `propose` raises ProposalDropped, the remaining proposals stay queued.
         """
-        while self._queued and (not self.throttled or self._loop.time() >= self._probe_at):
+        while self._queued and (not self.throttled or self._may_exceed_limit()):
             batch = self._take_batch(0 if self.throttled else max_bytes)
             if not batch:
                 continue
@@ -191,6 +204,9 @@ class Proposals:
                 call.offset = self._submitted_bytes
                 call.term = term
                 call.submitted = now
+
+    def _may_exceed_limit(self) -> bool:
+        return self._loop.time() >= self._probe_at or self._queued[0].proposal.operation == URGENT_OPERATION
 
     def _take_batch(self, max_bytes: int) -> list[_Call]:
         batch: list[_Call] = []

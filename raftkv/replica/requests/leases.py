@@ -68,6 +68,7 @@ class LeaseManager:
         forwarder: Forwarder,
         scheduler: ReadScheduler,
         between_entries: Callable[[Callable[[], None]], None],
+        log_is_slow: Callable[[], bool],
         counts: StoreCounters,
         rng: random.Random,
         election_seconds: float,
@@ -84,6 +85,7 @@ class LeaseManager:
             forwarder: finds the leader.
             scheduler: encodes the keys of a large lease over several event loop iterations.
             between_entries: calls a function once no entry is partly applied.
+            log_is_slow: returns whether entries take long to be committed.
             counts: shows how fast clients write.
             rng: chooses lease IDs.
             election_seconds: the election timeout.
@@ -97,6 +99,7 @@ class LeaseManager:
         self._forwarder = forwarder
         self._scheduler = scheduler
         self._between_entries = between_entries
+        self._log_is_slow = log_is_slow
         self._counts = counts
         self._rng = rng
         self._election_seconds = election_seconds
@@ -136,6 +139,7 @@ class LeaseManager:
 
     def tick(self) -> None:
         """Expire leases that are due, and checkpoint those not renewed for a while."""
+        self._lessor.checkpoints_paused = self._log_is_slow()
         if self._expiry is None or self._expiry.done():
             self._lessor.postpone_renewed()
             if self._lessor.has_due():

@@ -60,7 +60,7 @@ class Lessor:
     Invariants:
     1. While `term` is 0, there are no timers. Otherwise every lease has an expiry or is in `_not_started`.
     2. A lease with an expiry has an entry in `_expiries` at or before it, or is in `_expiring`.
-    3. `_pending_checkpoints` counts the checkpoints of a lease that were proposed and may still be applied.
+    3. `_pending_checkpoints` counts the checkpoints of a lease that were proposed, but neither applied nor refused.
     """
 
     def __init__(self, *, clock: Callable[[], float], slack_seconds: float) -> None:
@@ -77,7 +77,11 @@ class Lessor:
         self._expiries: list[Due] = []
         self._expiring: set[int] = set()
         self._checkpoints: list[Due] = []
-        self._pending_checkpoints: dict[int, int] = {}
+        self._pending_checkpoints: dict[int, tuple[int, float]] = {}
+        """Their number for each lease, and the time of the newest."""
+        self._store: LeaseStore | None = None
+        self.checkpoints_paused = False
+        """Set while the log is slow. A checkpoint would make the next renewal wait for it."""
 
     def promote(self, term: int, store: LeaseStore) -> None:
         """Become primary, as the leader of a term that has applied all earlier entries. `start_timers` must follow.
@@ -85,7 +89,7 @@ class Lessor:
         `store` is the one that this lessor observes.
         """
         self.demote()
-        self.term, self._leases = term, store.leases
+        self.term, self._leases, self._store = term, store.leases, store
         self._last_reading, self._time = self._clock(), float(store.clock)
         self._not_started = list(store.leases)
 
@@ -149,9 +153,15 @@ class Lessor:
             self._schedule_checkpoint(lease)
 
     def _end_pending(self, lease_id: int) -> None:
-        pending = self._pending_checkpoints.pop(lease_id, 0) - 1
-        if pending > 0:
-            self._pending_checkpoints[lease_id] = pending
+        count, taken_at = self._pending_checkpoints.pop(lease_id, (0, 0.0))
+        if count > 1:
+            self._pending_checkpoints[lease_id] = count - 1, taken_at
+
+    def _count_pending(self, lease_id: int) -> int:
+        """Return the number of checkpoints of a lease that may still be applied."""
+        count, taken_at = self._pending_checkpoints.get(lease_id, (0, 0.0))
+        # These entries keep their order, so a later clock in the log proves that the missing ones were dropped.
+        return 0 if self._store is None or self._store.clock > taken_at else count
 
     # Renewals
 
@@ -166,7 +176,7 @@ class Lessor:
             return False
         self._start_timer(lease)
         self._expiry[lease_id] = max(self._expiry[lease_id], self.now() + lease.ttl)
-        return bool(lease.deadline or lease_id in self._pending_checkpoints)
+        return bool(lease.deadline or self._count_pending(lease_id))
 
     def is_expiring(self, lease_id: int) -> bool:
         """Return whether `take_expired` has selected the lease for revocation. It can then no longer be renewed."""
@@ -206,7 +216,8 @@ class Lessor:
     def has_due(self, due_at: float = math.inf) -> bool:
         """Return whether `take_expired` or `take_checkpoints` has something to do that was due by `due_at`."""
         now = min(self.now(), due_at) if self.term else 0.0
-        return any(heap and heap[0][0] <= now for heap in (self._expiries, self._checkpoints))
+        heaps = [self._expiries] if self.checkpoints_paused else [self._expiries, self._checkpoints]
+        return any(heap and heap[0][0] <= now for heap in heaps)
 
     # Expiry
 
@@ -259,7 +270,7 @@ class Lessor:
 
         Examine at most `looks` heap entries.
         """
-        if not self.term:
+        if not self.term or self.checkpoints_paused:
             return []
         now, taken = self.now(), list[tuple[int, int]]()
         for _ in range(looks):
@@ -272,7 +283,7 @@ class Lessor:
             if self._checkpoint_due(lease) > now:
                 self._schedule_checkpoint(lease)
                 continue
-            self._pending_checkpoints[lease_id] = self._pending_checkpoints.get(lease_id, 0) + 1
+            self._pending_checkpoints[lease_id] = self._count_pending(lease_id) + 1, now
             taken.append((lease_id, math.ceil(self._expiry[lease_id])))
         return taken
 

@@ -75,6 +75,7 @@ class Member:
             forwarder=Forwarder(self.node, poll_until, OPTIONS.request_seconds),
             scheduler=ReadScheduler(),
             between_entries=self.state.between_entries,
+            log_is_slow=lambda: False,
             counts=self.store.counts,
             rng=random.Random(1),
             election_seconds=election_seconds,

@@ -266,6 +266,19 @@ def test_a_failed_revocation_is_proposed_again(world: World) -> None:
     assert not world.exists(7)
 
 
+def test_a_lost_checkpoint_needs_only_one_reset(world: World) -> None:
+    lessor = world.leader.lessor
+    world.grant(7, 30)
+    while world.checkpoints(world.leader) is None:
+        world.sleep(0.5)
+    lessor.checkpoints_failed([7])
+    assert lessor.renew(7)
+    world.run(2)
+    assert lessor.renew(7)
+    world.renew(7)
+    assert not lessor.renew(7)
+
+
 def test_a_pause_of_the_leader_does_not_count(world: World) -> None:
     world.grant(7, 10)
     world.run(5)
