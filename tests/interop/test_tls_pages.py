@@ -55,7 +55,7 @@ class Ports:
 def both(directory: Path, authority: Authority, pair: Pair, *flags: str) -> Iterator[list[Ports]]:
     """Run raftkv and etcd, and yield their ports."""
     certificate, key = authority.issue("server")
-    flags = ("--cert-file", str(certificate), "--key-file", str(key), *flags)
+    flags = ("--cert-file", str(certificate), "--key-file", str(key), "--cors=*", *flags)
     with contextlib.ExitStack() as stack:
         ports = []
         for start in (cluster, etcd_cluster):
