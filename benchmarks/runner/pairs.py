@@ -61,7 +61,7 @@ def _measured(engine: Engine, cost: Cost, world: World) -> Iterator[None]:
     time.sleep(FLUSH_SECONDS)
     settle(engine, quiet_seconds=QUIET_SECONDS, timeout=MAX_DEFERRED_SECONDS)
     for process in timed:
-        process.signal(signal.SIGUSR1)
+        process.signal(signal.SIGUSR2)
     settle(engine)
     before = engine.cpu_seconds()
     yield

@@ -1,4 +1,4 @@
-"""Runs a member that, after SIGUSR1, prints each new record for the CPU time of an event loop iteration.
+"""Runs a member that, after SIGUSR2, prints each new record for the CPU time of an event loop iteration.
 
 A timer on the process's CPU time asks the loop for a callback, so an idle member does no additional work. The CPU time
 of the loop's thread between two callbacks includes garbage collections, but no waiting for a CPU.
@@ -32,5 +32,5 @@ def _begin_timing() -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGUSR1, lambda *_: asyncio.get_running_loop().call_soon_threadsafe(_begin_timing))
+    signal.signal(signal.SIGUSR2, lambda *_: asyncio.get_running_loop().call_soon_threadsafe(_begin_timing))
     sys.exit(main())
