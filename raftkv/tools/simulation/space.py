@@ -74,7 +74,7 @@ class SpaceTrial(StallTrial):
         self._stop_until_compacted(machine)
         if cluster.options.fetches_entries:
             # The missed entries must not fit either.
-            self._fill(rng, self._reserve_bytes)
+            self._fill(rng, STORE_RESERVES * self._reserve_bytes)
         free = rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes))
         disk.leave_free(free)
         cluster.start(machine.number)
