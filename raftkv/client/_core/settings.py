@@ -5,7 +5,6 @@ import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from raftkv.client._core.credentials import read_credentials
 from raftkv.client._core.endpoints import targets
 from raftkv.client._core.tls import ClientTls, File
 
@@ -77,14 +76,14 @@ def configure(
     if credentials is not None:
         if tls is not None:
             raise ValueError("give either `credentials` or `tls`")
-        listed, tls = read_credentials(credentials)
+        listed, tls = _read_folder(credentials)
         if endpoints is None and listed:
             endpoints = listed
     # Explicit endpoints may be another cluster, which must not receive the password from the environment.
     from_environment = endpoints is None
     if endpoints is None:
         folder = _variable("CREDENTIALS")
-        listed, defaults = read_credentials(folder) if folder else ("", ClientTls())
+        listed, defaults = _read_folder(folder) if folder else ("", ClientTls())
         endpoints = _variable("ENDPOINTS") or listed or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT
         tls = tls or _tls_from_environment(defaults)
         if not token:
@@ -109,6 +108,13 @@ def configure(
         follow_members,
         from_environment,
     )
+
+
+def _read_folder(folder: File) -> tuple[str, ClientTls]:
+    # Import it only now, because most starts of raftctl do without it and pathlib.
+    from raftkv.client._core.credentials import read_credentials
+
+    return read_credentials(folder)
 
 
 def _variable(name: str) -> str:
