@@ -119,14 +119,15 @@ def test_a_failed_disk_justifies_a_stop_even_after_the_fault(cluster: SimulatedC
     assert machine.process is not None
     machine.set_iteration_ns(60_000_000)
     machine.disk.fail("sync", errno.EIO)
-    lost = begin(cluster, 0, PUT, rpc_pb2.PutRequest(key=b"b").SerializeToString(), 10.0)
+    writing = begin(cluster, 0, PUT, rpc_pb2.PutRequest(key=b"b", value=b"2").SerializeToString(), 10.0)
     assert cluster.run_until(lambda: machine.disk.failed, 5.0, step=0.001)
     assert machine.process is not None
     machine.disk.calm()
     assert cluster.run_until(lambda: machine.process is None, 5.0)
     assert cluster.stops == 1
-    assert cluster.run_until(lost.done, 5.0)
-    assert isinstance(lost.exception(), ConnectionError)
+    # The other two disks have the put, so the member acknowledged it before it noticed the failure.
+    assert writing.result()
+    assert get(cluster, 1, b"b") == b"2"
 
 
 def test_a_planned_disk_failure_does_not_justify_a_stop(cluster: SimulatedCluster) -> None:
@@ -139,13 +140,13 @@ def test_a_planned_disk_failure_does_not_justify_a_stop(cluster: SimulatedCluste
         cluster.run_for(1.0)
 
 
-def test_applying_an_entry_before_it_is_durable_is_a_violation(cluster: SimulatedCluster) -> None:
+def test_taking_a_missing_entry_for_durable_is_a_violation(cluster: SimulatedCluster) -> None:
     put(cluster, 0, b"a", b"1")
     process = cluster.processes()[0]
     process.wal.holds = lambda index, term: False  # type: ignore[method-assign]
     # So that everything is checked again.
     cluster.invariants.died(process.replica.node.id)
-    with pytest.raises(Violation, match=r"I9: .* is not on its disk"):
+    with pytest.raises(Violation, match=r"I9: .* but its disk lacks it"):
         cluster.invariants.check(process)
 
 

@@ -133,7 +133,7 @@ def secured(kind: str, directory: Path) -> Iterator[tuple[MemberGroup, list[str]
     """Run a cluster with TLS and authentication, and yield it with the flags of a client that has not logged in."""
     authority = Authority(directory / "pki")
     tls, (certificate, key) = authority.client_tls("nobody"), authority.issue("server")
-    flags = [*CALM, "--client-cert-auth", "--peer-client-cert-auth"]
+    flags = [*CALM, "--client-cert-auth", "--peer-client-cert-auth", "--peer-cert-allowed-cn=server"]
     for side in ("--", "--peer-"):
         flags += [f"{side}cert-file={certificate}", f"{side}key-file={key}", f"{side}trusted-ca-file={authority.file}"]
     with serve_members(kind, directory, 3, *flags, tls=tls, peer_tls=True) as group, group.client() as client:

@@ -34,6 +34,8 @@ def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> 
         store=store,
         membership=membership,
         headers=HeaderEncoder(1, 1),
-        environment=make_environment(rng, send=sent.extend, wal_thread=run_wal, flush_thread=Thread().run),
+        environment=make_environment(
+            rng, send=sent.extend, wal_thread=run_wal, flush_thread=Thread().run, reclaim_thread=Thread().run
+        ),
         options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
     )
