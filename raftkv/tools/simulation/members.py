@@ -44,7 +44,7 @@ class Operator:
         self._rng = random.Random(f"{cluster.options.seed}/operator")
         self._caller = cluster.caller(_ENDPOINT)
         self._growing = True
-        self._stopping = False
+        self._stopping = self._done = False
         self._moves = ADDRESS_CHANGES in cluster.options.faults
         self._new_urls = (f"http://moved{number}:2380" for number in count())
         self._newest: dict[int, tuple[int, str]] = {}
@@ -70,6 +70,7 @@ class Operator:
         await asyncio.sleep(SETTLE_SECONDS)
         while await self._running_members() is None:
             await asyncio.sleep(PAUSE_SECONDS)
+        self._done = True
 
     async def _call(self, method: str, request: Message, *, timeout: float = 6.0) -> bytes | None:
         """Call any member, and count successful changes. Return None if the call failed."""
@@ -116,13 +117,13 @@ class Operator:
         return True
 
     def start_added_members(self) -> None:
-        """Start all members that have no machine, now and once a second until `stop`."""
+        """Start all members that have no machine, now and once a second until `run` returns."""
         for process in self._cluster.processes():
             known = process.known_members()
             for member in known.members:
                 if member.ID not in self._cluster.members:
                     self._cluster.join(member.ID, known)
-        if not self._stopping:
+        if not self._done:
             self._cluster.scheduler.after(1.0, self.start_added_members)
 
     # Moving members
