@@ -50,7 +50,7 @@ class Attachment:
 
         Args:
             directory: the run directory of the member.
-            launch: the member that this process wants. None: it is a guest, which starts and writes nothing.
+            launch: the member that this process wants. None: it is a guest, which starts and creates nothing.
             quorum: whether `ready` also waits for a quorum.
             timeout: the seconds after which `ready` fails with TimeoutError.
         """
@@ -129,6 +129,8 @@ class Attachment:
         return EmbedError(f"the member in {self._directory.path.parent} does not run{why}: start the application first")
 
     def _take_lock(self) -> None:
+        if self._launch is not None and not self._directory.is_used():
+            self._directory.end_idle_period()
         self._lock = open_file(self._directory.attached)
         files.lock(self._lock, shared=True)
         self._directory.failure.unlink(missing_ok=True)
@@ -164,6 +166,7 @@ class Attachment:
     def _wait_for(self, page: str, deadline: float, late: str) -> None:
         remind_at, reminder = real_monotonic() + _REMINDER_SECONDS, ""
         while True:
+            self._directory.note_use()
             try:
                 self._ensure_supervisor()
             except OSError as error:
@@ -214,6 +217,7 @@ class Attachment:
                 if self._lock is None or is_lost(self._lock, self._directory.attached):
                     self._replace_directory()
                     continue
+                self._directory.note_use()
                 self._recorded = Launch.read(self._directory.launch) or self._recorded
                 self._ensure_supervisor()
                 self._relay()

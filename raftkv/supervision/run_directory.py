@@ -23,7 +23,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from raftkv.supervision.program import Program
-from raftkv.system import disk, files, processes, sockets
+from raftkv.system import disk, files, idle, processes, sockets
+from raftkv.system.clocks import boot_time
 
 _PROBE_SECONDS = 2.0
 """Timeout of a request for the member's state."""
@@ -91,6 +92,8 @@ class RunDirectory:
         """The launch that the newest process wants."""
         self.working = path / "working.json"
         """The last launch with which the member became ready."""
+        self.idle = path.parent / idle.FILE
+        """The periods in which no process was attached."""
         self._gate: int | None = None
 
     @classmethod
@@ -128,6 +131,20 @@ class RunDirectory:
     def is_used(self) -> bool:
         """Return whether any process is attached. Call it behind the gate, or two callers would see each other."""
         return not _can_lock(self.attached, shared=False)
+
+    def end_idle_period(self) -> None:
+        """Record that no process has been attached since the last `note_use`. Call it behind the gate."""
+        # Without the record, leases only last longer.
+        with contextlib.suppress(OSError), open(open_file(self.idle), "r+b") as file:
+            record = idle.end_period(file.read(), boot_time())
+            file.seek(0)
+            file.write(record)
+            file.truncate()
+
+    def note_use(self) -> None:
+        """Record that a process is attached now. It repeats this, because it may be killed at any time."""
+        with contextlib.suppress(OSError), self.idle.open("r+b") as file:
+            file.write(idle.header(boot_time()))
 
     def is_supervised(self) -> bool:
         """Return whether a supervisor runs."""

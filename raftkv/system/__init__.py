@@ -10,7 +10,7 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 - `resources`: limits on open files and memory.
 - `memory`: the limit of the control group, and the memory that is used and left.
 - `terminal`: broken pipes, and whether there is a terminal or a desktop.
-- `clocks`: a clock that tests cannot freeze.
+- `clocks`: a clock that tests cannot freeze, and the boot clock.
 
 Their functions raise OSError if the system refuses a call. On Windows, those that only members need raise
 `UnsupportedSystem`. The client imports some of these modules, so they defer slow imports.
@@ -24,6 +24,7 @@ The other modules are the same on every system:
 - `failpoints`: named places at which tests inject faults.
 - `byte_rate`, `timeouts`: a limit on bytes per second, and the timeouts that depend on each other.
 - `slices`: ending many calls over several event loop iterations.
+- `idle`: the periods in which an embedded member was not used.
 - `histogram`: bucket counts for metrics.
 - `build_info`: how this installation was built.
 """

@@ -6,7 +6,9 @@ compacts.
 """
 
 import asyncio
+import json
 import logging
+import math
 from collections import deque
 from collections.abc import Callable
 
@@ -107,63 +109,83 @@ REVISION_INTERVAL_SECONDS = 300.0
 
 
 class AutoCompactor:
-    """Compacts the keyspace periodically while this member leads."""
+    """Compacts the keyspace periodically while this member leads.
 
-    def __init__(self, node: RaftView, store: Store, propose: Proposer) -> None:
-        """Create a compactor that reads revisions from `store`, and compacts it only through `propose`."""
+    In the mode `revision`, it compacts every five minutes. In the mode `periodic`, samples are a tenth of the period
+    apart, or a tenth of an hour for longer periods. The first compaction comes after a whole period and later ones
+    after every period (at most an hour), each to the revision of one period before the last sample.
+    """
+
+    def __init__(self, node: RaftView, store: Store, propose: Proposer, mode: str, retention: str) -> None:
+        """Create a compactor, whose schedule begins now.
+
+        Args:
+            node: the Raft node, which is only read.
+            store: the source of revisions.
+            propose: replicates a compaction.
+            mode, retention: the values of `--auto-compaction-mode` and `--auto-compaction-retention`.
+        """
         self._node = node
         self._store = store
         self._propose = propose
+        self._now = asyncio.get_running_loop().time
+        self._mode = mode
+        self._kept_revisions = int(retention) if mode == "revision" else 0
+        self._period = 0.0 if mode == "revision" else _period_seconds(retention)
+        self._interval = min(self._period, HOUR_SECONDS)
+        self._pause = self._interval / SAMPLES_PER_INTERVAL if self._period else REVISION_INTERVAL_SECONDS
+        """Seconds between two steps. Each takes a sample, and compacts if that is due."""
+        self._max_samples = int(self._period / self._pause + 1e-9) + 1
+        self._samples = deque([store.revision], maxlen=self._max_samples)
+        self._step_at = self._now() + self._pause
+        self._due = self._now() + self._period
+        self._target = 0
+        """The revision to which the last step allows a compaction."""
 
-    async def run(self, mode: str, retention: str) -> None:
-        """Compact as `--auto-compaction-mode` and `--auto-compaction-retention` say.
+    def schedule(self) -> bytes:
+        """Return the samples and the remaining times, for `resume` in a later process."""
+        now = self._now()
+        return json.dumps([self._period, max(0.0, self._step_at - now), self._due - now, list(self._samples)]).encode()
 
-        Runs until cancelled. Returns immediately if automatic compaction is disabled.
+    def resume(self, schedule: bytes, idle_seconds: float) -> None:
+        """Continue a schedule before `run`, unless it is damaged or has another period.
+
+        The store has had its current revision for the `idle_seconds` that have passed since.
         """
-        if mode == "revision":
-            if int(retention):
-                await self._keep_revisions(int(retention))
+        try:
+            period, step_in, due_in, samples = json.loads(schedule)
+            step_in, due_in, samples = step_in - idle_seconds, due_in - idle_seconds, [int(one) for one in samples]
+        except (ValueError, TypeError):
             return
-        in_hours = retention.isascii() and retention.isdigit()
-        period_seconds = int(retention) * HOUR_SECONDS if in_hours else parse_duration(retention)
-        if period_seconds:
-            await self._keep_period(period_seconds)
+        if period != self._period or not samples:
+            return
+        self._samples = deque(samples, maxlen=self._max_samples)
+        missed = math.ceil(max(0.0, -step_in) / self._pause)
+        for _ in range(min(missed, self._max_samples + 1)):
+            self._sample()
+        self._step_at, self._due = self._now() + step_in + missed * self._pause, self._now() + due_in
 
-    async def _keep_revisions(self, count: int) -> None:
-        """Keep the newest `count` revisions, and compact every five minutes."""
+    async def run(self) -> None:
+        """Compact until cancelled. Return immediately if automatic compaction is disabled."""
         compacted = 0
-        while True:
-            await asyncio.sleep(REVISION_INTERVAL_SECONDS)
-            revision = self._store.revision - count
-            if revision > compacted and await self._compact("revision", revision):
-                compacted = revision
-
-    async def _keep_period(self, period_seconds: float) -> None:
-        """Keep the history of the last `period_seconds`.
-
-        Samples are a tenth of the period apart, or a tenth of an hour for longer periods. The first compaction comes
-        after a whole period and later ones after every period (at most an hour), each to the revision of one period
-        before the last sample.
-        """
-        now = asyncio.get_running_loop().time
-        interval = min(period_seconds, HOUR_SECONDS)
-        pause = interval / SAMPLES_PER_INTERVAL
-        samples: deque[int] = deque(maxlen=int(period_seconds / pause + 1e-9) + 1)
-        due = now() + period_seconds
-        compacted = 0
-        while True:
-            samples.append(self._store.revision)
-            await asyncio.sleep(pause)
+        while self._period or self._kept_revisions:
             # Allow a tenth of the pause as slack, because timers may fire slightly early.
-            if now() >= due - pause / 10 and samples[0] > compacted and await self._compact("periodic", samples[0]):
-                compacted = samples[0]
-                due = now() + interval
+            is_due = self._now() >= self._due - self._pause / 10
+            if is_due and self._target > compacted and await self._compact(self._target):
+                compacted, self._due = self._target, self._step_at - self._pause + self._interval
+            await asyncio.sleep(self._step_at - self._now())
+            self._sample()
+            self._step_at = self._now() + self._pause
 
-    async def _compact(self, mode: str, revision: int) -> bool:
+    def _sample(self) -> None:
+        self._target = self._samples[0] if self._period else self._store.revision - self._kept_revisions
+        self._samples.append(self._store.revision)
+
+    async def _compact(self, revision: int) -> bool:
         """Compact to a revision if this member leads. Return whether that was successful."""
         if self._node.role is not Role.LEADER:
             return False
-        started = asyncio.get_running_loop().time()
+        mode, started = self._mode, self._now()
         logger.info("starting auto %s compaction at revision %d", mode, revision)
         request = rpc_pb2.CompactionRequest(revision=revision)
         try:
@@ -174,6 +196,11 @@ class AutoCompactor:
         except StatusError as error:
             logger.warning("failed auto %s compaction at revision %d: %s", mode, revision, error)
             return False
-        seconds = asyncio.get_running_loop().time() - started
+        seconds = self._now() - started
         logger.info("completed auto %s compaction at revision %d in %.3f s", mode, revision, seconds)
         return True
+
+
+def _period_seconds(retention: str) -> float:
+    in_hours = retention.isascii() and retention.isdigit()
+    return int(retention) * HOUR_SECONDS if in_hours else parse_duration(retention)

@@ -26,7 +26,7 @@ from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store import cooperative
 from raftkv.store.cooperative import BATCH_ITEMS, Ranking, in_order
-from raftkv.store.lease import LeaseStore, Lessor
+from raftkv.store.lease import ClockKeeper, LeaseStore, Lessor
 from raftkv.store.mvcc.keyspace import StoreCounters
 from raftkv.transport.peer.client import PeerClient
 
@@ -53,7 +53,7 @@ class LeaseManager:
 
     Invariants:
     1. Whenever a decision is made here, the lessor is either primary in the node's current term or not primary at all.
-    2. At most one batch of expired leases and one entry of checkpoints are in progress.
+    2. At most one batch of expired leases and one entry of checkpoints are in progress, apart from `checkpoint_all`.
     """
 
     def __init__(
@@ -151,6 +151,28 @@ class LeaseManager:
         """End every waiting renewal with `Stopped`."""
         self._lessor.demote()
         self._renewals.close()
+
+    # Time across starts
+
+    def keep_clock_with(self, keeper: ClockKeeper) -> None:
+        """Let `keeper` carry the lease clock across starts. Call it before this member leads."""
+        assert not self._lessor.term, "the timers run already"
+        self._lessor.keeper = keeper
+
+    async def checkpoint_all(self) -> None:
+        """If this member leads, log the deadline of each lease and the lease clock. Give up after an error."""
+        lease_ids = list(self._store.leases)
+        for start in range(0, len(lease_ids), EXPIRY_BATCH_KEYS):
+            if not self._is_primary():
+                return
+            marks = self._lessor.take_checkpoints_of(lease_ids[start : start + EXPIRY_BATCH_KEYS])
+            if (marks or start == 0) and not await self._checkpoint(marks):
+                return
+            await asyncio.sleep(0)
+
+    def has_work(self) -> bool:
+        """Return whether an expiry or a checkpoint is due or in progress."""
+        return self._lessor.has_due() or (self._expiry is not None and not self._expiry.done())
 
     # Requests of clients
 

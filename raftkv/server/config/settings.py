@@ -146,6 +146,9 @@ class Config:
     auto_compaction_retention: str = _setting(
         "0", "History to keep: hours (8), a duration (30m) or a number of revisions; 0: all of it."
     )
+    resume_timers: bool = _setting(
+        False, "Let leases and automatic compaction continue across starts, even after short runs."
+    )
     max_concurrent_streams: int = _setting(
         2**32 - 1, "Maximum number of concurrent calls on one client connection.", kinds.integer(1, 2**32 - 1)
     )

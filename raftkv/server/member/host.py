@@ -20,6 +20,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.start.directory import Storage
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
+from raftkv.system.clocks import BootTime
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
@@ -98,6 +99,9 @@ class Host(Storage, Protocol):
 
         A cancelled caller still waits for the work, so the work can safely add callbacks to `ResourceScope.closing`.
         """
+
+    def boot_time(self) -> BootTime:
+        """Read the boot clock."""
 
     def repair_thread(self) -> Blocking:
         """Start the thread in which a repair or a restore writes the new store."""

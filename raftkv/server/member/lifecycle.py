@@ -26,6 +26,7 @@ from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.starter import Starter
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
+from raftkv.server.member.timers import ResumedTimers
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.server.start.directory import Directory
@@ -41,6 +42,8 @@ HEALTHY_SECONDS = 60.0
 PROMPT_REPAIRS = 3
 """Number of consecutive repairs that begin without a delay."""
 MAX_REPAIR_PAUSE_SECONDS = 600.0
+SAVE_SECONDS = 1.0
+"""Maximum time by which saving the timers delays the transfer of leadership at a stop."""
 
 
 class MemberLifecycle:
@@ -76,6 +79,7 @@ class MemberLifecycle:
         self._peer_port = PeerPort(host.peer_port, scope, host.audit)
         self._starter = Starter(config, host, scope, self._peer_port, current, repairs)
         self._identity: Identity | None = None
+        self._timers: ResumedTimers | None = None
         self._stopping = False
         self._relapses = 0
         """Number of replicas in a row that have stopped before they counted as healthy."""
@@ -100,6 +104,11 @@ class MemberLifecycle:
         """Let the next problem stop the member, instead of beginning a repair or a rejoin."""
         self._stopping = True
 
+    async def save_timers(self) -> None:
+        """With --resume-timers, save the timers for the next start."""
+        if self._timers is not None and self.replica is not None and not self.replica.fail_stop.stopped:
+            await asyncio.wait([self._scope.task(self._timers.save())], timeout=SAVE_SECONDS)
+
     async def live(self) -> BaseException:
         """Run the member until a problem stops it, and return the problem. A refusal to start is a StartError."""
         self._wait_until = asyncio.get_running_loop().time() + START_WAIT_SECONDS
@@ -122,7 +131,7 @@ class MemberLifecycle:
             # Drop the traceback and chained errors, whose frames would keep the previous replica and store in memory.
             cause.__traceback__ = cause.__context__ = cause.__cause__ = None
             self._current.enter(state, cause)
-            self.replica = None
+            self.replica = self._timers = None
 
     async def _start(self, failure: BaseException | None) -> Replica:
         data = await self._starter.start(failure)
@@ -152,6 +161,7 @@ class MemberLifecycle:
         replica.fail_stop.subscribe(partial(self._drain_before_leaving, replica))
         stay_seconds = min(2.0 ** min(max(0, self._relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
         self._start_tasks(replica, stay_seconds)
+        await self._start_timers(replica)
         if self._current.state is State.JOINING:
             await self._let_clients_wait(replica)
         if self._current.state is State.JOINING:
@@ -202,11 +212,21 @@ class MemberLifecycle:
         task(self._end_if_removed(replica))
         if config.auto_rejoin:
             task(self._notice_removal(replica))
-        compactor = AutoCompactor(replica.node, replica.state.store, api.consensus.propose)
-        task(compactor.run(config.auto_compaction_mode, config.auto_compaction_retention))
         for work in watch_for_damage(config, replica, stay_seconds=stay_seconds):
             task(work)
         task(api.member_changes.promote_learners())
+
+    async def _start_timers(self, replica: Replica) -> None:
+        """Start automatic compaction. With --resume-timers, first continue it and the leases from the last run."""
+        config, propose = self._config, replica.api.consensus.propose
+        mode, retention = config.auto_compaction_mode, config.auto_compaction_retention
+        compactor = AutoCompactor(replica.node, replica.state.store, propose, mode, retention)
+        if config.resume_timers:
+            timers = ResumedTimers(config.data_dir, self._host, replica, compactor)
+            await timers.catch_up()
+            self._timers = timers
+            self._scope.task(timers.run())
+        self._scope.task(compactor.run())
 
     async def _publish(self, replica: Replica) -> None:
         await publish(self._config, replica, self._host.version)

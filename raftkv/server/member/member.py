@@ -201,6 +201,7 @@ class MemberServer:
 
     async def _stop(self, lifecycle: MemberLifecycle, living: "asyncio.Task[BaseException]") -> None:
         lifecycle.prepare_to_stop()
+        await lifecycle.save_timers()
         replica = lifecycle.replica
         if replica is not None and lifecycle.started.is_set() and not replica.fail_stop.stopped:
             await replica.api.leadership.transfer_leadership()

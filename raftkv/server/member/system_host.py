@@ -35,6 +35,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.budget import MemoryBudget
+from raftkv.system.clocks import BootTime, boot_time
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import usable_cores
@@ -117,6 +118,9 @@ class SystemHost:
             return await completed(in_thread(worker.run, work))
         finally:
             worker.stop()
+
+    def boot_time(self) -> BootTime:
+        return boot_time()
 
     def repair_thread(self) -> Blocking:
         return self._thread("repair")

@@ -5,11 +5,12 @@ Modules, in reading order:
 - `lessor`: `Lessor`, the timers on the leader.
 """
 
-from raftkv.store.lease.lessor import Lessor, checkpoint_interval
+from raftkv.store.lease.lessor import ClockKeeper, Lessor, checkpoint_interval
 from raftkv.store.lease.store import MAX_TTL_SECONDS, Lease, LeaseStore, stored_clock, stored_leases, write_leases
 
 __all__ = [
     "MAX_TTL_SECONDS",
+    "ClockKeeper",
     "Lease",
     "LeaseStore",
     "Lessor",

@@ -22,6 +22,7 @@ primary starts the timers of its leases in batches, or when a lease is used; the
 import heapq
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Protocol
 
 from raftkv.store.cooperative import SORT_COST, Ranking, Task, batches
 from raftkv.store.lease.store import Lease, LeaseStore
@@ -54,6 +55,19 @@ def checkpoint_interval(ttl: int) -> float:
     return min(max(ttl * 2 / 3, ttl / 2 + LATENESS_SECONDS), LONGEST_CHECKPOINT_SECONDS)
 
 
+class ClockKeeper(Protocol):
+    """Carries the lease clock from one process to the next (docs/decisions/0049)."""
+
+    def resume(self, term: int) -> tuple[float, float]:
+        """Return a reading that the previous primary has reached, and seconds that have passed since its last one.
+
+        Both are 0 if they are unknown. `term` is that of the new primary.
+        """
+
+    def record(self, term: int, reading: float) -> None:
+        """Note a reading of the primary, before a grant or a renewal counts from it."""
+
+
 class Lessor:
     """Keeps the time of leases while this member is primary.
 
@@ -70,6 +84,10 @@ class Lessor:
         self._clock = clock
         self._slack = slack_seconds
         self.term = 0
+        self.keeper: ClockKeeper | None = None
+        """With a keeper, a new primary also gives no more time to a lease that is past its deadline."""
+        self._skipped = 0.0
+        """Seconds that count between the previous primary and this one."""
         self._last_reading = 0.0
         self._time = 0.0
         self._not_started: list[int] = []
@@ -91,6 +109,9 @@ class Lessor:
         self.demote()
         self.term, self._leases, self._store = term, store.leases, store
         self._last_reading, self._time = self._clock(), float(store.clock)
+        if self.keeper is not None:
+            reading, self._skipped = self.keeper.resume(term)
+            self._time = max(self._time, reading) + self._skipped
         self._not_started = list(store.leases)
 
     def start_timers(self, limit: int) -> bool:
@@ -104,8 +125,16 @@ class Lessor:
     def _start_timer(self, lease: Lease) -> None:
         if lease.id not in self._expiry:
             now = self.now()
-            self._set_expiry(lease.id, now + (lease.remaining_ttl(int(now)) or lease.ttl) + self._slack)
+            self._set_expiry(lease.id, now + self._inherited_seconds(lease, now))
             self._schedule_checkpoint(lease)
+
+    def _inherited_seconds(self, lease: Lease, now: float) -> float:
+        """Return the time that a new primary gives to a lease."""
+        if self.keeper is None:
+            return (lease.remaining_ttl(int(now)) or lease.ttl) + self._slack
+        left = lease.deadline - now if lease.deadline else lease.ttl - self._skipped
+        # With slack, an overdue lease would outlast any number of short runs.
+        return left + self._slack if left > 0 else 0.0
 
     def demote(self) -> None:
         """Stop all timers: another member is the primary now."""
@@ -118,6 +147,8 @@ class Lessor:
         reading = self._clock()
         self._time += min(reading - self._last_reading, self._slack)
         self._last_reading = reading
+        if self.keeper is not None and self.term:
+            self.keeper.record(self.term, self._time)
         return self._time
 
     # `LeaseObserver`: called by the store when an entry is applied
@@ -283,9 +314,21 @@ class Lessor:
             if self._checkpoint_due(lease) > now:
                 self._schedule_checkpoint(lease)
                 continue
-            self._pending_checkpoints[lease_id] = self._count_pending(lease_id) + 1, now
-            taken.append((lease_id, math.ceil(self._expiry[lease_id])))
+            taken.append(self._take_checkpoint(lease_id))
         return taken
+
+    def take_checkpoints_of(self, lease_ids: Iterable[int]) -> list[tuple[int, int]]:
+        """Return the deadlines of these leases as `take_checkpoints` does, even if they have just been renewed."""
+        taken = []
+        for lease_id in lease_ids:
+            lease = self._leases.get(lease_id)
+            if lease is not None and self.remaining(lease) and not lease.deadline:
+                taken.append(self._take_checkpoint(lease_id))
+        return taken
+
+    def _take_checkpoint(self, lease_id: int) -> tuple[int, int]:
+        self._pending_checkpoints[lease_id] = self._count_pending(lease_id) + 1, self._time
+        return lease_id, math.ceil(self._expiry[lease_id])
 
     def checkpoints_refused(self, lease_ids: Sequence[int]) -> None:
         """Schedule new checkpoints for these leases. Their pending checkpoints will never be applied."""

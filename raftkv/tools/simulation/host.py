@@ -14,6 +14,7 @@ from raftkv.server.member.host import Listening
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.store.cooperative import BATCH_ITEMS
+from raftkv.system.clocks import BootTime
 from raftkv.system.disk import Disk
 from raftkv.tools.simulation.calls import Port, Server
 from raftkv.tools.simulation.hardware import Hardware
@@ -84,6 +85,9 @@ class SimulatedHost:
 
     def _hold(self, thread: str, seconds: float) -> None:
         self._threads[list(THREADS).index(thread)].held_until = self.loop.scheduler.now + int(seconds * SECOND)
+
+    def boot_time(self) -> BootTime:
+        return BootTime(self.disk.boot_id() or bytes(16), self.loop.scheduler.now / SECOND)
 
     async def look_up(self, name: str) -> list[str]:
         return [name]

@@ -356,6 +356,10 @@ class Process(SimulatedHost):
         self.loop.settle(self._serving.is_set)
         self.booting = False
 
+    async def save_timers(self) -> None:
+        """Take the first step of an orderly stop."""
+        await self._lifecycle.save_timers()
+
     async def _live(self) -> None:
         await self._lifecycle.live()
 

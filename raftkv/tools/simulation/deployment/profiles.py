@@ -29,6 +29,8 @@ PROFILES = {
     ),
     "unit": Profile(config=replace(_COMMON, auto_rejoin=True)),
     "compose": Profile(config=_COMMON),
-    # A sole embedded member has the settings of Compose.
-    "embed": Profile(config=replace(_COMMON, auto_rejoin=True), sizes=(2, 3, 3, 5), shares_list=True),
+    # A sole embedded member starts like one of Compose.
+    "embed": Profile(
+        config=replace(_COMMON, auto_rejoin=True, resume_timers=True), sizes=(2, 3, 3, 5), shares_list=True
+    ),
 }

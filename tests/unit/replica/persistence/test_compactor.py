@@ -23,6 +23,7 @@ class World:
         self.settings = mode, retention
         self.compactions: list[tuple[float, int]] = []
         self.leading = True
+        self.schedule, self._stopped_at = b"", 0.0
         self.error: errors.EtcdError | None = None
         self.frozen: int | None = None
 
@@ -44,12 +45,14 @@ class World:
             raise self.error
 
     async def __aenter__(self) -> "World":
-        compactor = AutoCompactor(cast(RaftView, self), cast(Store, self), cast(Proposer, self.propose))
-        self._task = asyncio.create_task(compactor.run(*self.settings))
+        compactor = AutoCompactor(cast(RaftView, self), cast(Store, self), cast(Proposer, self.propose), *self.settings)
+        compactor.resume(self.schedule, asyncio.get_running_loop().time() - self._stopped_at)
+        self._compactor, self._task = compactor, asyncio.create_task(compactor.run())
         return self
 
     async def __aexit__(self, *_: object) -> None:
         self._task.cancel()
+        self.schedule, self._stopped_at = self._compactor.schedule(), asyncio.get_running_loop().time()
 
 
 async def minutes(count: float) -> None:
@@ -87,8 +90,9 @@ def test_the_configured_number_of_revisions_is_kept() -> None:
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", "5m"), ("revision", "3")])
 def test_nothing_is_compacted_without_new_revisions(mode: str, retention: str) -> None:
     async def scenario() -> None:
-        async with World(mode, retention) as world:
-            world.frozen = 100
+        world = World(mode, retention)
+        world.frozen = 100
+        async with world:
             await minutes(60)
             assert len(world.compactions) == 1
 
@@ -136,5 +140,36 @@ def test_a_retention_of_zero_disables_compaction(mode: str, retention: str, enab
         async with World(mode, retention) as world:
             await minutes(24 * 60)
             assert bool(world.compactions) is enabled
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize("idle_minutes", [0, 1, 11, 25, 480])
+def test_short_runs_keep_the_retention_and_no_more(idle_minutes: int) -> None:
+    async def scenario() -> None:
+        world, written_at = World("periodic", "1h"), {}
+        for revision in range(2, 300):
+            async with world:
+                await asyncio.sleep(1)
+                world.frozen, written_at[revision] = revision, asyncio.get_running_loop().time() / 60
+                await asyncio.sleep(59)
+            await asyncio.sleep(60 * idle_minutes)
+        assert len(world.compactions) >= 4
+        for minute, revision in world.compactions[1:]:
+            assert minute - written_at[revision] >= 59.9
+            assert minute - written_at[revision + 1] <= 72
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize(("retention", "damage"), [("20m", b""), ("10m", b"\xff")])
+def test_a_schedule_that_is_damaged_or_has_another_period_begins_again(retention: str, damage: bytes) -> None:
+    async def scenario() -> None:
+        async with World("periodic", "10m") as world:
+            await minutes(9)
+        world.settings, world.schedule = ("periodic", retention), world.schedule + damage
+        async with world:
+            await minutes(9)
+        assert world.compactions == []
 
     virtual.run(scenario())
