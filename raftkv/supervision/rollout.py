@@ -94,8 +94,16 @@ class Rollout:
         elif self._is_on_trial():
             status = self.member.exit_status or 0
             self._roll_back(last_words(self._directory.log) if status > 0 else "it has ended")
+        elif self._has_failed_after_rollback():
+            logger.warning("the last working settings fail too, so the member tries the new ones again")
+            self._start(self.wanted)
         else:
             self._supervisor.check()
+
+    def _has_failed_after_rollback(self) -> bool:
+        """Return whether an older launch keeps failing, as it does once a deployment has deleted its virtualenv."""
+        is_due = time.monotonic() > self._started_at + _MAX_RESTART_SECONDS
+        return is_due and (self.member.exit_status or 0) > 0 and bool(self._launch.differences(self.wanted))
 
     def _is_on_trial(self) -> bool:
         return self._working is not None and bool(self._working.differences(self._launch)) and not self._is_stopping
