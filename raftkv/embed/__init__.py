@@ -17,6 +17,6 @@
 
 from raftkv.embed._attachment import EmbedError, SettingsConflict
 from raftkv.embed._member import EmbeddedMember
-from raftkv.embed._settings import PeerTls
+from raftkv.embed._settings import PeerTls, RemoteClients
 
-__all__ = ["EmbedError", "EmbeddedMember", "PeerTls", "SettingsConflict"]
+__all__ = ["EmbedError", "EmbeddedMember", "PeerTls", "RemoteClients", "SettingsConflict"]

@@ -2,6 +2,8 @@
 
 The thread does all the work, also that of attaching. So both kinds of `with` only wait for a future, and an interrupt
 or a cancellation cannot leave a lock behind. `raftkv.supervision.run_directory` describes the locks.
+
+uWSGI's master attaches without a thread, which could make its workers hang. Each worker starts its own.
 """
 
 import contextlib
@@ -11,12 +13,12 @@ import threading
 from concurrent.futures import Future
 from pathlib import Path
 
-from raftkv.client._process import threads
+from raftkv.client._process import forks, threads, uwsgi
 from raftkv.embed._log import LogRelay, logger
 from raftkv.embed._settings import IDENTITY, keep_peers, peer_urls
 from raftkv.supervision import daemon
 from raftkv.supervision.run_directory import Launch, RunDirectory, is_lost, open_file
-from raftkv.system import files, processes
+from raftkv.system import files, sockets
 from raftkv.system.clocks import real_monotonic
 from raftkv.system.timeouts import STOP_SECONDS
 
@@ -45,17 +47,21 @@ class _Abandoned(Exception):
 class Attachment:
     """Keeps the member of a run directory alive, until `close` or the end of this process."""
 
-    def __init__(self, directory: RunDirectory, launch: Launch | None, *, quorum: bool, timeout: float) -> None:
+    def __init__(
+        self, directory: RunDirectory, launch: Launch | None, socket: sockets.ShortPath, *, quorum: bool, timeout: float
+    ) -> None:
         """Begin to attach. `ready` completes when the member has started, or fails with the reason.
 
         Args:
             directory: the run directory of the member.
             launch: the member that this process wants. None: it is a guest, which starts and creates nothing.
+            socket: the path by which this process's client reaches the member.
             quorum: whether `ready` also waits for a quorum.
             timeout: the seconds after which `ready` fails with TimeoutError.
         """
         self._directory = directory
         self._launch = launch
+        self._socket = socket
         self._recorded = launch
         """The launch that was last seen in the directory, in case that is lost."""
         self._log = LogRelay(directory)
@@ -64,14 +70,33 @@ class Attachment:
         self._next_start = 0.0
         self._is_ready = False
         self.ready = _running_future()
+        self._closing, self._closed = threading.Event(), _running_future()
+        self._is_greenlet = False
+        self._is_deferred = uwsgi.will_fork()
+        """Whether the thread has yet to start."""
+        forks.HOOK.notice_fork()
         _install_fork_hook()
         _attachments.add(self)
-        self._start_thread(quorum, timeout)
+        if self._is_deferred:
+            uwsgi.call_in_workers(self._begin_worker)
+            self._enter(quorum, timeout)
+        else:
+            self._start_thread(quorum, timeout)
 
     def close(self) -> Future[None]:
         """Begin to detach. If that ends a member without a grace period, the future also waits until it has stopped."""
+        forks.HOOK.notice_fork()
         self._closing.set()
+        if self._is_deferred:
+            self._is_deferred = False
+            self._leave()
         return self._closed
+
+    def _begin_worker(self) -> None:
+        forks.HOOK.notice_fork()
+        # Without --master, the process that has loaded the application becomes the first worker.
+        if self._is_deferred:
+            self._start_thread()
 
     def forked(self) -> None:
         """Replace the thread, which a child does not inherit."""
@@ -88,7 +113,7 @@ class Attachment:
 
     def _start_thread(self, quorum: bool = False, timeout: float = 0.0) -> None:
         self._closing, self._closed = threading.Event(), _running_future()
-        self._is_greenlet = threads.are_greenlets()
+        self._is_deferred, self._is_greenlet = False, threads.are_greenlets()
         threads.spawn("raftkv-embed", functools.partial(self._run, quorum, timeout))
 
     def _run(self, quorum: bool, timeout: float) -> None:
@@ -189,6 +214,8 @@ class Attachment:
             return f"{problem}: call `reconcile` at a copy that is a member already, and has the new peers"
         if self._recorded is None or len(peer_urls(self._recorded)) == 1 or "restore" in problem:
             return problem
+        if problem == RunDirectory.NOT_STARTED:
+            return problem
         peers = self._recorded.settings["--initial-cluster"]
         return f"a majority of {peers} must be running and reach each other; at the first start, all must"
 
@@ -230,18 +257,20 @@ class Attachment:
     def _replace_directory(self) -> None:
         """Attach to a new run directory, from which the member will rejoin its cluster."""
         directory, launch = self._directory, self._recorded
-        if self._launch is None or launch is None or len(peer_urls(launch)) == 1:
-            # A sole member would found a new cluster, in which the application's locks and revisions mean nothing.
-            raise EmbedError("its directory is lost: put it back or restore a backup, and restart the application")
         # Let the deletion finish, and the old supervisor notice it.
         if self._closing.wait(_RETRY_SECONDS):
             return
         directory.close()
-        directory.create()
+        if not directory.is_supervised():
+            if self._launch is None or launch is None or len(peer_urls(launch)) == 1:
+                # A sole member would found a new cluster, in which the application's locks and revisions mean nothing.
+                raise EmbedError("its directory is lost: put it back or restore a backup, and restart the application")
+            directory.create()
         with directory.gate() as held:
             if held:
-                if not directory.launch.exists():
-                    launch.write(directory.launch)
+                if self._launch is not None and not directory.launch.exists():
+                    (launch or self._launch).write(directory.launch)
+                self._socket.reopen()
                 self._release()
                 self._take_lock()
 
@@ -294,4 +323,4 @@ def _install_fork_hook() -> None:
         for attachment in list(_attachments):
             attachment.forked()
 
-    processes.register_at_fork(after_in_child=after_in_child)
+    forks.HOOK.call_in_children(after_in_child)

@@ -13,7 +13,7 @@ from raftkv.client import AsyncClient, Client
 from raftkv.embed._attachment import Attachment
 from raftkv.embed._log import logger
 from raftkv.embed._reconcile import apply_peers
-from raftkv.embed._settings import PeerTls, peer_urls, plan, read_folder
+from raftkv.embed._settings import PeerTls, RemoteClients, peer_urls, plan, read_folder
 from raftkv.supervision.run_directory import RunDirectory
 from raftkv.system import platforms, sockets
 
@@ -42,6 +42,7 @@ class EmbeddedMember:
         tls: PeerTls | None = None,
         insecure_peers: bool = False,
         client_port: int | None = None,
+        remote_clients: RemoteClients | None = None,
         flags: Sequence[str] = (),
         grace: float = 10.0,
         attach_only: bool = False,
@@ -62,6 +63,7 @@ class EmbeddedMember:
             tls: the certificates with which members authenticate each other. Peers outside loopback need them.
             insecure_peers: allow peers outside loopback without `tls`. Anyone who reaches them has full access.
             client_port: also serve clients on this port of 127.0.0.1, which is open to all users of the machine.
+            remote_clients: also serve other machines, with mutual TLS.
             flags: additional arguments of `raftkv`. `--auto-compaction-retention` is `1h` unless it is given here.
             grace: the seconds for which the member outlives the last attached process. With 0, that process waits at
                 the end of its block until the member has stopped.
@@ -89,6 +91,7 @@ class EmbeddedMember:
             tls=tls,
             insecure_peers=insecure_peers,
             client_port=client_port,
+            remote_clients=remote_clients,
             flags=flags,
             grace=grace,
         )
@@ -101,24 +104,31 @@ class EmbeddedMember:
         self._async_exit = contextlib.AsyncExitStack()
 
     @classmethod
-    def from_folder(cls, folder: str | os.PathLike[str], data_dir: str | os.PathLike[str], **options: Any) -> Self:
+    def from_folder(
+        cls,
+        folder: str | os.PathLike[str],
+        data_dir: str | os.PathLike[str],
+        *,
+        remote_clients: bool = False,
+        **options: Any,
+    ) -> Self:
         """Return the member of a folder that `raftctl cluster init` or `raftctl cluster add` has written.
 
         Args:
-            folder: gives the name, the peers, the cluster's token and the peer port's address and TLS files. Its other
-                settings are not used.
+            folder: gives the name, the peers, and the peer port's address and TLS files.
             data_dir: the directory of the member's data.
-            options: the other keyword arguments of the constructor.
+            remote_clients: also open the folder's client port, for machines with credentials from `raftctl cluster`.
+            options: the other keyword arguments of the constructor. `peers` replaces the folder's list.
 
         Raises:
             ValueError: the folder or a setting is not valid.
         """
-        name, peers, tls, flags = read_folder(folder)
+        name, peers, tls, remote, flags = read_folder(folder, remote_clients=remote_clients)
         further = options.get("flags", ())
         # The constructor refuses a string, with the remedy.
         if not isinstance(further, str):
             options["flags"] = [*flags, *further]
-        return cls(name, data_dir, peers, tls=tls, **options)
+        return cls(name, data_dir, options.pop("peers", peers), tls=tls, remote_clients=remote, **options)
 
     @property
     def endpoint(self) -> str:
@@ -156,8 +166,9 @@ class EmbeddedMember:
         return client
 
     def _connect(self, stack: contextlib.ExitStack) -> Client:
-        client = Client(self._prepare(stack), **self._client_options)
-        attachment = self._attach()
+        socket = self._prepare()
+        client = Client(_endpoint(stack.enter_context(socket)), **self._client_options)
+        attachment = self._attach(socket)
         stack.callback(lambda: attachment.close().result())
         stack.enter_context(client)
         attachment.ready.result()
@@ -170,8 +181,9 @@ class EmbeddedMember:
         """Attach to the member, wait until it is ready without blocking the event loop, and return a client of it."""
         async with contextlib.AsyncExitStack() as stack:
             stack.enter_context(self._using())
-            client = AsyncClient(self._prepare(stack), **self._client_options)
-            attachment = self._attach()
+            socket = self._prepare()
+            client = AsyncClient(_endpoint(stack.enter_context(socket)), **self._client_options)
+            attachment = self._attach(socket)
             stack.push_async_callback(lambda: asyncio.wrap_future(attachment.close()))
             await stack.enter_async_context(client)
             await asyncio.wrap_future(attachment.ready)
@@ -181,23 +193,22 @@ class EmbeddedMember:
     async def __aexit__(self, *_: object) -> None:
         await self._async_exit.aclose()
 
-    def _prepare(self, stack: contextlib.ExitStack | contextlib.AsyncExitStack) -> str:
-        """Create the run directory, and return an endpoint that is valid until `stack` is closed."""
+    def _prepare(self) -> sockets.ShortPath:
+        """Create the run directory, and return the path of the member's socket."""
         directory = RunDirectory.of(self._data_dir)
         if not self._is_guest():
             if self._is_relative and not self._data_dir.exists():
                 logger.warning("creating a new store in %s, because data_dir is relative", self._data_dir)
             directory.create()
-        return _endpoint(stack.enter_context(sockets.ShortPath(str(directory.socket))))
+        return sockets.ShortPath(str(directory.socket))
 
     def _is_guest(self) -> bool:
         return self._attach_only or RunDirectory.of(self._data_dir).other_owner() is not None
 
-    def _attach(self) -> Attachment:
+    def _attach(self, socket: sockets.ShortPath) -> Attachment:
         directory = RunDirectory.of(self._data_dir)
-        return Attachment(
-            directory, None if self._is_guest() else self._launch, quorum=self._wait_for_quorum, timeout=self._timeout
-        )
+        launch = None if self._is_guest() else self._launch
+        return Attachment(directory, launch, socket, quorum=self._wait_for_quorum, timeout=self._timeout)
 
     @contextlib.contextmanager
     def _using(self) -> Iterator[None]:

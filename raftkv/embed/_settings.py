@@ -2,6 +2,7 @@
 
 import math
 import os
+import re
 import sysconfig
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -50,8 +51,26 @@ class PeerTls:
     """The key of that certificate, without a password."""
 
 
-def read_folder(folder: File) -> tuple[str, dict[str, str], PeerTls, list[str]]:
-    """Return the name, the peers, the certificates and the flags of the member in a folder from `raftctl cluster`.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RemoteClients:
+    """A client port for machines without a member. Each client needs a certificate. The files are in PEM."""
+
+    address: str
+    """The `host:port` at which clients reach this member. With a host name, the member binds all addresses."""
+    ca: File
+    """CA bundle used to verify clients. Do not use that of the peers, or each client could pose as a member."""
+    certificate: File
+    """This member's certificate, for the host in `address`."""
+    key: File
+    """The key of that certificate, without a password."""
+
+
+def read_folder(
+    folder: File, *, remote_clients: bool
+) -> tuple[str, dict[str, str], PeerTls, RemoteClients | None, list[str]]:
+    """Return the name, peers, certificates, client port and flags of the member in a folder from `raftctl cluster`.
+
+    The folder's token is left out, because the cluster may be older than the folder. Its CA keeps other clusters away.
 
     Raises:
         ValueError: its configuration file is missing or invalid.
@@ -60,10 +79,15 @@ def read_folder(folder: File) -> tuple[str, dict[str, str], PeerTls, list[str]]:
     tls = PeerTls(ca=config.peer_trusted_ca_file, certificate=config.peer_cert_file, key=config.peer_key_file)
     if not tls.ca:
         raise ValueError(f"raftkv.yaml in {folder} has no peer-trusted-ca-file: use a folder from `raftctl cluster`")
-    flags = {flag: _text(config, flag) for flag in ("initial-cluster-token", "initial-cluster-state", "peer-crl-file")}
+    flags = {flag: _text(config, flag) for flag in ("initial-cluster-state", "peer-crl-file")}
     if len(config.initial_cluster) > 1:
         flags["listen-peer-urls"] = _text(config, "listen-peer-urls")
-    return config.name, {name: urls[0] for name, urls in config.initial_cluster}, tls, _words(flags)
+    remote = None
+    if remote_clients:
+        address, ca = config.advertise_client_urls[0], config.trusted_ca_file
+        remote = RemoteClients(address=address, ca=ca, certificate=config.cert_file, key=config.key_file)
+        flags["client-crl-file"] = config.client_crl_file
+    return config.name, {name: urls[0] for name, urls in config.initial_cluster}, tls, remote, _words(flags)
 
 
 def plan(
@@ -76,6 +100,7 @@ def plan(
     client_port: int | None,
     flags: Sequence[str],
     grace: float,
+    remote_clients: RemoteClients | None = None,
 ) -> Launch:
     """Check the arguments of `EmbeddedMember`, which describes them and their errors, and return what to run.
 
@@ -83,11 +108,14 @@ def plan(
         name, data_dir, peers: the member, the absolute path of its data, and its cluster.
         tls, insecure_peers: the protection of the peer port.
         client_port, flags, grace: an additional client port, additional flags, and the grace period in seconds.
+        remote_clients: a client port for other machines.
     """
     if isinstance(flags, str):
         raise ValueError(f"flags={flags!r}: pass a list, such as {flags.split()}")
     if not isinstance(tls, PeerTls | None):
         raise TypeError(f"tls must be a PeerTls, not {tls!r}")
+    if not isinstance(remote_clients, RemoteClients | None):
+        raise TypeError(f"remote_clients must be a RemoteClients, not {remote_clients!r}; or use from_folder")
     if not 0 <= grace < math.inf:
         raise ValueError(f"grace={grace}: pass a finite number of seconds, at least 0")
     urls = _peer_urls(name, {name: _NO_ADDRESS} if peers is None else peers, "https" if tls else "http")
@@ -112,9 +140,13 @@ def plan(
         "initial-cluster": ",".join(f"{peer}={url}" for peer, url in urls.items()),
     }
     if tls:
-        fixed["peer-client-cert-auth"] = "true"
-        for flag, file in (("trusted-ca", tls.ca), ("cert", tls.certificate), ("key", tls.key)):
-            fixed[f"peer-{flag}-file"] = os.fspath(file)
+        fixed |= _mutual_tls("peer-", tls)
+    remote_url = ""
+    if remote_clients:
+        remote_url = _remote_url(remote_clients.address)
+        fixed["listen-client-urls"] += f",{_listen_url(remote_url)}"
+        fixed["advertise-client-urls"] += f",{remote_url}"
+        fixed |= _mutual_tls("", remote_clients)
     _check_not_overridden(fixed, flags)
     arguments = [*_words(defaults | fixed), *flags]
     # The process that restarts the member may have another working directory.
@@ -132,7 +164,21 @@ def plan(
     python = Path(processes.interpreter())
     python = python.parent.resolve() / python.name
     settings |= {"client_port": str(client_port), "raftkv": f"{VERSION} in {_PACKAGES}", "python": str(python.parent)}
+    settings["remote_clients"] = remote_url
     return Launch(arguments, grace, settings, str(python), _python_path())
+
+
+def _mutual_tls(prefix: str, tls: PeerTls | RemoteClients) -> dict[str, str]:
+    files = {"trusted-ca": tls.ca, "cert": tls.certificate, "key": tls.key}
+    flags = {f"{prefix}{flag}-file": os.fspath(file) for flag, file in files.items()}
+    return flags | {f"{prefix}client-cert-auth": "true"}
+
+
+def _remote_url(address: str) -> str:
+    host_and_port = address.removeprefix("https://")
+    if not re.fullmatch(r"[^,/]+:\d+", host_and_port):
+        raise ValueError(f"remote_clients has the address {address!r}: write HOST:PORT")
+    return f"https://{host_and_port}"
 
 
 def _python_path() -> str:
@@ -207,7 +253,7 @@ def _peer_urls(name: str, peers: Mapping[str, str] | str, scheme: str) -> dict[s
 
 
 def _listen_url(own_url: str) -> str:
-    """Return the URL to bind for other members. A member cannot bind a host name, so that means all addresses."""
+    """Return the URL to bind for other machines. A member cannot bind a host name, so that means all addresses."""
     parts = urlsplit(own_url)
     try:
         flag_types.PEER_LISTEN_URLS.parse(own_url)

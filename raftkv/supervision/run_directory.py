@@ -75,6 +75,8 @@ class RunDirectory:
 
     TIMEOUT = "it does not respond"
     """The result of `problem` if the request times out."""
+    NOT_STARTED = "it has not started"
+    """The result of `problem` if nothing listens."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -170,7 +172,7 @@ class RunDirectory:
         except TimeoutError:
             return self.TIMEOUT
         except (OSError, http.client.HTTPException):
-            return "it has not started"
+            return self.NOT_STARTED
         if response.status == http.HTTPStatus.OK:
             return ""
         return text.partition(" failed: ")[2].partition("\n")[0].rpartition("raftkv: ")[2] or response.reason

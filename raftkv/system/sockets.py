@@ -59,9 +59,17 @@ class ShortPath:
             return f"/proc/self/fd/{self._directory}/{name}"
         return self._path
 
+    def reopen(self) -> None:
+        """Let the short path lead into a directory that has replaced the original one."""
+        if sys.platform == "linux" and self._directory is not None:
+            current = os.open(os.path.dirname(self._path) or ".", os.O_PATH)
+            os.dup2(current, self._directory, inheritable=False)
+            os.close(current)
+
     def __exit__(self, *_: object) -> None:
         if self._directory is not None:
-            os.close(self._directory)
+            directory, self._directory = self._directory, None
+            os.close(directory)
 
 
 async def open_unix_connection(path: str) -> "tuple[asyncio.StreamReader, asyncio.StreamWriter]":

@@ -80,6 +80,7 @@ class ForkHook:
         self.inheritance = Inheritance.STOPPED
         """The state of grpcio when this process was forked."""
         self._clients: set[weakref.ref[ForkParticipant]] = set()
+        self._child_callbacks: list[Callable[[], None]] = []
         self._installations: list[object] = []
         """A token for each completed call of `_install`."""
         self._opened_channel = False
@@ -113,6 +114,12 @@ class ForkHook:
         if not self._installations:
             self._install()
         self._clients.add(weakref.ref(client, self._clients.discard))
+
+    def call_in_children(self, callback: Callable[[], None]) -> None:
+        """Call a function in each child of this process, as soon as its fork is noticed."""
+        if not self._installations:
+            self._install()
+        self._child_callbacks.append(callback)
 
     def channel_opened(self) -> None:
         """Record that grpcio is running."""
@@ -157,6 +164,8 @@ class ForkHook:
             gate.reset()
         for client in self._live_clients():
             client.forked()
+        for callback in self._child_callbacks:
+            callback()
 
     def _unprepared_state(self) -> Inheritance:
         """Return the state of grpcio after a fork for which it was not stopped."""

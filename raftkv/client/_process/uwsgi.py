@@ -7,6 +7,7 @@ the client avoids background threads in the master, and warns if it needs one.
 import logging
 import os
 import sys
+from collections.abc import Callable
 
 log = logging.getLogger("raftkv.client")
 
@@ -17,6 +18,19 @@ def will_fork() -> bool:
     if host is None or not hasattr(host, "worker_id"):
         return False
     return host.worker_id() == 0 and host.masterpid() in (0, os.getpid())
+
+
+def call_in_workers(function: Callable[[], None]) -> None:
+    """Call a function when a worker starts, unless a later import of `uwsgidecorators` replaces uWSGI's only hook."""
+    host = vars(sys.modules["uwsgi"])
+    earlier = host.get("post_fork_hook")
+
+    def hook() -> None:
+        function()
+        if earlier is not None:
+            earlier()
+
+    host["post_fork_hook"] = hook
 
 
 def warn_about_thread() -> None:

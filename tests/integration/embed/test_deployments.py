@@ -12,7 +12,15 @@ import pytest
 from raftkv.embed import EmbedError, SettingsConflict
 from raftkv.supervision.run_directory import Launch, RunDirectory
 from raftkv.testing import until
-from tests.integration.embed.observing import is_alive, is_supervised, member, member_pids, runs_with, three_peers
+from tests.integration.embed.observing import (
+    is_alive,
+    is_supervised,
+    member,
+    member_pids,
+    runs_with,
+    supervisor_pid,
+    three_peers,
+)
 from tests.support.processes import free_ports
 
 NEW = "--max-txn-ops=7"
@@ -143,3 +151,31 @@ def test_one_copy_becomes_three_which_restart_in_turn_and_are_replaced(root):
         with pytest.raises(EmbedError, match="peers omits d"):
             member(root / "a", peers).reconcile(remove=["c"])
         assert names() == ["a", "b", "d"]
+
+
+def test_a_worker_and_a_guest_find_a_long_path_again_after_its_directory_is_replaced(root):
+    peers, data = three_peers(), root / ("long" * 30)
+    b, c = (member(root / name, peers, name, wait_for_quorum=False) for name in "bc")
+    with b, c, member(data, peers) as worker, member(data, attach_only=True) as guest:
+        worker.put("k", "v")
+        data.rename(root / "lost")
+        until(lambda: runs_with(data, ""), "the copy has rejoined")
+        assert worker.get("k").value == guest.get("k").value == b"v"
+
+
+def test_new_settings_are_tried_again_if_the_last_working_ones_fail_too(root):
+    data, (old, new) = root / "data", free_ports(2)
+    with member(data, client_port=old) as client:
+        with socket.create_server(("127.0.0.1", new)), member(data, client_port=new):
+            until(lambda: len(member_pids(data)) == 3 and runs_with(data, f":{old}"), "the member is rolled back")
+        os.kill(supervisor_pid(data), signal.SIGSTOP)
+        os.kill(member_pids(data)[-1], signal.SIGKILL)
+
+        def take_port():
+            with contextlib.suppress(OSError):
+                return socket.create_server(("127.0.0.1", old))
+
+        with until(take_port, "the member has released its port"):
+            os.kill(supervisor_pid(data), signal.SIGCONT)
+            until(lambda: runs_with(data, f":{new}"), "the member has the new settings")
+        client.put("k", "v")
