@@ -3,7 +3,8 @@
 import asyncio
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple, TypeVar
 
 import click
 
@@ -14,11 +15,15 @@ from raftctl.flags import INT, CommandGroup, switch
 from raftctl.printers import Row
 from raftctl.progress import at
 from raftctl.session import TABLE_FORMATS, session
-from raftkv.client import AsyncClient, ClientError, NotConnected
-from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, A, Q, Rpc
+from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
+from raftkv.client._core.endpoints import split_relayed
+from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, Q, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 from raftkv.protocol.status import Code
+from raftkv.tools.doctor.relays import relayed_endpoints
+
+A = TypeVar("A", rpc_pb2.StatusResponse, rpc_pb2.HashKVResponse)
 
 STATUS_HEADINGS = (
     *("ENDPOINT", "ID", "VERSION", "STORAGE VERSION", "DB SIZE", "IN USE", "PERCENTAGE NOT IN USE", "QUOTA"),
@@ -46,16 +51,38 @@ endpoint = EndpointGroup(
 in_cluster = switch("--cluster", help="Use the client URLs of all members.")
 
 
-def endpoints(cluster: bool) -> list[str]:
-    """Return --endpoints, or with `cluster` the client URLs that the members advertise."""
-    if not cluster:
-        return session().endpoints
-    with session().client() as client:
+class Target(NamedTuple):
+    """An endpoint, and the ID of the member that must answer there; 0: any."""
+
+    endpoint: str
+    member: int = 0
+
+    def check(self, answered: int) -> None:
+        """Raise ClientError if the ID in a response is that of another member."""
+        if self.member and answered not in (0, self.member):
+            problem = f"member {answered:x} responds at this URL, instead of {self.member:x}"
+            raise Refused(Code.FAILED_PRECONDITION, f"{problem}: check --advertise-client-urls")
+
+
+def find_targets(cluster: bool) -> list[Target]:
+    """Return --endpoints, or with `cluster` the endpoints of all members."""
+    return asyncio.run(_member_targets()) if cluster else [Target(one) for one in session().endpoints]
+
+
+async def _member_targets() -> list[Target]:
+    async with session().async_client() as client:
         try:
-            members = client.admin.members()
+            members = await client.admin.members()
         except ClientError as error:
             raise Failure(f"--cluster: could not list the members: {text(error)}") from error
-    return [url for member in members for url in member.client_urls]
+        relayed = await relayed_endpoints(client, members)
+    urls = [(one.id, [relayed[one.id]] if one.id in relayed else one.client_urls) for one in members]
+    return [Target(url, member) for member, own in urls for url in own]
+
+
+def direct(endpoints: Iterable[str]) -> list[str]:
+    """Return the endpoints to connect to, for a command that accepts those that lead through another member."""
+    return [split_relayed(one)[0] for one in endpoints]
 
 
 def _call_each(
@@ -63,12 +90,15 @@ def _call_each(
 ) -> tuple[list[tuple[str, A]], list[ClientError]]:
     """Call an RPC at each endpoint. Return the endpoints with their responses, and the errors, which are printed."""
     found, failed = [], []
-    with session().client() as client:
-        targets = endpoints(cluster)
-        for one in targets:
+    with session().client(direct(session().endpoints)) as client:
+        targets = find_targets(cluster)
+        for target in targets:
+            one = target.endpoint
             try:
-                with at(doing, one, targets):
-                    found.append((one, client.call(rpc, request, endpoint=one)))
+                with at(doing, one, [each.endpoint for each in targets]):
+                    response = client.call(rpc, request, endpoint=one)
+                target.check(response.header.member_id)
+                found.append((one, response))
             except ClientError as error:
                 print(f"could not get the {what} of {one}: {text(error)}", file=sys.stderr)
                 failed.append(error)
@@ -149,8 +179,8 @@ def health(*_: str, cluster: bool) -> None:
       raftctl endpoint health -w json
     """
     printer = session().printer(*TABLE_FORMATS)
-    targets = endpoints(cluster)
-    found = asyncio.run(_check_all(session().async_client(targets), targets))
+    targets = find_targets(cluster)
+    found = asyncio.run(_check_all(session().async_client(direct(one.endpoint for one in targets)), targets))
     unhealthy = sum(bool(error) for _, _, error in found)
     if session().form == "simple":
         for one, took, error in found:
@@ -166,29 +196,34 @@ def health(*_: str, cluster: bool) -> None:
         raise Failure(f"{unhealthy} of {len(found)} endpoints unhealthy")
 
 
-async def _check_all(client: AsyncClient, targets: Sequence[str]) -> list[tuple[str, str, str]]:
+async def _check_all(client: AsyncClient, targets: Sequence[Target]) -> list[tuple[str, str, str]]:
     """Check all endpoints concurrently. Return each with its duration and its error, empty if it is healthy."""
     async with client:
         return await asyncio.gather(*(_check(client, one) for one in targets))
 
 
-async def _check(client: AsyncClient, one: str) -> tuple[str, str, str]:
+async def _check(client: AsyncClient, one: Target) -> tuple[str, str, str]:
     started, error = time.perf_counter_ns(), ""
     try:
-        await client.admin.health(one)
+        await client.admin.health(one.endpoint)
     except ClientError as caught:
         # Use etcdctl's wording for a timeout, because most formats print this text to stdout, which scripts parse.
         late = caught.code is Code.DEADLINE_EXCEEDED or isinstance(caught, NotConnected)
         error = "context deadline exceeded" if late else caught.message
     took = golang.format_duration(time.perf_counter_ns() - started)
-    return one, took, error or await _alarms(client, one)
+    return one.endpoint, took, error or await _alarms(client, one)
 
 
-async def _alarms(client: AsyncClient, one: str) -> str:
-    """Return the active alarms as etcdctl prints them, or an empty text."""
+async def _alarms(client: AsyncClient, one: Target) -> str:
+    """Return the active alarms as etcdctl prints them, or that another member has answered, or an empty text."""
     try:
-        alarms = (await client.call(ALARM_LIST, rpc_pb2.AlarmRequest(), endpoint=one)).alarms
+        response = await client.call(ALARM_LIST, rpc_pb2.AlarmRequest(), endpoint=one.endpoint)
     except ClientError:
         return "Unable to fetch the alarm list"
+    try:
+        one.check(response.header.member_id)
+    except ClientError as error:
+        return error.message
+    alarms = response.alarms
     names = (enum_name(rpc_pb2.AlarmType.DESCRIPTOR, one.alarm) for one in alarms)
     return "".join(["Active Alarm(s): ", *(f"{name} " for name in names)]) if alarms else ""

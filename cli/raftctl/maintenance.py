@@ -7,7 +7,7 @@ import click
 
 from raftctl import golang
 from raftctl.client_errors import text
-from raftctl.endpoint import endpoints, in_cluster
+from raftctl.endpoint import direct, find_targets, in_cluster
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import Command, CommandGroup, lock_timeout, program_name
 from raftctl.member import member_id
@@ -32,7 +32,7 @@ def move_leader(member: str) -> None:
     """
     target = member_id(member)
     printer = session().printer("json", "protobuf", "simple")
-    with session().client() as client:
+    with session().client(direct(session().endpoints)) as client:
         for one in session().endpoints:
             status = client.admin.status(one)
             if status.is_leader:
@@ -68,12 +68,14 @@ def defrag(*_: str, cluster: bool, data_dir: str | None) -> None:
     if program_name() == "etcdutl":
         raise Failure("--data-dir is required: to defragment running members, use `raftctl defrag`")
     failed = 0
-    with session().client() as client:
-        targets = endpoints(cluster)
-        for one in targets:
+    with session().client(direct(session().endpoints)) as client:
+        targets = find_targets(cluster)
+        for target in targets:
+            one = target.endpoint
             try:
-                with at("defragmenting", one, targets):
-                    before = client.admin.status(one).db_size
+                with at("defragmenting", one, [each.endpoint for each in targets]):
+                    before = client.admin.status(one)
+                    target.check(before.member_id)
                     started = time.perf_counter_ns()
                     client.admin.defragment(one, timeout=client.timeout)
                     took = golang.format_duration(time.perf_counter_ns() - started)
@@ -83,7 +85,7 @@ def defrag(*_: str, cluster: bool, data_dir: str | None) -> None:
                 failed += 1
             else:
                 print(f"Finished defragmenting etcd member[{one}]. took {took}")
-                sizes = f"{golang.humanize(before)} before, {golang.humanize(after)} now"
+                sizes = f"{golang.humanize(before.db_size)} before, {golang.humanize(after)} now"
                 print(f"{one}: {sizes}", file=sys.stderr)
     if failed:
         raise Failure(f"{failed} of {len(targets)} endpoints failed")

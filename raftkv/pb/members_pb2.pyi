@@ -50,3 +50,21 @@ class ReconcileStep(_message.Message):
     action: ReconcileStep.Action
     member: _rpc_pb2.Member
     def __init__(self, action: _Optional[_Union[ReconcileStep.Action, str]] = ..., member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ...) -> None: ...
+
+class RelayRequest(_message.Message):
+    __slots__ = ("member_id", "path", "request")
+    MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    member_id: int
+    path: str
+    request: bytes
+    def __init__(self, member_id: _Optional[int] = ..., path: _Optional[str] = ..., request: _Optional[bytes] = ...) -> None: ...
+
+class RelayResponse(_message.Message):
+    __slots__ = ("header", "response")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    header: _rpc_pb2.ResponseHeader
+    response: bytes
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., response: _Optional[bytes] = ...) -> None: ...

@@ -262,6 +262,33 @@ class ProbeResponse(_message.Message):
     losses: int
     def __init__(self, connected: bool = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
 
+class RelayedCall(_message.Message):
+    __slots__ = ("call", "metadata", "certificate_user")
+    class MetadataEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    CALL_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_USER_FIELD_NUMBER: _ClassVar[int]
+    call: _members_pb2.RelayRequest
+    metadata: _containers.ScalarMap[str, str]
+    certificate_user: str
+    def __init__(self, call: _Optional[_Union[_members_pb2.RelayRequest, _Mapping]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., certificate_user: _Optional[str] = ...) -> None: ...
+
+class RelayedAnswer(_message.Message):
+    __slots__ = ("code", "message", "response")
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    code: int
+    message: str
+    response: bytes
+    def __init__(self, code: _Optional[int] = ..., message: _Optional[str] = ..., response: _Optional[bytes] = ...) -> None: ...
+
 class RestartState(_message.Message):
     __slots__ = ("serving", "restarting")
     SERVING_FIELD_NUMBER: _ClassVar[int]

@@ -28,6 +28,7 @@ from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub
 from raftkv.system.budget import MemoryBudget
+from raftkv.transport.peer.client import PeerClient
 
 
 class StateView(Protocol):
@@ -96,5 +97,7 @@ class ReplicaApi:
     """Takes the members towards a list."""
     maintenance: Maintenance
     """Hashes, backs up and defragments the store."""
+    peers: PeerClient
+    """Calls other members."""
     until: Until
     """Waits until a condition holds."""

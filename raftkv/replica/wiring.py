@@ -177,6 +177,7 @@ def connect(
         member_changes=requests.member_changes,
         reconciler=requests.reconciler,
         maintenance=persistence.maintenance,
+        peers=environment.peers,
         until=runtime.conditions.until,
     )
     return Components(

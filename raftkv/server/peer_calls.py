@@ -21,6 +21,7 @@ def absent_methods() -> dict[str, Method]:
     for_leader = (paths.LEASE_RENEW, paths.LEASE_TIME_TO_LIVE, paths.CHANGE_MEMBERS, paths.RECONCILE, paths.REJOIN)
     for_member = (
         paths.PROBE,
+        paths.RELAY,
         paths.DESCRIBE_RESTART,
         paths.HASH_STATE,
         paths.SEND_STORE,

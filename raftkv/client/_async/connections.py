@@ -5,6 +5,7 @@ import math
 import os
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from dataclasses import replace
 from typing import TypeVar
 
 from raftkv.client import rpcs
@@ -14,6 +15,7 @@ from raftkv.client._async.transport import BidiStream, Transport
 from raftkv.client._core import causes, endpoints
 from raftkv.client._core.channels import ChannelSettings
 from raftkv.client._core.failover import Attempts, Rotation
+from raftkv.client._core.relay import RELAY
 from raftkv.client._core.settings import Settings, positive_seconds
 from raftkv.client._core.tls import ClientTls
 from raftkv.client._process import forks
@@ -111,6 +113,12 @@ class AsyncConnections:
             timeout: seconds for all attempts together; None: the client's timeout.
             endpoint: the only endpoint to try; None: any.
         """
+        if endpoint:
+            endpoint, member = endpoints.split_relayed(endpoint)
+            if member:
+                relay = replace(RELAY, repeatable=rpc.repeatable, leader=rpc.leader)
+                call = RELAY.request(member_id=member, path=rpc.path, request=request.SerializeToString())
+                return rpc.response.FromString((await self.call(relay, call, timeout, endpoint)).response)
         return await self._send(self._transport.call, rpc, request, self._attempts(rpc.repeatable, timeout, endpoint))
 
     async def call_stream(

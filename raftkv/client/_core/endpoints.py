@@ -7,6 +7,23 @@ from collections.abc import Iterable, Sequence
 from raftkv.pb import rpc_pb2
 
 HTTPS = "https://"
+RELAY_MARK = "#member="
+"""Separates an endpoint from the ID of another member, to which it passes calls on."""
+
+
+def split_relayed(endpoint: str) -> tuple[str, int]:
+    """Return the endpoint to connect to, and the ID of the member that it passes calls to; 0: none.
+
+    >>> split_relayed("unix:a.sock#member=1f"), split_relayed("a:1")
+    (('unix:a.sock', 31), ('a:1', 0))
+    """
+    found = re.fullmatch(f"(.+){RELAY_MARK}([0-9a-f]{{1,16}})", endpoint)
+    return (found[1], int(found[2], 16)) if found else (endpoint, 0)
+
+
+def with_scheme(target: str) -> str:
+    """Return a target with its scheme, because a client with TLS settings treats a bare host:port as https://."""
+    return target if target.startswith((HTTPS, "http://", "unix:")) else f"http://{target}"
 
 
 def have_credentials(endpoints: Iterable[str]) -> bool:
@@ -36,6 +53,11 @@ def target(endpoint: str, *, tls: bool = False) -> str:
         ValueError: it has no port, has credentials, or asks for TLS on a Unix socket.
     """
     _refuse_credentials([endpoint])
+    if RELAY_MARK in endpoint:
+        raise ValueError(
+            f"endpoint {endpoint} leads through another member, which relays only checks and maintenance: "
+            "use the member's own endpoint, on its machine"
+        )
     if endpoint.startswith("unixs:"):
         raise ValueError(f"endpoint {endpoint}: TLS on Unix sockets is not supported, use https://")
     if endpoint.startswith("unix:"):
@@ -81,13 +103,14 @@ def member_targets(members: Iterable[rpc_pb2.Member], given: Sequence[str]) -> l
 
     If a given target uses TLS, all must. The loopback address of a remote member could belong to another cluster here.
     """
-    tls, local = any(one.startswith(HTTPS) for one in given), any(map(_is_local, given))
+    tls, local = any(one.startswith(HTTPS) for one in given), any(map(is_local, given))
     found = []
     for url in (url for member in members if not member.isLearner for url in member.clientURLs):
         with contextlib.suppress(ValueError):
             found.append(target(url))
-    return [one for one in found if (one.startswith(HTTPS) or not tls) and (local or not _is_local(one))]
+    return [one for one in found if (one.startswith(HTTPS) or not tls) and (local or not is_local(one))]
 
 
-def _is_local(target: str) -> bool:
+def is_local(target: str) -> bool:
+    """Return whether a target leads to the machine of whichever client uses it."""
     return bool(re.match(r"(unix|localhost|\[::1\]|0\.0\.0\.0|127\.[\d.]+):", target.removeprefix(HTTPS)))

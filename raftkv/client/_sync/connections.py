@@ -6,12 +6,14 @@ import math
 import os
 import time
 from collections.abc import Callable, Generator
+from dataclasses import replace
 from typing import TypeVar
 
 from raftkv.client import rpcs
 from raftkv.client._core import causes, endpoints
 from raftkv.client._core.channels import ChannelSettings
 from raftkv.client._core.failover import Attempts, Rotation
+from raftkv.client._core.relay import RELAY
 from raftkv.client._core.settings import Settings, positive_seconds
 from raftkv.client._core.tls import ClientTls
 from raftkv.client._process import forks
@@ -112,6 +114,12 @@ class Connections:
             timeout: seconds for all attempts together; None: the client's timeout.
             endpoint: the only endpoint to try; None: any.
         """
+        if endpoint:
+            endpoint, member = endpoints.split_relayed(endpoint)
+            if member:
+                relay = replace(RELAY, repeatable=rpc.repeatable, leader=rpc.leader)
+                call = RELAY.request(member_id=member, path=rpc.path, request=request.SerializeToString())
+                return rpc.response.FromString((self.call(relay, call, timeout, endpoint)).response)
         return self._send(self._transport.call, rpc, request, self._attempts(rpc.repeatable, timeout, endpoint))
 
     def call_stream(

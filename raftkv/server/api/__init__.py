@@ -6,6 +6,7 @@
 - `keep_alive`: starts the renewals of one stream, and orders their responses.
 - `lock`, `election`: the concurrency services, both built on `lock_queue`.
 - `backup`: raftkv's own service, which names the cluster's timeline.
+- `members`, `relay`: raftkv's own service, which reconciles the members, and passes the calls of tools to them.
 - `messages`: request limits and response encoding.
 - `memory_queue`: lets large writes and snapshots wait for memory.
 - `audit`, `call_checks`: the interceptors, in the order in which a call passes them.

@@ -38,6 +38,7 @@ _TABLE = """
     USER            etcdserverpb.Lease                       LeaseGrant
     USER            etcdserverpb.Maintenance                 Status
     USER            raftkvpb.Backup                          Timeline
+    USER            raftkvpb.Members                         Relay
     KEYS            etcdserverpb.KV                          Range RangeStream Put DeleteRange Txn
     KEYS            etcdserverpb.Lease                       LeaseRevoke LeaseTimeToLive LeaseLeases
     KEYS            v3lockpb.Lock                            Lock Unlock

@@ -22,7 +22,7 @@ _RECORDED = frozenset(
         *("lease", "ID", "TTL", "watch_id", "physical", "prev_kv", "ignore_value", "ignore_lease"),
         *("name", "role", "user", "permType", "no_password"),
         *("peerURLs", "isLearner", "linearizable", "memberID", "targetID", "action", "alarm"),
-        *("allow_removal", "remove_only", "dry_run", "peer_urls", "former_id"),
+        *("allow_removal", "remove_only", "dry_run", "peer_urls", "former_id", "member_id", "path"),
     )
 )
 _NESTED = frozenset(

@@ -13,7 +13,7 @@ _LOCAL = frozenset(
         *(f"Maintenance/{name}" for name in ("Status", "Snapshot", "Hash", "HashKV", "Defragment", "MoveLeader")),
         "Lease/LeaseLeases",
     )
-)
+) | {"/raftkvpb.Members/Relay"}
 
 
 def is_local(path: str, message: bytes) -> bool:

@@ -1,13 +1,14 @@
-"""raftkvpb.Members: changes the members to a list, for `raftctl member reconcile`. etcd has no such service."""
+"""raftkvpb.Members: changes the members to a list, and relays calls to them. etcd has no such service."""
 
-from raftkv.pb.members_pb2 import ReconcileRequest
+from raftkv.pb.members_pb2 import ReconcileRequest, RelayRequest, RelayResponse
 from raftkv.replica.api import ReplicaApi
+from raftkv.server.api import relay
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context
 
 
 class MembersService:
-    """Reconcile."""
+    """Reconcile and Relay."""
 
     def __init__(self, replica: ReplicaApi) -> None:
         self._replica = replica
@@ -16,3 +17,9 @@ class MembersService:
         """Make at most one change towards the listed members, and return what remains."""
         response = await self._replica.reconciler.step(decode(ReconcileRequest, request))
         return [self._replica.status.header(revision=0), response.SerializeToString()]
+
+    async def relay(self, request: bytes, context: Context) -> list[bytes]:
+        """Return another member's response to a call."""
+        call = decode(RelayRequest, request)
+        response = await relay.send(self._replica.peers, call, context) if call.member_id else b""
+        return [self._replica.status.header(revision=0), RelayResponse(response=response).SerializeToString()]

@@ -9,8 +9,9 @@ from raftkv import errors
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
 from raftkv.server.api.audit_log import AuditLog
-from raftkv.server.api.call_checks import AUTHENTICATE, refusing_methods
+from raftkv.server.api.call_checks import AUTHENTICATE, refusing_methods, unavailable
 from raftkv.server.api.drain import ClientDrain
+from raftkv.server.api.relay import Receiver
 from raftkv.server.api.services import client_methods
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
@@ -99,6 +100,7 @@ class ClientPort:
         self._certificates = CertificateMetrics(config)
         self._drain = ClientDrain()
         self._serving: tuple[Replica, App] | None = None
+        self._relayed: Receiver | None = None
         self._refusing: asyncio.Task[None] | None = None
         """The task that starts the server that answers without a replica."""
         self._waiting: asyncio.TimerHandle | None = None
@@ -233,6 +235,7 @@ class ClientPort:
             lasting={*LASTING, *gateway_paths(LASTING)},
         )
         self._serving, self._replica_metrics = (replica, app), metrics.render
+        self._relayed = Receiver(methods, metrics_pages(checks, self._render_metrics))
         self._warn_of_shared_ca()
         replica.state.auth.subscribe(self._warn_of_shared_ca)
         # Apply the current state before serving: the member may have begun to drain while connections waited.
@@ -242,7 +245,14 @@ class ClientPort:
         both = Multiplexer(app, self._router(app, load, replica))
         await self._listeners.serve(both, load, ping_seconds=config.grpc_keepalive_min_time_seconds)
 
+    async def answer_relayed(self, request: bytes, context: Context) -> bytes:
+        """Answer a call that another member has passed on. Raise StatusError if no replica serves clients."""
+        if self._relayed is None:
+            raise unavailable(self._absence())
+        return await self._relayed.answer(request, context)
+
     def _forget_replica(self) -> None:
+        self._relayed = None
         self._serving, self._replica_metrics = None, starting_metrics
 
     # Without a replica

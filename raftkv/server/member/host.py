@@ -136,6 +136,9 @@ class Host(Storage, Protocol):
     async def serve_clients(self, replica: Replica) -> None:
         """Let the replica answer on the client port, as far as the member's state allows."""
 
+    async def answer_relayed(self, request: bytes, context: Context) -> bytes:
+        """Answer a call that another member has passed on, as the client port would."""
+
     async def refuse_clients(self) -> None:
         """Answer on the client port without a replica, until `stop_refusing`. Safe to call twice."""
 

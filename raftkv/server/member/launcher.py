@@ -63,7 +63,7 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
     scope.closing.push_async_callback(replica.components.incoming.close)
     scope.closing.push_async_callback(replica.close)
     scope.closing.push_async_callback(replica.components.outgoing.close)
-    await peer_port.serve(ReplicaCalls(data.identity, replica, network, data.known_peers, record))
+    await peer_port.serve(ReplicaCalls(data.identity, replica, network, data.known_peers, record, host.answer_relayed))
     # Closed first: the server of the peer port waits for the streams of other members to end.
     scope.closing.push_async_callback(network.close)
     if replica.empty and needs_witnesses(data.identity.member_id, data.membership):

@@ -18,7 +18,8 @@ from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.peer_calls import absent_methods, peer_methods
 from raftkv.server.start.survey import Callers
-from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests
+from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests, Response
+from raftkv.transport.grpc.method import Unary
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.account import Role
 from raftkv.transport.http.asgi import Scope
@@ -30,7 +31,7 @@ from raftkv.transport.peer.authentication import (
     claimed_history,
     claimed_sender,
 )
-from raftkv.transport.peer.paths import DESCRIBE, INTRODUCE, MESSAGES, REJOIN, SNAPSHOT, VOTE
+from raftkv.transport.peer.paths import DESCRIBE, INTRODUCE, MESSAGES, REJOIN, RELAY, SNAPSHOT, VOTE
 
 PEER_MESSAGE_BYTES = 512 << 20
 """Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
@@ -53,6 +54,8 @@ class ReplicaCalls:
     known_peers: KnownPeers
     record: Remember
     """Durably adds a new member to the known peers, which makes this member its witness."""
+    answer_relayed: Unary
+    """Passes a relayed call to the client port."""
 
     async def describe(self, request: bytes, context: Context) -> bytes:
         """Answer a survey, or a follower that asks whether the majority is healthy."""
@@ -74,6 +77,11 @@ class ReplicaCalls:
     async def rejoin(self, request: bytes, context: Context) -> bytes:
         """Replace a member that has lost its data."""
         return await answer_rejoin(self.identity, self.replica, request)
+
+    async def relay(self, request: bytes, context: Context) -> Response:
+        """Answer a client of another member."""
+        self.network.authenticator.sender(context)
+        return await self.answer_relayed(request, context)
 
     async def vote(self, batches: Requests, context: Context) -> bytes:
         """Exchange votes with a member in repair."""
@@ -116,6 +124,7 @@ class PeerPort:
             DESCRIBE: Method.unary(calls.describe),
             INTRODUCE: Method.unary(calls.introduce),
             REJOIN: Method.unary(calls.rejoin),
+            RELAY: Method.unary(calls.relay),
             MESSAGES: Method.client_stream(receive, PEER_MESSAGE_BYTES, limited=False),
             VOTE: Method.client_stream(calls.vote, PEER_MESSAGE_BYTES, limited=False),
             SNAPSHOT: Method.client_stream(calls.snapshot, limited=False),

@@ -39,6 +39,7 @@ from raftkv.system.clocks import BootTime, boot_time
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import usable_cores
+from raftkv.transport.grpc import Context
 from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.resolver import look_up
@@ -172,6 +173,9 @@ class SystemHost:
     async def serve_clients(self, replica: Replica) -> None:
         assert self._network is not None, "assemble() has made the replica"
         await self._client_port.serve(replica, self._network.transport, self._log_disk.times, self._flush_seconds)
+
+    async def answer_relayed(self, request: bytes, context: Context) -> bytes:
+        return await self._client_port.answer_relayed(request, context)
 
     async def refuse_clients(self) -> None:
         await self._client_port.refuse()

@@ -8,6 +8,7 @@ from collections import Counter
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member, Status
 from raftkv.tools.console.site import Json
 from raftkv.tools.doctor import pages
+from raftkv.tools.doctor.relays import relayed_endpoints
 
 PROBE_SECONDS = 2.0
 """Time limit for each request to a member, so that a dead member does not hold up the whole overview."""
@@ -32,6 +33,7 @@ class Overview:
             ClientError: no member responds.
         """
         listed = await self._client.admin.members()
+        relayed = await relayed_endpoints(self._client, listed)
         probes = await asyncio.gather(*map(self._probe, self._endpoints))
         by_id = {probe.get("id"): probe for probe in probes}
 
@@ -39,7 +41,7 @@ class Overview:
             identity = {"id": f"{member.id:x}", "name": member.name, "learner": member.is_learner}
             if not member.client_urls:
                 return identity | {"problem": "not started", "endpoint": ""}
-            probe = by_id.get(identity["id"]) or await self._probe(member.client_urls[0])
+            probe = by_id.get(identity["id"]) or await self._probe(relayed.get(member.id, member.client_urls[0]))
             if probe.get("id") not in (None, identity["id"]):
                 probe = {"endpoint": probe["endpoint"], "problem": "another member responds at this URL"}
             return probe | identity
@@ -59,11 +61,13 @@ class Overview:
 
     async def _requests(self, endpoint: str) -> dict[str, int] | None:
         """Return the number of calls by method since the member started; None if it does not serve /metrics."""
-        metrics = pages.MetricsPage(await pages.get(endpoint, "/metrics", self._tls, PROBE_SECONDS) or "")
+        metrics = pages.MetricsPage(
+            await pages.fetch(self._client, endpoint, "/metrics", self._tls, PROBE_SECONDS) or ""
+        )
         counts: Counter[str] = Counter()
         for labels, count in metrics.samples("grpc_server_started_total"):
             counts[labels["grpc_method"]] += int(count)
-        return +counts or None
+        return +counts if counts else None
 
 
 def _status(status: Status) -> Json:

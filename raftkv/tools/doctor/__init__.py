@@ -2,6 +2,7 @@
 
 facts     the observations, as plain data
 gather    collects the facts; `pages` fetches /metrics, /readyz and certificates for it
+relays    finds a way to members whose client URLs work only on their own machines
 histories sets members of other histories apart, and reports them
 rules     turns facts into a report without I/O, using `availability`, `repairs`, `data`, `speed`, `network` and
           `backups` (with its table `backup_problems`)

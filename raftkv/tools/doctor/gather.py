@@ -12,7 +12,7 @@ from cryptography import x509
 from raftkv import errors
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member, NotConnected
 from raftkv.client._core.causes import NO_RESPONSE
-from raftkv.client._core.endpoints import HTTPS, target
+from raftkv.client._core.endpoints import HTTPS, RELAY_MARK, target, with_scheme
 from raftkv.errors import NotSupportedForLearner
 from raftkv.protocol.status import Code
 from raftkv.tools.doctor import histories, pages, wording
@@ -27,6 +27,7 @@ from raftkv.tools.doctor.facts import (
     ReadProbe,
     Sample,
 )
+from raftkv.tools.doctor.relays import relayed_endpoints
 
 OBSERVE_SECONDS = 3.0
 """Default time for which the doctor samples the status, reads and metrics of each member."""
@@ -55,6 +56,7 @@ class Observer:
         members, refusal = await self._members()
         given = self._client.endpoints
         advertised = {member.id: self._endpoint_of(member) for member in members}
+        advertised |= await relayed_endpoints(self._client, members)
         async with asyncio.TaskGroup() as group:
             endpoints = {*given, *filter(None, advertised.values())}
             tasks = {endpoint: group.create_task(self._observe(endpoint, seconds)) for endpoint in endpoints}
@@ -116,13 +118,13 @@ class Observer:
 
     async def _observe(self, endpoint: str, seconds: float) -> Observation:
         seen = Observation(endpoint)
-        url, began = _url(endpoint), time.monotonic()
+        url, began = with_scheme(endpoint), time.monotonic()
         times = [began + seconds * number / (ROUNDS - 1) for number in range(ROUNDS)]
         async with asyncio.TaskGroup() as group:
             group.create_task(self._sample(seen, url, times))
             group.create_task(self._read(seen, url, times))
             scraping = group.create_task(self._scrape(seen, url, times[-1]))
-            if url.startswith(HTTPS):
+            if url.startswith(HTTPS) and RELAY_MARK not in url:
                 seen.certificates += await self._certificates("server certificate", [url], self._tls or ClientTls())
         if not scraping.result() and not seen.samples:
             # grpcio reports a TLS handshake that has timed out as a closed connection.
@@ -156,9 +158,9 @@ class Observer:
         """Fetch the pages now and at `end`. Return False if the first request has timed out."""
 
         async def get(path: str) -> str:
-            return await pages.get(url, path, self._tls, self._client.timeout) or ""
+            return await pages.fetch(self._client, url, path, self._tls, self._client.timeout) or ""
 
-        first = await pages.get(url, "/metrics", self._tls, self._client.timeout)
+        first = await pages.fetch(self._client, url, "/metrics", self._tls, self._client.timeout)
         if first is None and time.monotonic() > end:
             return False
         seen.before = pages.MetricsPage(first or "")
@@ -182,7 +184,9 @@ class Observer:
         async def ask(seen: Observation) -> str:
             timeout = math.inf if hash_all else None
             try:
-                seen.hash = await self._client.admin.hash_keys(_url(seen.endpoint), revision=revision, timeout=timeout)
+                seen.hash = await self._client.admin.hash_keys(
+                    with_scheme(seen.endpoint), revision=revision, timeout=timeout
+                )
             except errors.PermissionDenied:
                 return NEEDS_ROOT
             except ClientError as error:
@@ -215,11 +219,6 @@ class Observer:
                     # may still contain a CA that was replaced.
                     found.append((max if file is tls.ca else min)(validities, key=lambda one: one.ends))
         return found
-
-
-def _url(endpoint: str) -> str:
-    # Make http:// explicit, because a client with TLS settings treats a bare host:port as https://.
-    return endpoint if endpoint.startswith((HTTPS, "unix:")) else f"http://{endpoint}"
 
 
 def _without_endpoint(member: Member) -> Observation:

@@ -4,10 +4,12 @@ import asyncio
 import contextlib
 import re
 from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
-from raftkv.client import ClientTls
-from raftkv.client._core.endpoints import HTTPS, target
+from raftkv.client import AsyncClient, ClientError, ClientTls
+from raftkv.client._core.endpoints import HTTPS, split_relayed, target
+from raftkv.client._core.relay import RELAY
+from raftkv.protocol.status import Code
 from raftkv.system import sockets
 from raftkv.transport.http.tls import DialTls
 
@@ -60,6 +62,23 @@ async def get(endpoint: str, path: str, tls: ClientTls | None, seconds: float) -
         return ""
 
 
+async def fetch(client: AsyncClient, endpoint: str, path: str, tls: ClientTls | None, seconds: float) -> str | None:
+    """Like `get`, but also for an endpoint that leads through another member.
+
+    Args:
+        client: calls that other member.
+        endpoint, path, tls, seconds: as for `get`.
+    """
+    endpoint, member = split_relayed(endpoint)
+    if not member:
+        return await get(endpoint, path, tls, seconds)
+    try:
+        page = await client.call(RELAY, RELAY.request(member_id=member, path=path), endpoint=endpoint, timeout=seconds)
+    except ClientError as error:
+        return None if error.code is Code.DEADLINE_EXCEEDED else ""
+    return page.response.decode(errors="replace")
+
+
 async def certificate(url: str, tls: ClientTls, seconds: float) -> bytes | None:
     """Return the certificate (DER) of an https:// URL without verifying it; None if there is none within `seconds`."""
     with contextlib.suppress(OSError, ValueError):
@@ -76,7 +95,7 @@ async def _connect(
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, str]:
     address = target(endpoint, tls=tls is not None)
     if address.startswith("unix:"):
-        return *await sockets.open_unix_connection(address.removeprefix("unix:")), "localhost"
+        return *await sockets.open_unix_connection(unquote(address.removeprefix("unix:"))), "localhost"
     url = urlsplit("//" + address.removeprefix(HTTPS))
     if not address.startswith(HTTPS):
         return *await asyncio.open_connection(url.hostname, url.port), url.netloc

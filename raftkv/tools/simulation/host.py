@@ -20,7 +20,7 @@ from raftkv.tools.simulation.calls import Port, Server
 from raftkv.tools.simulation.hardware import Hardware
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop
 from raftkv.tools.simulation.threads import THREADS, SimulatedThread
-from raftkv.transport.grpc import App
+from raftkv.transport.grpc import App, Context
 from raftkv.transport.http.asgi import Receive, Scope, Send
 
 
@@ -102,6 +102,9 @@ class SimulatedHost:
         """Serve a call that has arrived during the start."""
         await self._serving.wait()
         await self.server.apps["client"](scope, receive, send)
+
+    async def answer_relayed(self, request: bytes, context: Context) -> bytes:
+        raise NotImplementedError("simulated clients reach every member directly")
 
     async def refuse_clients(self) -> None:
         await self._client_port.stop()

@@ -134,6 +134,11 @@ class PeerClient:
         """Return whether a member serves, and whether it is about to restart."""
         return await self._call(peer, paths.DESCRIBE_RESTART, b"", peer_pb2.RestartState.FromString, timeout)
 
+    async def relay(self, peer: NodeId, request: peer_pb2.RelayedCall, *, timeout: float) -> peer_pb2.RelayedAnswer:
+        """Let a member answer the call of a client."""
+        encoded = request.SerializeToString()
+        return await self._call(peer, paths.RELAY, encoded, peer_pb2.RelayedAnswer.FromString, timeout)
+
     async def hash_state(
         self, peer: NodeId, request: peer_pb2.StateHashRequest, *, timeout: float
     ) -> peer_pb2.StateHash:

@@ -66,6 +66,7 @@ OPEN_TO_USERS = {
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Cluster/MemberList",
     "/raftkvpb.Backup/Timeline",
+    "/raftkvpb.Members/Relay",
     ALARM,
     STATUS,
 }

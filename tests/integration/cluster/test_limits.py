@@ -184,6 +184,7 @@ PEER_CALLS = [
     "Describe",
     "Probe",
     "DescribeRestart",
+    "Relay",
     "ChangeMembers",
     "Rejoin",
     "LeaseRenew",

@@ -38,6 +38,7 @@ TABLE = """
     client  user     /etcdserverpb.Lease/       LeaseGrant
     client  user     /etcdserverpb.Maintenance/ Status Alarm
     client  user     /raftkvpb.Backup/          Timeline
+    client  user     /raftkvpb.Members/         Relay
     client  owner    /etcdserverpb.KV/          Range RangeStream Put DeleteRange Txn
     client  owner    /etcdserverpb.Watch/       Watch
     client  owner    /etcdserverpb.Lease/       LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases
@@ -55,7 +56,7 @@ TABLE = """
     metrics stranger /readyz/                   data_corruption serializable_read linearizable_read non_learner
     peer    member   /                          members version
     peer    member   /raftkvpb.Peer/            Messages Snapshot Vote Introduce Describe Probe DescribeArchiver
-    peer    member   /raftkvpb.Peer/            DescribeRestart
+    peer    member   /raftkvpb.Peer/            DescribeRestart Relay
     peer    member   /raftkvpb.Peer/            ChangeMembers Reconcile Rejoin LeaseRenew LeaseTimeToLive
     peer    member   /raftkvpb.Peer/            HashState SendStore ReadValue
 """
