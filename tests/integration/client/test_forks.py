@@ -2,11 +2,9 @@
 
 import os
 import re
-import shutil
 import signal
 import socket
 import subprocess
-import sys
 import sysconfig
 import urllib.request
 from collections.abc import Iterator
@@ -19,6 +17,7 @@ from tests.integration.client.programs import WAIT_SECONDS, eventually, forks, g
 from tests.support.paths import PYTHONPATH, ROOT
 from tests.support.processes import STABLE_LEADER, Process, cluster, free_ports
 from tests.support.servers import serve
+from tests.support.uwsgi import uwsgi
 
 GUIDE = (ROOT / "docs" / "guides" / "client.md").read_text()
 
@@ -149,8 +148,7 @@ def test_the_workers_of_gunicorn_use_a_preloaded_client(server: str, prefix: str
 
 @pytest.mark.parametrize("option", ["--single-interpreter", "--py-call-osafterfork"])
 def test_the_workers_of_uwsgi_notice_a_fork_without_hooks(server: str, prefix: str, option: str) -> None:
-    if not (program := shutil.which(f"uwsgi_python3{sys.version_info.minor}")):
-        pytest.skip("uWSGI is built for another Python" if shutil.which("uwsgi_python3") else "needs uWSGI")
+    program = uwsgi()
     code = "from tests.integration.client.programs import web\n"
     code += f"application = web.create_without_threads({server!r}, {prefix!r})"
     options = f"--master --enable-threads --max-requests 1 --min-worker-lifetime 0 --home /usr {option}"

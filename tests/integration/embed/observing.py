@@ -9,7 +9,7 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -62,12 +62,21 @@ def wait_until_ended(data: Path) -> None:
     until(lambda: not is_supervised(data) and not any(map(is_alive, member_pids(data))), "the member has ended")
 
 
+def application(
+    directory: Path, *arguments: str, **variables: str
+) -> contextlib.AbstractContextManager["subprocess.Popen[bytes]"]:
+    """Run Python with `process_group`."""
+    return process_group(directory, [sys.executable, *arguments], (), **variables)
+
+
 @contextlib.contextmanager
-def application(directory: Path, *arguments: str, **variables: str) -> Iterator["subprocess.Popen[bytes]"]:
-    """Run Python in `directory`, in a process group that is killed at the end. Its output goes to pytest."""
+def process_group(
+    directory: Path, command: Sequence[str], fds: Sequence[int] = (), **variables: str
+) -> Iterator["subprocess.Popen[bytes]"]:
+    """Run a command in `directory`, in a process group that is killed at the end. Its output goes to pytest."""
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, (os.getenv("PYTHONPATH"), str(ROOT))))}
-    command = [sys.executable, *arguments]
-    with subprocess.Popen(command, cwd=directory, env=environment | variables, process_group=0) as process:
+    environment |= variables
+    with subprocess.Popen(command, cwd=directory, env=environment, pass_fds=fds, process_group=0) as process:
         try:
             yield process
         finally:

@@ -216,16 +216,25 @@ def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):
     assert not is_supervised(root / "a")
 
 
-def test_the_example_of_the_readme(root):
+def test_the_example_of_the_readme(root, capfd):
     code = re.search(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)[1]
     assert len(code.splitlines()) <= 10
     ports = iter(free_ports(3))
     code = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda _: str(next(ports)), code)
-    # Allow for a busy machine.
-    code = code.replace("peers) as", f"peers, grace={LONG_GRACE}, client_options={{'timeout': {CALL_SECONDS}}}) as")
+    printed = []
+
+    def reports():
+        printed.extend(re.findall("[abc] writes the report of (.*)", capfd.readouterr().out))
+        return len(printed)
+
     with contextlib.ExitStack() as stack:
-        copies = [stack.enter_context(application(root, "-c", code, name)) for name in "abc"]
-        assert [one.wait(START_SECONDS) for one in copies] == [0, 0, 0]
+        copies = []
+        for name in "abc":
+            copies.append(stack.enter_context(application(root, "-c", code, name)))
+            until(lambda name=name: not RunDirectory.of(root / f"{name}.raftkv").problem("/version"), "the copy runs")
+        until(lambda: reports() >= 2, "the job has run twice")
+        assert [one.poll() for one in copies] == [None] * 3
+    assert len(set(printed)) == len(printed)
 
 
 def test_new_copies_found_no_second_cluster_whether_or_not_the_first_copy_runs(root):
