@@ -17,7 +17,9 @@ from raftkv.system.timeouts import STOP_SECONDS
 logger = logging.getLogger(__name__)
 
 TRIAL_SECONDS = 30.0
-"""Time in which a member that was ready must be ready again with a new launch."""
+"""Time in which a member that was ready must be ready again with a new launch, once it has opened its data."""
+MAX_OPENING_SECONDS = 600.0
+"""Time that it has to open its data. With a large store, the old launch would be no faster."""
 FROZEN_PROBES = 5
 """Number of consecutive probes that time out before a member counts as frozen. They take about 10 s."""
 _PROBE_INTERVAL_SECONDS = 2.0
@@ -56,7 +58,7 @@ class Rollout:
         elif not self._directory.problem("/readyz"):
             self._ready_pid, self._timeouts = self.member.pid, 0
             self._record_success()
-        elif self._is_on_trial() and self._was_ready and time.monotonic() > self._started_at + TRIAL_SECONDS:
+        elif self._is_on_trial() and self._was_ready and self._is_overdue():
             self._roll_back(f"it is not ready after {TRIAL_SECONDS:g} s")
 
     def skip_delay(self) -> None:
@@ -73,6 +75,7 @@ class Rollout:
 
     def _start(self, launch: Launch) -> None:
         self._launch, self._started_at, self._is_stopping = launch, time.monotonic(), False
+        self._opening_at = self._started_at
         self.member = ServerProcess("member", launch.arguments, self._directory.log, program=launch.program())
         backoff = Backoff(_FIRST_RESTART_SECONDS, _MAX_RESTART_SECONDS)
         self._supervisor = Supervisor(self.member, backoff, _report, on_error=self._record_failure)
@@ -107,6 +110,13 @@ class Rollout:
 
     def _is_on_trial(self) -> bool:
         return self._working is not None and bool(self._working.differences(self._launch)) and not self._is_stopping
+
+    def _is_overdue(self) -> bool:
+        # This check needs no leader, so it fails in these ways only while the member opens its data.
+        problem = self._directory.problem("/readyz/non_learner")
+        if problem == RunDirectory.TIMEOUT or "has not started" in problem:
+            self._opening_at = min(time.monotonic(), self._started_at + MAX_OPENING_SECONDS)
+        return time.monotonic() > self._opening_at + TRIAL_SECONDS
 
     def _roll_back(self, cause: str) -> None:
         assert self._working is not None
