@@ -179,9 +179,15 @@ class Attachment:
             return False
         if not is_running:
             # There is nothing to keep running, so settings that fail are an error. They may ask for a restore.
-            directory.working.unlink(missing_ok=True)
-        if recorded is not None:
-            launch = recorded if is_running and key in _asked_for else keep_peers(launch, recorded)
+            with contextlib.suppress(FileNotFoundError):
+                directory.working.replace(directory.previous)
+        if recorded is not None and is_running and key in _asked_for:
+            launch = recorded
+        else:
+            # Prefer a launch that has worked, or a list of peers that fails could never be taken back.
+            earlier = Launch.read(directory.working) or Launch.read(directory.previous) or recorded
+            if earlier is not None and not earlier.differences(launch, IDENTITY):
+                launch = keep_peers(launch, earlier)
         if launch != recorded or not is_running:
             launch.write(directory.launch)
         self._recorded = launch

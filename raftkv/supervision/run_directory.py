@@ -94,6 +94,8 @@ class RunDirectory:
         """The launch that the newest process wants."""
         self.working = path / "working.json"
         """The last launch with which the member became ready."""
+        self.previous = path / "previous.json"
+        """The same from before the whole copy stopped. The member is never rolled back to it."""
         self.idle = path.parent / idle.FILE
         """The periods in which no process was attached."""
         self._gate: int | None = None

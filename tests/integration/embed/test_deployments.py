@@ -63,6 +63,22 @@ def test_settings_that_fail_are_rolled_back(root, caplog):
     assert any("last working settings" in one and "already in use" in one for one in caplog.messages)
 
 
+def test_peers_that_fail_can_be_taken_back_and_those_that_have_worked_stay(root):
+    data, peers = root / "data", three_peers()
+
+    def run(listed):
+        with member(data, listed):
+            working = until(lambda: Launch.read(RunDirectory.of(data).working), "the member was seen ready")
+        return working.settings["--listen-peer-urls"]
+
+    closed = run(None)
+    with socket.create_server(("127.0.0.1", 0)) as busy:
+        with pytest.raises(EmbedError, match="already in use"):
+            run(peers | {"a": f"127.0.0.1:{busy.getsockname()[1]}"})
+        assert run(None) == closed
+    assert run(peers) == run(None) != closed
+
+
 def test_a_guest_neither_starts_nor_changes_a_member(root):
     data = root / "data"
     with pytest.raises(EmbedError, match="does not run: start the application first"):
