@@ -160,3 +160,24 @@ def test_a_run_without_the_flag_voids_the_stamp() -> None:
         app.end("kill", 0.0)
         app.start()
         assert app.leases()
+
+
+def test_idle_time_does_not_count_beside_a_learner() -> None:
+    with application() as app:
+        learner = rpc_pb2.MemberAddRequest(peerURLs=["http://m1:2380"], isLearner=True)
+        call(app.cluster, 0, "/etcdserverpb.Cluster/MemberAdd", learner.SerializeToString())
+        app.grant(10)
+        app.end("stop", 100.0)
+        app.start()
+        assert app.leases()
+
+
+def test_a_slow_log_gets_checkpoints_only_at_a_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    with application() as app:
+        replica = app.cluster.leader().replica
+        monkeypatch.setattr(replica.api.leases, "_log_is_slow", lambda: True)
+        app.grant(30)
+        app.cluster.run_for(10.0)
+        assert not replica.state.leases.checkpointed
+        app.end("stop", 0.0)
+        assert replica.state.leases.checkpointed

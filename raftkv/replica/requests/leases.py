@@ -159,6 +159,11 @@ class LeaseManager:
         assert not self._lessor.term, "the timers run already"
         self._lessor.keeper = keeper
 
+    @property
+    def checkpoints_paused(self) -> bool:
+        """Whether the log is too slow for checkpoints that can wait."""
+        return self._lessor.checkpoints_paused
+
     async def checkpoint_all(self) -> None:
         """If this member leads, log the deadline of each lease and the lease clock. Give up after an error."""
         lease_ids = list(self._store.leases)

@@ -44,7 +44,7 @@ class ResumedTimers:
         self._schedule_path = os.path.join(directory, SCHEDULE)
         self._saving = asyncio.Lock()
         self._stamps = StampFile(host.store_disk, directory)
-        self._last: Stamp | None = self._stamps.read() if self._is_sole_voter() else None
+        self._last: Stamp | None = self._stamps.read() if self._is_alone() else None
         self._idle_record = self._read(os.path.join(data_dir, idle.FILE))
         self._idle_seconds = 0.0
         replica.api.leases.keep_clock_with(self)
@@ -55,13 +55,15 @@ class ResumedTimers:
         except OSError:
             return b""
 
-    def _is_sole_voter(self) -> bool:
-        return self._replica.node.conf_state.voters == (self._replica.node.id,)
+    def _is_alone(self) -> bool:
+        # A learner has holders of its own, and may forward a grant that is younger than the idle time.
+        members = self._replica.node.conf_state
+        return members.voters == (self._replica.node.id,) and not members.learners
 
     def resume(self, term: int) -> tuple[float, float]:
         """Return the stamp's reading and the idle time after it, unless another leader may have kept time since."""
         last, self._last = self._last, None
-        if last is None or last.term + 1 != term or not self._is_sole_voter():
+        if last is None or last.term + 1 != term or not self._is_alone():
             return 0.0, 0.0
         self._idle_seconds = idle.seconds_between(self._idle_record, last.until, self._host.boot_time())
         logger.info("timers resume after %.1f s without an attached process", self._idle_seconds)
@@ -69,7 +71,7 @@ class ResumedTimers:
 
     def record(self, term: int, reading: float) -> None:
         """Update the stamp. A thread would be too late: the member may confirm a renewal and be killed at once."""
-        if self._is_sole_voter():
+        if self._is_alone():
             self._stamps.cover(term, reading, self._host.boot_time())
         else:
             self._stamps.remove()
@@ -94,7 +96,8 @@ class ResumedTimers:
         await self._replica.until(lambda: self._replica.node.leader, lazy=True)
         for seconds in EARLY_PAUSES_SECONDS:
             await asyncio.sleep(seconds)
-            await self.save()
+            # A checkpoint would make the next renewal wait for a slow log.
+            await (self._save_schedule() if self._replica.api.leases.checkpoints_paused else self.save())
         while True:
             await asyncio.sleep(PAUSE_SECONDS)
             await self._save_schedule()
