@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import re
 from collections.abc import Iterator
 
 import grpc
@@ -136,13 +137,15 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
 def test_a_write_that_was_accepted_before_is_not_drained(cluster: Cluster) -> None:
     """It succeeds when the member returns, or ends with the member's timeout if it was lost on its way."""
     member = cluster.followers()[0]
+    # A member that starts slowly refuses the calls that wait for it.
+    (drained,) = re.findall(r"\nraftkv_drained_calls_total .*\n", page(member, "/metrics")[1])
     with grpc.insecure_channel(member.endpoint, [("grpc.primary_user_agent", GO_AGENT)]) as channel:
         grpc.channel_ready_future(channel).result(SECONDS)
         with cluster.isolate(member):
             queued = channel.unary_unary(PUT).future(put(b"queued"), metadata=LIKE_GO, timeout=SECONDS)
             wait_until_draining(member)
         assert queued.exception() is None or queued.details().startswith(errors.Timeout.TEXT)
-    assert "\nraftkv_drained_calls_total 0" in page(member, "/metrics")[1]
+    assert drained in page(member, "/metrics")[1]
 
 
 def test_an_election_drains_no_client(cluster: Cluster) -> None:
