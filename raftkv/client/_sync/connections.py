@@ -13,7 +13,6 @@ from raftkv.client import rpcs
 from raftkv.client._core import causes, endpoints
 from raftkv.client._core.channels import ChannelSettings
 from raftkv.client._core.failover import Attempts, Rotation
-from raftkv.client._core.relay import RELAY
 from raftkv.client._core.settings import Settings, positive_seconds
 from raftkv.client._core.tls import ClientTls
 from raftkv.client._process import forks
@@ -117,6 +116,9 @@ class Connections:
         if endpoint:
             endpoint, member = endpoints.split_relayed(endpoint)
             if member:
+                # Import its messages only now, so that raftctl starts sooner.
+                from raftkv.client._core.relay import RELAY
+
                 relay = replace(RELAY, repeatable=rpc.repeatable, leader=rpc.leader)
                 call = RELAY.request(member_id=member, path=rpc.path, request=request.SerializeToString())
                 return rpc.response.FromString((self.call(relay, call, timeout, endpoint)).response)
