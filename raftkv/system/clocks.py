@@ -1,6 +1,5 @@
 """Clocks that follow neither the wall clock nor a test that freezes time."""
 
-import contextlib
 import functools
 import sys
 import time
@@ -43,6 +42,4 @@ def _boot_clock_id() -> bytes:
     if boot is None:
         return bytes(16)
     # A time namespace shifts the clock, but keeps the boot ID.
-    with contextlib.suppress(OSError), open("/proc/self/timens_offsets", "rb") as offsets:
-        boot += offsets.read()
-    return hashlib.sha256(boot).digest()[:16]
+    return hashlib.sha256(boot + files.clock_offsets()).digest()[:16]

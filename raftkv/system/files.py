@@ -264,3 +264,11 @@ def stamp(path: os.PathLike[str]) -> tuple[int, int, int] | None:
     except OSError:
         return None
     return status.st_mtime_ns, status.st_size, status.st_ino
+
+
+def clock_offsets() -> bytes:
+    """Return the offsets of this process's time namespace; empty if the system has no such namespaces."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError), open("/proc/self/timens_offsets", "rb") as offsets:
+            return offsets.read()
+    return b""
