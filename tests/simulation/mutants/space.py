@@ -18,7 +18,7 @@ def accepts_stores_that_do_not_fit(original: Any) -> Any:
     return lambda self, *arguments: asyncio.sleep(0, True)
 
 
-@searched("I43", seeds=20, faults="small-disk")
+@searched("I43", seeds=20, faults="small-disk", first=26)
 @replaces(Quota, "_may_raise")
 def every_member_raises_alarms(original: Any) -> Any:
     """A learner, or a member that waits for a snapshot, raises NOSPACE."""
