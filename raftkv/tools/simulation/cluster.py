@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from raftkv.backup.archive import ArchiveError, Bucket
-from raftkv.pb import peer_pb2
+from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import ConfState, Message, NodeId, RaftNode, Role
 from raftkv.replica.runtime.failures import Removed, StateDiffers
 from raftkv.replica.state.changes import EntryChanges
@@ -113,6 +113,14 @@ class SimulatedCluster:
             snapshot_count=options.snapshot_count,
             snapshot_catchup_entries=options.catch_up_entries,
         )
+
+    def needs_machine(self, member: rpc_pb2.Member) -> bool:
+        """Return whether a listed member should get a machine.
+
+        An old list may name a removed member whose URL now belongs to another. Two machines cannot have one address.
+        """
+        is_reused = any(urls == tuple(member.peerURLs) for one, urls in self._listed[1].items() if one != member.ID)
+        return self.awaits_machine(member.ID) and not (is_reused and member.ID in self.invariants.removed)
 
     def join(self, member: NodeId, known: peer_pb2.KnownMembers) -> int:
         """Start a new machine for an added member and return its number. An existing member provides `known`."""

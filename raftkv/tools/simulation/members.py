@@ -101,7 +101,7 @@ class Operator:
 
     async def _start_added(self, members: Members) -> bool:
         """Start a member that has no machine yet. Return whether there was one."""
-        added = next((member for member in members if member.ID not in self._cluster.members), None)
+        added = next(filter(self._cluster.needs_machine, members), None)
         if added is None:
             return False
         promoted = added.isLearner and self._rng.random() < 0.5 and await self._promote(added.ID)
@@ -121,7 +121,7 @@ class Operator:
         for process in self._cluster.processes():
             known = process.known_members()
             for member in known.members:
-                if member.ID not in self._cluster.members:
+                if self._cluster.needs_machine(member):
                     self._cluster.join(member.ID, known)
         if not self._done:
             self._cluster.scheduler.after(1.0, self.start_added_members)
