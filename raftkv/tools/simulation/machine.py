@@ -396,7 +396,9 @@ class Process(SimulatedHost):
         machine.states.add(state)
         if cause is None or self.loop.dead:
             return
-        if self is machine.process and isinstance(self.replica.fail_stop.failed.result(), LostEntries):
+        # A power cut can also end the lifecycle of a healthy replica.
+        has_failed = self is machine.process and self.replica.fail_stop.failed.done()
+        if has_failed and isinstance(self.replica.fail_stop.failed.result(), LostEntries):
             machine.rolled_back = 0
             machine.condemned.add((machine.disk, self.identity.member_id))
         if isinstance(cause, PowerCut):
