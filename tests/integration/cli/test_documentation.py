@@ -34,13 +34,13 @@ VARYING = [
 ]
 
 
-def examples() -> list[tuple[str, str]]:
-    """Return the command lines with their output."""
+def examples(page: str) -> list[tuple[str, str]]:
+    """Return the command lines of a page with their output."""
     found = []
-    for block in BLOCK.findall((ROOT / "docs" / "reference" / "cli.md").read_text()):
+    for block in BLOCK.findall((ROOT / page).read_text()):
         for part in block.removeprefix("$ ").split("\n$ "):
             command, _, printed = part.partition("\n")
-            found.append((command, printed.rstrip("\n")))
+            found.append((command.removeprefix(".venv/bin/"), printed.rstrip("\n")))
     return found
 
 
@@ -57,10 +57,11 @@ def live(tmp_path: Path) -> Iterator[str]:
         yield endpoint
 
 
-def test_examples_with_output(live: str) -> None:
-    assert len(examples()) >= 15
+@pytest.mark.parametrize(("page", "minimum"), [("docs/reference/cli.md", 15), ("README.md", 2)])
+def test_examples_with_output(live: str, page: str, minimum: int) -> None:
+    assert len(examples(page)) >= minimum
     start = f'raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}\n'
-    for command, printed in examples():
+    for command, printed in examples(page):
         done = subprocess.run(
             ["sh", "-c", start + command],
             stdout=subprocess.PIPE,
