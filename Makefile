@@ -1,5 +1,5 @@
 # `make help` lists the targets, from the comments that begin with ##. They need Python 3.11 or later, and install
-# everything else in .venv. CONTRIBUTING.md has the commands for rarer tasks.
+# everything else in .venv. tests/README.md has the commands for rarer tasks.
 
 SHELL := /bin/sh
 VENV := .venv

@@ -18,7 +18,7 @@ from packaging.version import Version
 
 ROOT = Path(__file__).parent.parent
 TREES = ("raftkv", "cli", "benchmarks", "deploy", "docs", "examples", "proto", "scripts", "tests", ".ci", ".github")
-CODE_TOURS = ("README.md", "CONTRIBUTING.md", "docs/explanations/architecture.md")
+CODE_TOURS = ("README.md", "CONTRIBUTING.md", "tests/README.md", "docs/explanations/architecture.md")
 """Pages on which every `module.py` and `Class.attribute` is ours. Other pages also name those of other projects."""
 
 

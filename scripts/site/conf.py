@@ -13,7 +13,7 @@ release = __version__
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
 
 root_doc = "docs/README"
-include_patterns = ["*.md", "docs/**", "benchmarks/**", "deploy/**", "examples/**"]
+include_patterns = ["*.md", "docs/**", "benchmarks/**", "deploy/**", "examples/**", "tests/README.md"]
 exclude_patterns = [".*", "build", "dist"]
 source_suffix = {".md": "markdown"}
 myst_heading_anchors = 4
