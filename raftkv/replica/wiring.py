@@ -1,10 +1,10 @@
-"""Builds the components of a replica and connects them. No other module knows which component receives what.
+"""Builds the components of a replica and connects them.
 
 `connect` builds them in stages, about one for each subpackage. `driver/` takes three, because it both serves the other
 subpackages and calls them. Each stage returns a record of the components that later stages need.
 
 A component is complete before it is passed to another. Calls in the other direction go through subscriptions, such as
-that of the Ready loop to the `Wakeup`. docs/decisions/0019 lists them.
+that of the Ready loop to the `Wakeup` (docs/decisions/0019).
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The record of the periods in which no process was attached to an embedded member (docs/decisions/0049).
+"""The record of the periods in which no process was attached to an embedded member (docs/decisions/0005).
 
 Attached processes write it, and the member reads it when it starts. It is never synced, because it is void after a
 reboot. It holds the ID of the boot clock, the last time at which a process was attached, and the newest periods.

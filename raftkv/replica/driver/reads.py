@@ -5,7 +5,7 @@ applied everything that was committed then. A read therefore never joins a round
 numbered, so a delayed response confirms no later round.
 
 If rounds are short, one runs at a time, and the reads that arrive meanwhile share the next one: messages cost more
-than the wait. If the members are far apart, rounds overlap (docs/decisions/0029). Time only decides when a round
+than the wait. If the members are far apart, rounds overlap (docs/decisions/0046). Time only decides when a round
 starts, and never whether a read may be served.
 """
 

@@ -1,4 +1,4 @@
-"""The consistency check: members compare their state at one applied index (docs/decisions/0007 and 0026).
+"""The consistency check: members compare their state at one applied index (docs/decisions/0026).
 
 Every member proposes a `state_check` entry after its start, and the leader does so periodically. Each member that
 applies the check asks the others for their hashes. A member whose hash differs from that of a majority of the voters

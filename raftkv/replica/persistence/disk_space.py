@@ -1,7 +1,7 @@
 """The free space of a member's disk: what fits, what is missing, and when to delete quarantined files.
 
 Writes, snapshots, repairs and rejoins all ask here first, so nothing that does not fit fills the disk.
-docs/decisions/0006 and 0033 have the rules.
+docs/decisions/0006 has the rules.
 """
 
 import asyncio

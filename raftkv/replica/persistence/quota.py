@@ -3,7 +3,7 @@
 The member clears its alarm at lower thresholds than those that raise it, so that the alarm does not flap.
 
 The alarm stops the puts of the whole cluster until its member has applied and cleared it. So only a voter that follows
-the log raises one, and the leader clears it if that member falls behind (docs/decisions/0033).
+the log raises one, and the leader clears it if that member falls behind (docs/decisions/0006).
 """
 
 import asyncio

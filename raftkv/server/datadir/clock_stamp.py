@@ -1,4 +1,4 @@
-"""The file in which a sole member notes when it last kept time for leases (docs/decisions/0049).
+"""The file in which a sole member notes when it last kept time for leases (docs/decisions/0005).
 
 It is in the directory of the log, so it is moved or replaced together with that. It is never synced: under the same
 boot ID a reader sees the last write, and under another one an older reading only makes leases last longer.

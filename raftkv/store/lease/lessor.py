@@ -56,7 +56,7 @@ def checkpoint_interval(ttl: int) -> float:
 
 
 class ClockKeeper(Protocol):
-    """Carries the lease clock from one process to the next (docs/decisions/0049)."""
+    """Carries the lease clock from one process to the next (docs/decisions/0005)."""
 
     def resume(self, term: int) -> tuple[float, float]:
         """Return a reading that the previous primary has reached, and seconds that have passed since its last one.

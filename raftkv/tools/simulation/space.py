@@ -1,4 +1,4 @@
-"""Checks that one small disk never stops the puts of the cluster for good (I43, docs/decisions/0033).
+"""Checks that one small disk never stops the puts of the cluster for good (I43, docs/decisions/0006).
 
 Like the check of stalled disks, it begins with a cluster that has recovered, and adds its own faults. The disk stays
 small until the puts have been checked.

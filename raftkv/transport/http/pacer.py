@@ -10,7 +10,7 @@ MIN_SLICE_SECONDS: Final = 0.004
 MAX_SLICE_SECONDS: Final = 0.01
 """Bounds of the time that a pacer's jobs may use in one iteration."""
 SHARE: Final = 1 / 4
-"""Fraction of the previous iteration's CPU time that the jobs may use, within these bounds (docs/decisions/0017).
+"""Fraction of the previous iteration's CPU time that the jobs may use, within these bounds (docs/decisions/0003).
 
 The shares of a port's three pacers of connections and streams must add up to less than one, or their own jobs would
 keep the iterations long. A write needs about ten iterations. For the same reason, the time for which the process

@@ -1,6 +1,6 @@
 """The client side of gRPC over HTTP/2, for calls between members.
 
-It is written by hand because every message between members passes through it (docs/decisions/0002). It omits limits on
+It is written by hand because every message between members passes through it (docs/decisions/0008). It omits limits on
 the number of concurrent streams, which members do not set for each other.
 """
 

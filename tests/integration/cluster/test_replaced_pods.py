@@ -187,7 +187,7 @@ def test_a_copy_with_the_name_of_a_member_that_is_cut_off_gets_nothing(tmp_path:
 @pytest.mark.soak
 @pytest.mark.timeout(600)
 def test_three_rollouts_complete_although_dns_lags(tmp_path: Path) -> None:
-    """Prints the times that docs/decisions/0041 reports."""
+    """Prints the time from each update of a name until its member is ready."""
     with running(tmp_path) as pods:
         # The lags differ, so that the updates fall at different points of an attempt to connect.
         for lag_seconds, name in enumerate(NAMES * 3, 1):
