@@ -80,6 +80,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/python -m scripts.settings --check
 	@$(BIN)/python -m scripts.start_table --check
 	@$(BIN)/python -m scripts.simulation --check
+	@$(BIN)/python -m tests.simulation.mutants > /dev/null
 	@$(BIN)/python -m scripts.kubernetes.generate --check
 
 format: $(READY) ## format the code and sort its imports

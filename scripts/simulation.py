@@ -1,7 +1,4 @@
-"""Generate docs/reference/simulation.md from the fault types and the mutants, or check that it is up to date (--check).
-
-Run it as `python -m scripts.simulation`, because it imports the mutants from the tests.
-"""
+"""Generate docs/reference/simulation.md from the fault types, or check that it is up to date (--check)."""
 
 import ast
 import inspect
@@ -15,8 +12,6 @@ from raftkv.tools.simulation.deployment.scenarios import SCENARIOS
 from raftkv.tools.simulation.faults import STATIC
 from raftkv.tools.simulation.staged import FAULTS
 from scripts.generated import write_or_check
-from tests.simulation.mutants import MUTANTS
-from tests.simulation.mutants.registry import Search
 
 FILE = Path(__file__).parent.parent / "docs/reference/simulation.md"
 PAGE = """\
@@ -37,24 +32,14 @@ draw no backup and no watch backlog. `raftkv sim --faults crash,partition` selec
 
 ## Mutants
 
-A mutant is a known bug that is put back on purpose, to show that the simulation finds it. There are {count}.
-To run a search from the table, use `python -m tests.simulation.mutants NAME FLAGS`. The tests require it to end with
-one of the listed violations. Where random faults do not reveal a bug, the table names the test that covers it.
-
-| mutant | bug | found by | violation |
-|---|---|---|---|
-{mutants}
+A mutant is a known bug that is put back on purpose, to show that the simulation finds it.
+`python -m tests.simulation.mutants` lists them, each with its bug and the command that finds it.
 """
 
 
 def main() -> int:
     """Write or check the page, and return the exit status."""
-    text = PAGE.format(
-        no_backup=options.RECORDED_SEEDS,
-        faults="\n".join(fault_rows()),
-        count=len(MUTANTS),
-        mutants="\n".join(mutant_rows()),
-    )
+    text = PAGE.format(no_backup=options.RECORDED_SEEDS, faults="\n".join(fault_rows()))
     return write_or_check(FILE, text)
 
 
@@ -73,24 +58,10 @@ def fault_rows() -> Iterator[str]:
         yield f"| `{kind}` | {chance:.0%}{among} | {one_line(described[kind])} |"
 
 
-def mutant_rows() -> Iterator[str]:
-    """Yield a row for each mutant, in the order of the code, which keeps related ones together."""
-    for name, mutant in MUTANTS.items():
-        how = mutant.found_by
-        assert how, f"{name} needs @searched or @staged"
-        if isinstance(how, Search):
-            first = f"--first {how.first} " if how.first != 1 else ""
-            found = f"`{first}--seeds {how.seeds} {' '.join(how.options)}`{' (soak test)' if how.soak else ''}"
-            violations = ", ".join(how.violations) or "any"
-        else:
-            found, violations = f"`{how}`", ""
-        yield f"| `{name}` | {one_line(mutant.mutate.__doc__)} | {found} | {violations} |"
-
-
 def one_line(docstring: str | None) -> str:
-    """Return a docstring as the text of a table cell."""
-    assert docstring, "every fault type and mutant needs a docstring"
-    return " ".join(docstring.split())
+    """Return the first paragraph of a docstring as the text of a table cell."""
+    assert docstring, "every fault type needs a docstring"
+    return " ".join(docstring.partition("\n\n")[0].split())
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Known bugs of Raft and etcd implementations, put back on purpose to test that the simulation finds them.
 
 `python -m tests.simulation.mutants NAME` installs one, and then runs `raftkv sim` with the other arguments.
-docs/reference/simulation.md lists them, each with the search that finds it.
+Without a name, it lists them, each with the search that finds it.
 """
 
 # Importing a module registers its mutants.

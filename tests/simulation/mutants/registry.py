@@ -1,6 +1,6 @@
 """The mutants by name, how each of them is found, and the decorators that record both.
 
-The tests in tests/simulation/search and the table in docs/reference/simulation.md are made from this registry.
+The tests in tests/simulation/search are made from this registry.
 """
 
 from collections.abc import Callable
