@@ -1,6 +1,6 @@
 """Snapshot files: a database, followed by its SHA-256.
 
-The database has etcd's format, which docs/reference/formats.md describes.
+The database has etcd's format, which `etcd_file` describes.
 """
 
 import hashlib
