@@ -112,6 +112,8 @@ class Lessor:
         if self.keeper is not None:
             reading, self._skipped = self.keeper.resume(term)
             self._time = max(self._time, reading) + self._skipped
+            # The run may end before the first tick. Without a record of this term, the time after it would not count.
+            self.keeper.record(term, self._time)
         self._not_started = list(store.leases)
 
     def start_timers(self, limit: int) -> bool:

@@ -62,7 +62,8 @@ def test_the_next_run_gets_the_lock_of_a_script_that_was_killed(root: Path, kill
 
 
 def test_history_is_compacted_between_runs(root: Path) -> None:
-    flags = ["--auto-compaction-retention=5s"]
+    # With these ticks, a run ends before the first one on a slow machine too.
+    flags = ["--auto-compaction-retention=5s", "--heartbeat-interval=5000", "--election-timeout=50000"]
     with member(root / "a", flags=flags) as client:
         client.put("key", "old")
         client.put("key", "new")
