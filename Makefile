@@ -64,6 +64,7 @@ check: lint ## lint, then run the core's unit tests and 20 simulations: do this 
 lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and generated files
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
+	@$(BIN)/python scripts/async_tests.py
 	@$(BIN)/python scripts/docstrings.py
 	@$(BIN)/python scripts/references.py
 	@$(BIN)/lint-imports --no-cache

@@ -16,13 +16,16 @@ from hypothesis import HealthCheck, settings
 
 from raftkv.system.build_info import COMPILED
 from raftkv.system.resources import raise_file_limit
-from tests.support import measuring, secrets, skips
+from tests.support import event_loops, measuring, secrets, skips
 
 # Hypothesis would fail an example that takes 200 ms, and try other examples in each run. To search with new examples,
 # pass --hypothesis-profile=search.
 settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
 settings.register_profile("repeat", settings.get_profile("search"), derandomize=True)
 settings.load_profile("repeat")
+
+pytest_generate_tests = event_loops.pytest_generate_tests
+pytest_pyfunc_call = event_loops.pytest_pyfunc_call
 
 
 def pytest_configure(config: pytest.Config) -> None:

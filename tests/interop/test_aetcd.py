@@ -207,10 +207,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_aetcd(scenario: Callable[[list[aetcd.Client]], Awaitable[None]], three: Cluster) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(300), contextlib.AsyncExitStack() as stack:
-            ports = [int(member.endpoint.rpartition(":")[2]) for member in three.members]
-            await scenario([await stack.enter_async_context(aetcd.Client("127.0.0.1", p, timeout=60)) for p in ports])
-
-    asyncio.run(main())
+async def test_aetcd(scenario: Callable[[list[aetcd.Client]], Awaitable[None]], three: Cluster) -> None:
+    async with asyncio.timeout(300), contextlib.AsyncExitStack() as stack:
+        ports = [int(member.endpoint.rpartition(":")[2]) for member in three.members]
+        await scenario([await stack.enter_async_context(aetcd.Client("127.0.0.1", p, timeout=60)) for p in ports])

@@ -172,62 +172,56 @@ def endpoint(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         yield live
 
 
-def test_observers_see_every_leader(endpoint: str) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(TIMEOUT_SECONDS), connect(endpoint) as caller:
-            method = caller.channel.unary_stream(
-                ELECTION + "Observe",
-                request_serializer=election.LeaderRequest.SerializeToString,
-                response_deserializer=election.LeaderResponse.FromString,
-            )
-            leaders = aiter(method(election.LeaderRequest(name=NAME)))
-            await caller.campaign(A, b"first")
-            assert (await anext(leaders)).kv.value == b"first"
-            second = caller.campaign(B, b"second")
-            await caller.wait_queued(b"name/b2")
-            kv = await caller.client.get("name/a1")
-            assert kv is not None
-            key = election.LeaderKey(name=NAME, key=kv.key.encode(), rev=kv.create_revision, lease=A)
-            await caller.proclaim(key, b"again")
-            assert (await anext(leaders)).kv.value == b"again"
-            await caller.resign(key)
-            await second
-            assert (await anext(leaders)).kv.value == b"second"
-            # After the last leader has gone, the observer must still see the next one.
-            await caller.client.revoke_lease(B)
-            await caller.campaign(C, b"third")
-            assert (await anext(leaders)).kv.value == b"third"
-
-    asyncio.run(main())
+async def test_observers_see_every_leader(endpoint: str) -> None:
+    async with asyncio.timeout(TIMEOUT_SECONDS), connect(endpoint) as caller:
+        method = caller.channel.unary_stream(
+            ELECTION + "Observe",
+            request_serializer=election.LeaderRequest.SerializeToString,
+            response_deserializer=election.LeaderResponse.FromString,
+        )
+        leaders = aiter(method(election.LeaderRequest(name=NAME)))
+        await caller.campaign(A, b"first")
+        assert (await anext(leaders)).kv.value == b"first"
+        second = caller.campaign(B, b"second")
+        await caller.wait_queued(b"name/b2")
+        kv = await caller.client.get("name/a1")
+        assert kv is not None
+        key = election.LeaderKey(name=NAME, key=kv.key.encode(), rev=kv.create_revision, lease=A)
+        await caller.proclaim(key, b"again")
+        assert (await anext(leaders)).kv.value == b"again"
+        await caller.resign(key)
+        await second
+        assert (await anext(leaders)).kv.value == b"second"
+        # After the last leader has gone, the observer must still see the next one.
+        await caller.client.revoke_lease(B)
+        await caller.campaign(C, b"third")
+        assert (await anext(leaders)).kv.value == b"third"
 
 
-def test_observers_see_every_proclaimed_value(endpoint: str) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(TIMEOUT_SECONDS), connect(endpoint) as caller:
-            await caller.campaign(A, b"first")
-            kv = await caller.client.get("name/a1")
-            assert kv is not None
-            key = election.LeaderKey(name=NAME, key=kv.key.encode(), rev=kv.create_revision, lease=A)
-            method = caller.channel.unary_stream(
-                ELECTION + "Observe",
-                request_serializer=election.LeaderRequest.SerializeToString,
-                response_deserializer=election.LeaderResponse.FromString,
-            )
-            leaders = aiter(method(election.LeaderRequest(name=NAME)))
-            versions = [(await anext(leaders)).kv.version]
-            # The calls are concurrent, so that many are applied together.
-            await asyncio.gather(*(caller.proclaim(key, b"%d" % number) for number in range(50)))
-            versions += [(await anext(leaders)).kv.version for _ in range(50)]
-            assert versions == list(range(1, 52))
-
-    asyncio.run(main())
+async def test_observers_see_every_proclaimed_value(endpoint: str) -> None:
+    async with asyncio.timeout(TIMEOUT_SECONDS), connect(endpoint) as caller:
+        await caller.campaign(A, b"first")
+        kv = await caller.client.get("name/a1")
+        assert kv is not None
+        key = election.LeaderKey(name=NAME, key=kv.key.encode(), rev=kv.create_revision, lease=A)
+        method = caller.channel.unary_stream(
+            ELECTION + "Observe",
+            request_serializer=election.LeaderRequest.SerializeToString,
+            response_deserializer=election.LeaderResponse.FromString,
+        )
+        leaders = aiter(method(election.LeaderRequest(name=NAME)))
+        versions = [(await anext(leaders)).kv.version]
+        # The calls are concurrent, so that many are applied together.
+        await asyncio.gather(*(caller.proclaim(key, b"%d" % number) for number in range(50)))
+        versions += [(await anext(leaders)).kv.version for _ in range(50)]
+        assert versions == list(range(1, 52))
 
 
 @pytest.mark.parametrize("kind", ["lock", "campaign"])
-def test_an_expired_lease_never_gets_the_lock(kind: str, tmp_path_factory: pytest.TempPathFactory) -> None:
+async def test_an_expired_lease_never_gets_the_lock(kind: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     """etcd 3.4 grants the lock."""
 
-    async def main(endpoint: str) -> None:
+    with serve("raftkv", tmp_path_factory.mktemp("lock")) as endpoint:
         async with asyncio.timeout(TIMEOUT_SECONDS), connect(endpoint) as caller:
             await (caller.lock(A) if kind == "lock" else caller.campaign(A, b"first"))
             second = caller.lock(B) if kind == "lock" else caller.campaign(B, b"second")
@@ -239,12 +233,10 @@ def test_an_expired_lease_never_gets_the_lock(kind: str, tmp_path_factory: pytes
             expected = {"lock": "mutex: session is expired", "campaign": "election: not leader"}[kind]
             assert (refused.value.code(), refused.value.details()) == (grpc.StatusCode.UNKNOWN, expected)
 
-    with serve("raftkv", tmp_path_factory.mktemp("lock")) as endpoint:
-        asyncio.run(main(endpoint))
 
-
-def test_waiting_calls_end_when_the_server_stops(tmp_path_factory: pytest.TempPathFactory) -> None:
-    async def main() -> None:
+async def test_waiting_calls_end_when_the_server_stops(tmp_path_factory: pytest.TempPathFactory) -> None:
+    with cluster(tmp_path_factory.mktemp("lock"), 1) as running:
+        [member] = running.members
         async with asyncio.timeout(TIMEOUT_SECONDS), connect(member.endpoint) as caller:
             await caller.lock(A)
             second = caller.lock(B)
@@ -253,38 +245,28 @@ def test_waiting_calls_end_when_the_server_stops(tmp_path_factory: pytest.TempPa
             with pytest.raises(grpc.aio.AioRpcError) as ended:
                 await second
             assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
-
-    with cluster(tmp_path_factory.mktemp("lock"), 1) as running:
-        [member] = running.members
-        asyncio.run(main())
         assert member.wait() == 0
 
 
-def test_a_cancelled_call_leaves_the_queue(endpoint: str) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(TIMEOUT_SECONDS), connect(endpoint) as caller:
-            await caller.lock(A)
-            second = caller.lock(B)
-            await caller.wait_queued(b"name/b2")
-            second.cancel()
-            while await caller.client.get("name/b2") is not None:
-                await asyncio.sleep(0.05)
-            third = caller.lock(C)
-            await caller.wait_queued(b"name/c3")
-            await caller.unlock(b"name/a1")
-            await third
-
-    asyncio.run(main())
+async def test_a_cancelled_call_leaves_the_queue(endpoint: str) -> None:
+    async with asyncio.timeout(TIMEOUT_SECONDS), connect(endpoint) as caller:
+        await caller.lock(A)
+        second = caller.lock(B)
+        await caller.wait_queued(b"name/b2")
+        second.cancel()
+        while await caller.client.get("name/b2") is not None:
+            await asyncio.sleep(0.05)
+        third = caller.lock(C)
+        await caller.wait_queued(b"name/c3")
+        await caller.unlock(b"name/a1")
+        await third
 
 
-def test_a_call_without_a_lease_gets_one_of_60_seconds(endpoint: str) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(TIMEOUT_SECONDS), connect(endpoint) as caller:
-            answer = await caller.lock(0)
-            assert isinstance(answer, lock.LockResponse)
-            kv = await caller.client.get(answer.key)
-            assert kv is not None
-            assert answer.key == b"name/%x" % kv.lease
-            assert (await caller.client.lease_info(kv.lease)).ttl == 60
-
-    asyncio.run(main())
+async def test_a_call_without_a_lease_gets_one_of_60_seconds(endpoint: str) -> None:
+    async with asyncio.timeout(TIMEOUT_SECONDS), connect(endpoint) as caller:
+        answer = await caller.lock(0)
+        assert isinstance(answer, lock.LockResponse)
+        kv = await caller.client.get(answer.key)
+        assert kv is not None
+        assert answer.key == b"name/%x" % kv.lease
+        assert (await caller.client.lease_info(kv.lease)).ttl == 60

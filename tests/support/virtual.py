@@ -2,10 +2,6 @@
 
 import asyncio
 import selectors
-from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
 
 
 class _Selector(selectors.SelectSelector):
@@ -35,9 +31,3 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def spend(self, seconds: float) -> None:
         """Advance the clock, as work that blocks the loop would."""
         self._virtual.now += seconds
-
-
-def run(main: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine in virtual time."""
-    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        return runner.run(main)

@@ -109,9 +109,9 @@ def test_a_failure_in_a_task_group_is_reported(capsys: pytest.CaptureFixture[str
         async with asyncio.TaskGroup():
             print("lost")
 
-    with pytest.MonkeyPatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch, asyncio.Runner() as runner:
         patch.setattr(sys, "stdout", None)
-        assert run_command(lambda: asyncio.run(command()), prefix="") == 1
+        assert run_command(lambda: runner.run(command()), prefix="") == 1
     assert capsys.readouterr().err == CLOSED
 
 

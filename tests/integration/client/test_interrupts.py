@@ -58,7 +58,8 @@ def test_an_async_client_serves_one_event_loop_after_another(live: str, prefix: 
         async with client.watch(prefix) as watch, client.lock(prefix + "lock", ttl=60) as held:
             assert await client.put(prefix, "", fence=held) == (await watch.next(WAIT_SECONDS)).revision
 
-    asyncio.run(request())
+    with asyncio.Runner() as runner:
+        runner.run(request())
     with asyncio.Runner() as second:
         second.run(request())
         with pytest.raises(RuntimeError, match="create one for each loop"):

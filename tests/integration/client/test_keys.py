@@ -252,11 +252,8 @@ def test_threads_share_a_client(live: str, prefix: str) -> None:
         assert [item.version for item in client.scan(prefix)] == [20] * 8
 
 
-def test_tasks_share_a_client(live: str, prefix: str) -> None:
-    async def work() -> list[int]:
-        with refusing() as dead:
-            async with AsyncClient([dead, live], timeout=CALL_SECONDS) as client:
-                await asyncio.gather(*(client.put(f"{prefix}{number % 8}", "v") for number in range(160)))
-                return [item.version async for item in client.scan(prefix)]
-
-    assert asyncio.run(work()) == [20] * 8
+async def test_tasks_share_a_client(live: str, prefix: str) -> None:
+    with refusing() as dead:
+        async with AsyncClient([dead, live], timeout=CALL_SECONDS) as client:
+            await asyncio.gather(*(client.put(f"{prefix}{number % 8}", "v") for number in range(160)))
+            assert [item.version async for item in client.scan(prefix)] == [20] * 8

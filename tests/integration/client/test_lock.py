@@ -141,30 +141,28 @@ def test_threads_that_share_a_lock_have_their_own_fences(live: str, prefix: str)
         waiting.result(CALL_SECONDS)
 
 
-def test_tasks_that_share_a_lock_have_their_own_fences(live: str, prefix: str) -> None:
-    async def main() -> None:
-        async with AsyncClient(live, timeout=CALL_SECONDS) as client, contextlib.AsyncExitStack() as first_block:
-            keys = client.namespace(prefix)
-            lock, entered, leave = keys.lock("shared", ttl=60), asyncio.Event(), asyncio.Event()
+@pytest.mark.deadline(CALL_SECONDS)
+async def test_tasks_that_share_a_lock_have_their_own_fences(live: str, prefix: str) -> None:
+    async with AsyncClient(live, timeout=CALL_SECONDS) as client, contextlib.AsyncExitStack() as first_block:
+        keys = client.namespace(prefix)
+        lock, entered, leave = keys.lock("shared", ttl=60), asyncio.Event(), asyncio.Event()
 
-            async def second() -> None:
-                async with lock as held:
-                    entered.set()
-                    await leave.wait()
-                    await keys.put("k", "second", fence=held)
+        async def second() -> None:
+            async with lock as held:
+                entered.set()
+                await leave.wait()
+                await keys.put("k", "second", fence=held)
 
-            first = await first_block.enter_async_context(lock)
-            waiting = asyncio.create_task(second())
-            await keys.revoke_lease(first.lease.id)
-            await entered.wait()
-            with pytest.raises(LockLost):
-                await keys.put("k", "first", fence=first)
-            with pytest.raises(LockLost):
-                await first_block.aclose()
-            leave.set()
-            await waiting
-
-    asyncio.run(asyncio.wait_for(main(), CALL_SECONDS))
+        first = await first_block.enter_async_context(lock)
+        waiting = asyncio.create_task(second())
+        await keys.revoke_lease(first.lease.id)
+        await entered.wait()
+        with pytest.raises(LockLost):
+            await keys.put("k", "first", fence=first)
+        with pytest.raises(LockLost):
+            await first_block.aclose()
+        leave.set()
+        await waiting
 
 
 def test_a_waiter_that_times_out_leaves_the_queue(keys: Keys) -> None:
@@ -178,17 +176,15 @@ def test_a_waiter_that_times_out_leaves_the_queue(keys: Keys) -> None:
             queued(keys, "give-up", 1)
 
 
-def test_a_waiter_that_is_cancelled_leaves_the_queue(live: str) -> None:
-    async def main() -> None:
-        async with AsyncClient(live, timeout=CALL_SECONDS) as client, client.lock("cancelled", ttl=600):
-            waiting = asyncio.create_task(client.lock("cancelled", ttl=600).acquire())
-            while await client.count("cancelled/") != 2:
-                await asyncio.sleep(0.02)
-            waiting.cancel()
-            await asyncio.wait([waiting])
-            assert await client.count("cancelled/") == 1
-
-    asyncio.run(asyncio.wait_for(main(), CALL_SECONDS))
+@pytest.mark.deadline(CALL_SECONDS)
+async def test_a_waiter_that_is_cancelled_leaves_the_queue(live: str) -> None:
+    async with AsyncClient(live, timeout=CALL_SECONDS) as client, client.lock("cancelled", ttl=600):
+        waiting = asyncio.create_task(client.lock("cancelled", ttl=600).acquire())
+        while await client.count("cancelled/") != 2:
+            await asyncio.sleep(0.02)
+        waiting.cancel()
+        await asyncio.wait([waiting])
+        assert await client.count("cancelled/") == 1
 
 
 @pytest.mark.parametrize("what", ["lease", "key"])

@@ -1,6 +1,5 @@
 """Mistakes that come from the habits of other clients raise immediately, and change nothing."""
 
-import asyncio
 from datetime import timedelta
 
 import pytest
@@ -71,17 +70,14 @@ def test_a_lock_or_an_election_does_not_wait_for_data_under_its_name(keys):
 
 
 @pytest.mark.parametrize("forgotten", [lambda job: job.complete(then=[Put("result", "1")]), lambda job: job.release()])
-def test_a_forgotten_await_does_not_lose_a_job(live, prefix, forgotten):
-    async def work():
-        async with AsyncClient(live, timeout=CALL_SECONDS) as client:
-            queue = client.namespace(prefix).queue("q", backoff=0)
-            await queue.put("a")
-            async with queue.claim() as job:
-                forgotten(job).close()
-            async with queue.claim(timeout=0) as again:
-                assert again.attempt == 2
-
-    asyncio.run(work())
+async def test_a_forgotten_await_does_not_lose_a_job(live, prefix, forgotten):
+    async with AsyncClient(live, timeout=CALL_SECONDS) as client:
+        queue = client.namespace(prefix).queue("q", backoff=0)
+        await queue.put("a")
+        async with queue.claim() as job:
+            forgotten(job).close()
+        async with queue.claim(timeout=0) as again:
+            assert again.attempt == 2
 
 
 def test_a_nested_block_of_a_lock_does_not_wait_for_itself(live, prefix):

@@ -75,17 +75,14 @@ def test_streams_and_writes_go_on_when_nginx_recycles_the_connection(
     assert len(set(proxy.connections("Put"))) >= 2
 
 
-def test_more_tasks_than_streams_hold_leases_and_wait_for_a_lock(proxy: Nginx, prefix: str) -> None:
-    async def main() -> None:
-        async def hold() -> int:
-            async with keys.lease(60), keys.lock("job", ttl=60) as held:
-                return held.token
+async def test_more_tasks_than_streams_hold_leases_and_wait_for_a_lock(proxy: Nginx, prefix: str) -> None:
+    async def hold() -> int:
+        async with keys.lease(60), keys.lock("job", ttl=60) as held:
+            return held.token
 
-        async with AsyncClient(proxy.endpoint, timeout=CALL_SECONDS) as client:
-            keys = client.namespace(prefix)
-            assert len(set(await asyncio.gather(*(hold() for _ in range(140))))) == 140
-
-    asyncio.run(main())
+    async with AsyncClient(proxy.endpoint, timeout=CALL_SECONDS) as client:
+        keys = client.namespace(prefix)
+        assert len(set(await asyncio.gather(*(hold() for _ in range(140))))) == 140
 
 
 def test_streams_survive_limits_of_size_and_idle_time(live: str, tmp_path: Path, prefix: str) -> None:

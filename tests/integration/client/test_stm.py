@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import pytest
 
@@ -60,7 +59,7 @@ def test_a_read_only_transaction_reads_at_one_revision(keys: Namespace[bytes]) -
     assert keys.stm(body) == (b"old", b"old")
 
 
-def test_concurrent_reads_have_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_reads_have_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     """The keys change between the reads, so that each read at the newest revision would return another one."""
     revisions: list[int] = []
 
@@ -71,12 +70,9 @@ def test_concurrent_reads_have_one_revision(monkeypatch: pytest.MonkeyPatch) -> 
         await asyncio.sleep(0)
         return response
 
-    async def main() -> Any:
-        async with AsyncClient("unused:1") as client:
-            return await client.stm(lambda stm: asyncio.gather(stm.get("a"), stm.get("b"), stm.get("c")))
-
     monkeypatch.setattr(AsyncConnections, "call", call)
-    assert asyncio.run(main()) == [b"11"] * 3
+    async with AsyncClient("unused:1") as client:
+        assert await client.stm(lambda stm: asyncio.gather(stm.get("a"), stm.get("b"), stm.get("c"))) == [b"11"] * 3
 
 
 def test_a_transaction_starts_again_if_its_revision_is_compacted(client: Client, keys: Namespace[bytes]) -> None:
@@ -132,7 +128,7 @@ def test_writes_that_would_be_lost_raise(connect: Callable[..., Client]) -> None
         kept[0].put("k", "v")
 
 
-def test_transfers_keep_the_sum(live: str, prefix: str) -> None:
+async def test_transfers_keep_the_sum(live: str, prefix: str) -> None:
     async def transfer(stm: AsyncTransaction[int], source: int, target: int) -> None:
         have, got = await asyncio.gather(stm.get(str(source)), stm.get(str(target)))
         stm.put(str(source), have - 1)
@@ -141,24 +137,21 @@ def test_transfers_keep_the_sum(live: str, prefix: str) -> None:
     async def total(stm: AsyncTransaction[int]) -> int:
         return sum([await stm.get(str(number)) for number in range(ACCOUNTS)])
 
-    async def main() -> None:
-        async def work(number: int) -> None:
-            for step in range(15):
-                source, target = (number + step) % ACCOUNTS, (number + step * step + 1) % ACCOUNTS
-                if source != target:
-                    await accounts.stm(lambda stm, s=source, t=target: transfer(stm, s, t))
+    async def work(number: int) -> None:
+        for step in range(15):
+            source, target = (number + step) % ACCOUNTS, (number + step * step + 1) % ACCOUNTS
+            if source != target:
+                await accounts.stm(lambda stm, s=source, t=target: transfer(stm, s, t))
 
-        async with AsyncClient(live, timeout=CALL_SECONDS) as client:
-            accounts = client.namespace(prefix, codec=codecs.INTEGER)
-            for number in range(ACCOUNTS):
-                await accounts.put(str(number), START)
-            workers = asyncio.gather(*map(work, range(6)))
-            while not workers.done():
-                assert await accounts.stm(total) == ACCOUNTS * START
-            await workers
+    async with AsyncClient(live, timeout=CALL_SECONDS) as client:
+        accounts = client.namespace(prefix, codec=codecs.INTEGER)
+        for number in range(ACCOUNTS):
+            await accounts.put(str(number), START)
+        workers = asyncio.gather(*map(work, range(6)))
+        while not workers.done():
             assert await accounts.stm(total) == ACCOUNTS * START
-
-    asyncio.run(main())
+        await workers
+        assert await accounts.stm(total) == ACCOUNTS * START
 
 
 def test_concurrent_increments_are_not_lost(keys: Namespace[bytes]) -> None:

@@ -128,27 +128,24 @@ def test_a_watch_that_is_polled_survives_compactions(client: Client, keys: Keys)
         assert values(watch, 1) == [b"new"]
 
 
-def test_a_cancelled_wait_loses_no_event_and_survives_compactions(live: str) -> None:
-    async def run() -> None:
-        async with AsyncClient(live, timeout=CALL_SECONDS) as client, client.watch("cancelled") as watch:
-            for _ in range(3):
-                with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(anext(watch), 0.02)
-                await client.put("x", "1")
-                await client.admin.compact(await client.put("x", "2"))
-            received = []
-            for number in range(20):
-                await client.put("cancelled", str(number))
-                try:
-                    async with asyncio.timeout(0.001 * (number % 4)):
-                        received.append((await anext(watch)).value)
-                except TimeoutError:
-                    continue
-            while len(received) < 20:
-                received.append((await watch.next(CALL_SECONDS)).value)
-            assert received == [b"%d" % number for number in range(20)]
-
-    asyncio.run(run())
+async def test_a_cancelled_wait_loses_no_event_and_survives_compactions(live: str) -> None:
+    async with AsyncClient(live, timeout=CALL_SECONDS) as client, client.watch("cancelled") as watch:
+        for _ in range(3):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(watch), 0.02)
+            await client.put("x", "1")
+            await client.admin.compact(await client.put("x", "2"))
+        received = []
+        for number in range(20):
+            await client.put("cancelled", str(number))
+            try:
+                async with asyncio.timeout(0.001 * (number % 4)):
+                    received.append((await anext(watch)).value)
+            except TimeoutError:
+                continue
+        while len(received) < 20:
+            received.append((await watch.next(CALL_SECONDS)).value)
+        assert received == [b"%d" % number for number in range(20)]
 
 
 def test_watches_share_a_stream_and_an_abandoned_one_is_cancelled(keys: Keys, live: str) -> None:
@@ -165,14 +162,11 @@ def test_watches_share_a_stream_and_an_abandoned_one_is_cancelled(keys: Keys, li
     wait_for_watchers(live, 0)
 
 
-def test_leaving_an_asynchronous_loop_cancels_its_watch(live: str) -> None:
-    async def run() -> None:
-        async with AsyncClient(live, timeout=CALL_SECONDS) as client, client.watch("kept"):
-            async for _ in client.watch("left", start_revision=await client.put("left", "")):
-                break
-            await asyncio.to_thread(wait_for_watchers, live, 1)
-
-    asyncio.run(run())
+async def test_leaving_an_asynchronous_loop_cancels_its_watch(live: str) -> None:
+    async with AsyncClient(live, timeout=CALL_SECONDS) as client, client.watch("kept"):
+        async for _ in client.watch("left", start_revision=await client.put("left", "")):
+            break
+        await asyncio.to_thread(wait_for_watchers, live, 1)
 
 
 def test_an_unread_watch_takes_bounded_memory_and_loses_nothing(keys: Keys, live: str) -> None:

@@ -481,7 +481,7 @@ def test_a_jwt_is_valid_on_every_member_until_users_change(tmp_path: Path) -> No
             root.auth.add_role("and another")
 
 
-def test_members_agree_after_auth_is_disabled_and_enabled_under_load(tmp_path: Path) -> None:
+async def test_members_agree_after_auth_is_disabled_and_enabled_under_load(tmp_path: Path) -> None:
     """Two users and an anonymous client write while root changes users, disables and enables authentication, and the
     leader is killed."""
     outcomes: set[str] = set()
@@ -519,7 +519,11 @@ def test_members_agree_after_auth_is_disabled_and_enabled_under_load(tmp_path: P
                     await root.auth.enable()
                 await root.put(f"number {number}", "")
 
-    async def main() -> None:
+    with cluster(tmp_path, 3, *CHEAP) as running:
+        with client_of(running) as client:
+            set_up(client)
+        running.log_in("root", PASSWORD)
+        killed = running.leader()
         done = asyncio.Event()
         writers = [
             asyncio.create_task(write(user, name, done)) for user, name in (("ann", "ann"), ("ann", "bob"), ("", "no"))
@@ -533,13 +537,6 @@ def test_members_agree_after_auth_is_disabled_and_enabled_under_load(tmp_path: P
         finally:
             done.set()
             await asyncio.gather(*writers)
-
-    with cluster(tmp_path, 3, *CHEAP) as running:
-        with client_of(running) as client:
-            set_up(client)
-        running.log_in("root", PASSWORD)
-        killed = running.leader()
-        asyncio.run(main())
         killed.start()
         running.wait_ready(killed)
         with client_of(running, "root") as root:

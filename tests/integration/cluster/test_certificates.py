@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from raftkv.client._core.tls import ClientTls
 from raftkv.transport.http.tls import DialTls, Tls
@@ -61,7 +60,7 @@ def test_names_that_openssl_confuses_are_explained(tmp_path: Path, subject: str,
         assert remedy.encode() in raftctl(*client_flags(members, bundle, pair), "get", "key").stderr
 
 
-@pytest.mark.parametrize("way", ["asyncio", "uvloop", "socket"])
+@pytest.mark.parametrize("way", ["asyncio", pytest.param("uvloop", marks=pytest.mark.loop("uvloop")), "socket"])
 @pytest.mark.parametrize(
     ("names", "host", "valid"),
     [
@@ -79,7 +78,7 @@ def test_names_that_openssl_confuses_are_explained(tmp_path: Path, subject: str,
         ([], "other", False),
     ],
 )
-def test_the_host_is_checked_in_the_handshake(
+async def test_the_host_is_checked_in_the_handshake(
     tmp_path: Path, way: str, names: list[str], host: str, valid: bool
 ) -> None:
     authority = Authority(tmp_path)
@@ -90,7 +89,8 @@ def test_the_host_is_checked_in_the_handshake(
         with socket.create_connection(("127.0.0.1", port), CALL_SECONDS) as plain:
             context.wrap_socket(plain, server_hostname=host).close()
 
-    async def scenario() -> None:
+    refused = pytest.raises(ssl.SSLCertVerificationError, match="not valid for")
+    with contextlib.nullcontext() if valid else refused:
         loop = asyncio.get_running_loop()
         serving = Tls(certificate=certificate, key=key).context()
         with contextlib.closing(await loop.create_server(asyncio.Protocol, "127.0.0.1", 0, ssl=serving)) as server:
@@ -100,7 +100,3 @@ def test_the_host_is_checked_in_the_handshake(
             else:
                 _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname=host)
                 writer.transport.abort()
-
-    refused = pytest.raises(ssl.SSLCertVerificationError, match="not valid for")
-    with contextlib.nullcontext() if valid else refused:
-        (uvloop.run if way == "uvloop" else asyncio.run)(scenario())

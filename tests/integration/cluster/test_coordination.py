@@ -68,36 +68,32 @@ async def listen(client: AsyncClient, began: asyncio.Event) -> list[tuple[int, b
     raise AssertionError("the observer ended early")
 
 
-def test_observers_on_every_member_see_every_leader_in_order(three: Cluster) -> None:
-    async def main() -> None:
-        elected: list[tuple[int, bytes]] = []
-        async with contextlib.AsyncExitStack() as stack, asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
-            clients = [
-                await stack.enter_async_context(AsyncClient(endpoints(three, number), timeout=20.0))
-                for number in range(3)
-            ]
-            began = [asyncio.Event() for _ in clients]
-            listeners = [group.create_task(listen(client, event)) for client, event in zip(clients, began, strict=True)]
-            async with clients[0].election("post", ttl=60).campaign(b"begin"):
-                for event in began:
-                    await event.wait()
-            killed = asyncio.Event()
-            leaders = [asyncio.create_task(lead(three, number, killed, elected)) for number in range(4)]
-            while len(elected) < 4:
-                await asyncio.sleep(0.05)
-            await kill_the_leader(three, killed)
-            await asyncio.gather(*leaders)
-            async with clients[0].election("post", ttl=60).campaign(END):
-                observed = [await listener for listener in listeners]
-        tokens = [token for token, _ in elected]
-        assert tokens == sorted(set(tokens))
-        for each in observed:
-            assert each == observed[0]
-            assert each == sorted(set(each))
-            # The observers also see leaders that were elected without learning of it.
-            assert set(elected) <= set(each)
-
-    asyncio.run(main())
+async def test_observers_on_every_member_see_every_leader_in_order(three: Cluster) -> None:
+    elected: list[tuple[int, bytes]] = []
+    async with contextlib.AsyncExitStack() as stack, asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
+        clients = [
+            await stack.enter_async_context(AsyncClient(endpoints(three, number), timeout=20.0)) for number in range(3)
+        ]
+        began = [asyncio.Event() for _ in clients]
+        listeners = [group.create_task(listen(client, event)) for client, event in zip(clients, began, strict=True)]
+        async with clients[0].election("post", ttl=60).campaign(b"begin"):
+            for event in began:
+                await event.wait()
+        killed = asyncio.Event()
+        leaders = [asyncio.create_task(lead(three, number, killed, elected)) for number in range(4)]
+        while len(elected) < 4:
+            await asyncio.sleep(0.05)
+        await kill_the_leader(three, killed)
+        await asyncio.gather(*leaders)
+        async with clients[0].election("post", ttl=60).campaign(END):
+            observed = [await listener for listener in listeners]
+    tokens = [token for token, _ in elected]
+    assert tokens == sorted(set(tokens))
+    for each in observed:
+        assert each == observed[0]
+        assert each == sorted(set(each))
+        # The observers also see leaders that were elected without learning of it.
+        assert set(elected) <= set(each)
 
 
 async def move_money(three: Cluster, number: int, killed: asyncio.Event, moved: list[int]) -> None:
@@ -131,61 +127,54 @@ async def total(stm: AsyncTransaction[bytes]) -> int:
     return sum([await balance(stm, number) for number in range(ACCOUNTS)])
 
 
-def test_transfers_preserve_the_total_while_the_leader_is_killed(three: Cluster) -> None:
-    async def main() -> None:
-        moved: list[int] = []
-        killed = asyncio.Event()
-        async with AsyncClient(three.endpoints, timeout=20.0) as client, asyncio.timeout(TIMEOUT_SECONDS):
-            for number in range(ACCOUNTS):
-                await client.put(f"account/{number}", str(START))
-            workers = [asyncio.create_task(move_money(three, number, killed, moved)) for number in range(5)]
-            while len(moved) < 10:
-                await asyncio.sleep(0.05)
-            await kill_the_leader(three, killed)
-            while not all(worker.done() for worker in workers):
-                with contextlib.suppress(ClientError):
-                    assert await client.stm(total) == ACCOUNTS * START
-                await asyncio.sleep(0.05)
-            await asyncio.gather(*workers)
-            assert await client.stm(total) == ACCOUNTS * START
-            assert len(moved) >= 30
-
-    asyncio.run(main())
+async def test_transfers_preserve_the_total_while_the_leader_is_killed(three: Cluster) -> None:
+    moved: list[int] = []
+    killed = asyncio.Event()
+    async with AsyncClient(three.endpoints, timeout=20.0) as client, asyncio.timeout(TIMEOUT_SECONDS):
+        for number in range(ACCOUNTS):
+            await client.put(f"account/{number}", str(START))
+        workers = [asyncio.create_task(move_money(three, number, killed, moved)) for number in range(5)]
+        while len(moved) < 10:
+            await asyncio.sleep(0.05)
+        await kill_the_leader(three, killed)
+        while not all(worker.done() for worker in workers):
+            with contextlib.suppress(ClientError):
+                assert await client.stm(total) == ACCOUNTS * START
+            await asyncio.sleep(0.05)
+        await asyncio.gather(*workers)
+        assert await client.stm(total) == ACCOUNTS * START
+        assert len(moved) >= 30
 
 
-def test_a_counter_counts_each_commit_once_while_the_leader_is_killed(three: Cluster) -> None:
+async def test_a_counter_counts_each_commit_once_while_the_leader_is_killed(three: Cluster) -> None:
     """Only commits with an unknown outcome may be missing, and none is counted twice."""
+    known, unknown = 0, 0
+    killed = asyncio.Event()
 
-    async def main() -> None:
-        known, unknown = 0, 0
-        killed = asyncio.Event()
+    async def count(stm: AsyncTransaction[bytes]) -> None:
+        stm.put("counter", str(int(await stm.get("counter") or 0) + 1))
 
-        async def count(stm: AsyncTransaction[bytes]) -> None:
-            stm.put("counter", str(int(await stm.get("counter") or 0) + 1))
+    async def work(number: int) -> None:
+        nonlocal known, unknown
+        async with AsyncClient(endpoints(three, number), timeout=20.0) as client:
+            left = 10
+            while left or not killed.is_set():
+                left = max(0, left - 1)
+                try:
+                    await client.stm(count)
+                    known += 1
+                except OutcomeUnknown:
+                    unknown += 1
+                except ClientError:
+                    # The commit was rejected, or nothing was written.
+                    continue
 
-        async def work(number: int) -> None:
-            nonlocal known, unknown
-            async with AsyncClient(endpoints(three, number), timeout=20.0) as client:
-                left = 10
-                while left or not killed.is_set():
-                    left = max(0, left - 1)
-                    try:
-                        await client.stm(count)
-                        known += 1
-                    except OutcomeUnknown:
-                        unknown += 1
-                    except ClientError:
-                        # The commit was rejected, or nothing was written.
-                        continue
-
-        async with AsyncClient(three.endpoints, timeout=20.0) as client, asyncio.timeout(TIMEOUT_SECONDS):
-            workers = [asyncio.create_task(work(number)) for number in range(4)]
-            while known < 10:
-                await asyncio.sleep(0.05)
-            await kill_the_leader(three, killed)
-            await asyncio.gather(*workers)
-            kv = await client.get("counter")
-            assert kv is not None
-            assert known <= int(kv.value) <= known + unknown
-
-    asyncio.run(main())
+    async with AsyncClient(three.endpoints, timeout=20.0) as client, asyncio.timeout(TIMEOUT_SECONDS):
+        workers = [asyncio.create_task(work(number)) for number in range(4)]
+        while known < 10:
+            await asyncio.sleep(0.05)
+        await kill_the_leader(three, killed)
+        await asyncio.gather(*workers)
+        kv = await client.get("counter")
+        assert kv is not None
+        assert known <= int(kv.value) <= known + unknown

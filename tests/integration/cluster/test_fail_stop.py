@@ -27,86 +27,71 @@ def replica_of(member: MemberServer) -> Replica:
     return server
 
 
-def test_a_message_that_breaks_an_invariant_stops_the_member(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        member = MemberServer(parse(settings(tmp_path), {}))
-        await member.start()
-        server = replica_of(member)
+async def test_a_message_that_breaks_an_invariant_stops_the_member(tmp_path: Path) -> None:
+    member = MemberServer(parse(settings(tmp_path), {}))
+    await member.start()
+    server = replica_of(member)
+    await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+    waiting = server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+    server.inbox.receive(AppendEntries(99, member.identity.member_id, server.node.term, 0, 0, [], 0))
+    assert isinstance(await asyncio.wait_for(member.wait_failed(), 60), InvariantViolation)
+    with pytest.raises(errors.Stopped):
+        await waiting
+    with pytest.raises(errors.Stopped):
         await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-        waiting = server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-        server.inbox.receive(AppendEntries(99, member.identity.member_id, server.node.term, 0, 0, [], 0))
-        assert isinstance(await asyncio.wait_for(member.wait_failed(), 60), InvariantViolation)
-        with pytest.raises(errors.Stopped):
-            await waiting
-        with pytest.raises(errors.Stopped):
-            await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-        with pytest.raises(errors.Stopped):
-            await server.api.consensus.linearizable()
-        await member.stop()
-
-    asyncio.run(scenario())
+    with pytest.raises(errors.Stopped):
+        await server.api.consensus.linearizable()
+    await member.stop()
 
 
-def test_an_entry_that_cannot_be_applied_stops_the_member(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        member = MemberServer(parse(settings(tmp_path), {}))
-        await member.start()
-        server = replica_of(member)
-        await server.api.leadership.wait()
-        server.node.propose([b"\xff\xff not a batch"])
-        server.components.wakeup.set()
-        assert await asyncio.wait_for(member.wait_failed(), 60)
-        await member.stop()
-
-    asyncio.run(scenario())
+async def test_an_entry_that_cannot_be_applied_stops_the_member(tmp_path: Path) -> None:
+    member = MemberServer(parse(settings(tmp_path), {}))
+    await member.start()
+    server = replica_of(member)
+    await server.api.leadership.wait()
+    server.node.propose([b"\xff\xff not a batch"])
+    server.components.wakeup.set()
+    assert await asyncio.wait_for(member.wait_failed(), 60)
+    await member.stop()
 
 
 @pytest.mark.plain_python("replaces methods of compiled classes")
 @pytest.mark.parametrize("broken", ["compaction", "tick"])
-def test_a_failed_background_task_stops_the_member(
+async def test_a_failed_background_task_stops_the_member(
     broken: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> bool:
         raise RuntimeError("broken on purpose")
 
-    async def scenario() -> None:
-        member = MemberServer(parse(settings(tmp_path), {}))
-        await member.start()
-        server = replica_of(member)
+    member = MemberServer(parse(settings(tmp_path), {}))
+    await member.start()
+    server = replica_of(member)
+    await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+    if broken == "compaction":
+        # Otherwise there would be no history to remove.
         await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-        if broken == "compaction":
-            # Otherwise there would be no history to remove.
-            await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-            monkeypatch.setattr(type(server.state.store), "compaction_step", fail)
-            await server.api.consensus.propose("compaction", rpc_pb2.CompactionRequest(revision=3).SerializeToString())
-        else:
-            monkeypatch.setattr(type(server.components.reads), "tick", fail)
-        assert "on purpose" in str(await asyncio.wait_for(member.wait_failed(), 60))
-        await member.stop()
-
-    asyncio.run(scenario())
+        monkeypatch.setattr(type(server.state.store), "compaction_step", fail)
+        await server.api.consensus.propose("compaction", rpc_pb2.CompactionRequest(revision=3).SerializeToString())
+    else:
+        monkeypatch.setattr(type(server.components.reads), "tick", fail)
+    assert "on purpose" in str(await asyncio.wait_for(member.wait_failed(), 60))
+    await member.stop()
 
 
-def test_a_stopped_member_rejects_requests(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        member = MemberServer(parse(settings(tmp_path), {}))
-        await member.start()
-        server = replica_of(member)
-        await member.stop()
-        with pytest.raises(errors.Stopped):
-            await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-        with pytest.raises(errors.Stopped):
-            await server.api.consensus.linearizable()
-
-    asyncio.run(scenario())
+async def test_a_stopped_member_rejects_requests(tmp_path: Path) -> None:
+    member = MemberServer(parse(settings(tmp_path), {}))
+    await member.start()
+    server = replica_of(member)
+    await member.stop()
+    with pytest.raises(errors.Stopped):
+        await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+    with pytest.raises(errors.Stopped):
+        await server.api.consensus.linearizable()
 
 
-def test_expired_proposals_are_removed_from_the_queue() -> None:
-    async def scenario() -> None:
-        proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=0.0)
-        waiting = [proposals.add(proposals.prepare("put", b"")) for _ in range(2_000)]
-        proposals.expire(asyncio.get_running_loop().time() + 1, errors.Timeout)
-        assert not proposals.queued
-        assert {type(future.exception()) for future in waiting} == {errors.Timeout}
-
-    asyncio.run(scenario())
+async def test_expired_proposals_are_removed_from_the_queue() -> None:
+    proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=0.0)
+    waiting = [proposals.add(proposals.prepare("put", b"")) for _ in range(2_000)]
+    proposals.expire(asyncio.get_running_loop().time() + 1, errors.Timeout)
+    assert not proposals.queued
+    assert {type(future.exception()) for future in waiting} == {errors.Timeout}

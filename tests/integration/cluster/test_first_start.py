@@ -143,14 +143,11 @@ def create_initial_data(member: Process) -> None:
     directory.close()
 
 
-def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        peers = KnownPeers(OsDisk(), str(tmp_path))
-        await asyncio.gather(*(peers.remember(member) for member in (3, 1 << 63, 3)))
-        assert 3 in peers
-        assert 4 not in peers
-
-    asyncio.run(scenario())
+async def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
+    peers = KnownPeers(OsDisk(), str(tmp_path))
+    await asyncio.gather(*(peers.remember(member) for member in (3, 1 << 63, 3)))
+    assert 3 in peers
+    assert 4 not in peers
     again = KnownPeers(OsDisk(), str(tmp_path))
     assert 3 in again
     assert 1 << 63 in again
@@ -194,7 +191,7 @@ def test_a_member_that_an_older_copy_of_the_known_peers_lacks_is_recorded_again(
     until(lambda: leader_id in KnownPeers(OsDisk(), directory), "the leader is recorded again")
 
 
-def test_a_cancelled_call_does_not_affect_the_next_one(tmp_path: Path) -> None:
+async def test_a_cancelled_call_does_not_affect_the_next_one(tmp_path: Path) -> None:
     started, proceed = threading.Event(), threading.Event()
 
     class SlowDisk(WrappedDisk):
@@ -203,35 +200,29 @@ def test_a_cancelled_call_does_not_affect_the_next_one(tmp_path: Path) -> None:
             assert proceed.wait(60)
             self._disk.rename(source, target)
 
-    async def scenario() -> None:
-        peers = KnownPeers(SlowDisk(), str(tmp_path))
-        first = asyncio.ensure_future(peers.remember(3))
-        await asyncio.to_thread(started.wait, 60)
-        first.cancel()
-        second = asyncio.ensure_future(peers.remember(4))
-        await asyncio.sleep(0)
-        proceed.set()
-        await second
-
-    asyncio.run(scenario())
+    peers = KnownPeers(SlowDisk(), str(tmp_path))
+    first = asyncio.ensure_future(peers.remember(3))
+    await asyncio.to_thread(started.wait, 60)
+    first.cancel()
+    second = asyncio.ensure_future(peers.remember(4))
+    await asyncio.sleep(0)
+    proceed.set()
+    await second
     again = KnownPeers(OsDisk(), str(tmp_path))
     assert 3 in again
     assert 4 in again
 
 
-def test_a_peer_is_reported_as_known_even_if_it_could_not_be_written(tmp_path: Path) -> None:
+async def test_a_peer_is_reported_as_known_even_if_it_could_not_be_written(tmp_path: Path) -> None:
     class FullDisk(WrappedDisk):
         def rename(self, source: str, target: str) -> None:
             raise OSError(28, "No space left on device")
 
-    async def scenario() -> None:
-        peers = KnownPeers(FullDisk(), str(tmp_path))
-        with pytest.raises(OSError, match="No space"):
-            await peers.remember(3)
-        # The ID may or may not be on disk, so no member is told that it is unknown.
-        assert 3 in peers
-
-    asyncio.run(scenario())
+    peers = KnownPeers(FullDisk(), str(tmp_path))
+    with pytest.raises(OSError, match="No space"):
+        await peers.remember(3)
+    # The ID may or may not be on disk, so no member is told that it is unknown.
+    assert 3 in peers
 
 
 @contextlib.contextmanager

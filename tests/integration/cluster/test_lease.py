@@ -134,7 +134,9 @@ def test_a_lease_can_be_renewed_on_every_member_immediately_after_its_grant(thre
 
 
 @pytest.mark.parametrize("ended", [True, False])
-def test_renewals_of_a_stream_are_answered_in_order_before_the_error_that_ends_it(three: Cluster, ended: bool) -> None:
+async def test_renewals_of_a_stream_are_answered_in_order_before_the_error_that_ends_it(
+    three: Cluster, ended: bool
+) -> None:
     """The same applies if everything arrives together, with or without the end of the requests, at the leader and at
     followers."""
     with three.members[0].client() as client:
@@ -153,7 +155,7 @@ def test_renewals_of_a_stream_are_answered_in_order_before_the_error_that_ends_i
             assert answer.status[0] == Code.INTERNAL
 
     for member in three.members:
-        asyncio.run(renewed(member))
+        await renewed(member)
     with three.members[0].client() as client:
         for lease in leases:
             client.revoke_lease(lease)

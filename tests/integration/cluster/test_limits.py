@@ -1,6 +1,5 @@
 """Members reject clients that exceed a limit, without affecting other clients."""
 
-import asyncio
 import contextlib
 import json
 import queue
@@ -328,7 +327,7 @@ def status_of_stream(member: Process, name: str) -> grpc.StatusCode:
     return code
 
 
-def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) -> None:
+async def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) -> None:
     """One hundred unfinished bodies from as many connections would need 400 MiB, before any caller is identified."""
     output = unfinished(DESCRIBE, GRPC, body=b"\0" + (4 << 20).to_bytes(4, "big") + bytes((4 << 20) - 5))
 
@@ -348,7 +347,7 @@ def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) ->
                 connection.sendall(output)
         for name in ("Messages", "Snapshot"):
             assert status_of_stream(first, name) is grpc.StatusCode.FAILED_PRECONDITION, "the caller is checked first"
-        assert peer_pb2.Description.FromString(asyncio.run(ask(first.peer_url))).identity.cluster_id
+        assert peer_pb2.Description.FromString(await ask(first.peer_url)).identity.cluster_id
         # Members of the cluster can still connect, and their messages are accepted.
         second.kill()
         second.start()

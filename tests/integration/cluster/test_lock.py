@@ -93,25 +93,22 @@ async def work(hold: Hold, endpoints: list[str], place: int, holder: Holder) -> 
 
 
 @pytest.mark.parametrize("hold", [hold_by_service, hold_by_client])
-def test_a_lock_is_never_held_twice(hold: Hold, three: Cluster) -> None:
-    async def main() -> None:
-        holder = Holder()
-        endpoints = [member.endpoint for member in three.members]
-        workers = [asyncio.create_task(work(hold, endpoints, place % 3, holder)) for place in range(4)]
-        while len(holder.tokens) < 6:
-            await asyncio.sleep(0.05)
-            for worker in workers:
-                # A failed worker reports its error here.
-                assert not worker.done() or worker.exception() is None
-        leader = await asyncio.to_thread(three.leader)
-        leader.kill()
-        leader.start()
-        async with asyncio.timeout(TIMEOUT_SECONDS):
-            await asyncio.gather(*workers)
-        assert len(holder.tokens) >= 16
-        await asyncio.to_thread(three.wait_ready, leader)
-
-    asyncio.run(main())
+async def test_a_lock_is_never_held_twice(hold: Hold, three: Cluster) -> None:
+    holder = Holder()
+    endpoints = [member.endpoint for member in three.members]
+    workers = [asyncio.create_task(work(hold, endpoints, place % 3, holder)) for place in range(4)]
+    while len(holder.tokens) < 6:
+        await asyncio.sleep(0.05)
+        for worker in workers:
+            # A failed worker reports its error here.
+            assert not worker.done() or worker.exception() is None
+    leader = await asyncio.to_thread(three.leader)
+    leader.kill()
+    leader.start()
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        await asyncio.gather(*workers)
+    assert len(holder.tokens) >= 16
+    await asyncio.to_thread(three.wait_ready, leader)
 
 
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")

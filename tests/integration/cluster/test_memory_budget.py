@@ -93,7 +93,7 @@ def test_20000_watchers_of_one_client_at_384_mib(tmp_path: Path, kind: str) -> N
 
 @soak
 @pytest.mark.parametrize("kind", KINDS)
-def test_50000_leases_at_192_mib(tmp_path: Path, kind: str) -> None:
+async def test_50000_leases_at_192_mib(tmp_path: Path, kind: str) -> None:
     async def grant_all(endpoint: str) -> None:
         request = pb.LeaseGrantRequest(TTL=86400).SerializeToString()
         async with grpc.aio.insecure_channel(endpoint) as channel:
@@ -102,7 +102,7 @@ def test_50000_leases_at_192_mib(tmp_path: Path, kind: str) -> None:
                 await asyncio.gather(*[grant(request, timeout=SECONDS) for _ in range(500)])
 
     with sole_member(tmp_path, kind, 192 * MIB) as member, member.client() as client:
-        asyncio.run(grant_all(member.endpoint))
+        await grant_all(member.endpoint)
         client.put("k", "v")
 
 

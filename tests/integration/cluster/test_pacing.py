@@ -1,6 +1,5 @@
 """A member paces what thousands of clients do at once: their new streams, and their move to the other members."""
 
-import asyncio
 import contextlib
 import signal
 import socket
@@ -17,24 +16,18 @@ from raftkv.transport.http.server import HAND_OVER_PER_SECOND
 from tests.support.processes import STABLE_LEADER, cluster, free_ports
 
 
-def test_renewals_do_not_share_a_pacer_with_watches_and_logins(tmp_path: Path) -> None:
+async def test_renewals_do_not_share_a_pacer_with_watches_and_logins(tmp_path: Path) -> None:
     """tests/unit/transport/http/test_pacer.py shows what these settings of the client port do."""
-
-    async def scenario() -> None:
-        member = MemberServer(
-            parse(["--data-dir", str(tmp_path / "data"), *Address(Ports(*free_ports(2))).flags()], {})
-        )
-        await member.start()
-        try:
-            (server,) = member._listeners["client"]._servers
-        finally:
-            await member.stop()
-        load = server.load
-        assert load.pacer_for(KEEP_ALIVE) is load.urgent_pacer
-        assert load.pacer_for(WATCH) is load.pacer_for(AUTHENTICATE) is load.stream_pacer
-        assert AUTHENTICATE in load.paced_paths
-
-    asyncio.run(scenario())
+    member = MemberServer(parse(["--data-dir", str(tmp_path / "data"), *Address(Ports(*free_ports(2))).flags()], {}))
+    await member.start()
+    try:
+        (server,) = member._listeners["client"]._servers
+    finally:
+        await member.stop()
+    load = server.load
+    assert load.pacer_for(KEEP_ALIVE) is load.urgent_pacer
+    assert load.pacer_for(WATCH) is load.pacer_for(AUTHENTICATE) is load.stream_pacer
+    assert AUTHENTICATE in load.paced_paths
 
 
 def test_a_stopping_member_sends_its_clients_away_gradually(tmp_path: Path) -> None:

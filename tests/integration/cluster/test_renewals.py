@@ -37,14 +37,7 @@ async def renew_in_stall(endpoint: str) -> None:
         assert [rpc_pb2.LeaseKeepAliveResponse.FromString(one).TTL > 0 for one in responses] == [True] * 1111
 
 
-def test_a_renewal_that_waits_for_stalled_disks_delays_no_other() -> None:
-    async def everywhere() -> None:
-        calls = asyncio.gather(*(renew_in_stall(member.endpoint) for member in three.members))
-        await asyncio.wait([calls], timeout=STALL_SECONDS / 2)
-        # The syncs in progress still take their time.
-        await asyncio.to_thread(stalls.close)
-        await calls
-
+async def test_a_renewal_that_waits_for_stalled_disks_delays_no_other() -> None:
     with Cluster(3, flags=STABLE_LEADER) as three, three.leader().client() as client, contextlib.ExitStack() as stalls:
         client.lease(3600, lease_id=FRESH)
         client.lease(24, lease_id=CHECKPOINTED)
@@ -53,7 +46,11 @@ def test_a_renewal_that_waits_for_stalled_disks_delays_no_other() -> None:
         client.renew_lease(FRESH)
         for member in three.members:
             stalls.enter_context(three.failpoint(member, "wal-sync", f"delay({STALL_SECONDS})"))
-        asyncio.run(everywhere())
+        calls = asyncio.gather(*(renew_in_stall(member.endpoint) for member in three.members))
+        await asyncio.wait([calls], timeout=STALL_SECONDS / 2)
+        # The syncs in progress still take their time.
+        await asyncio.to_thread(stalls.close)
+        await calls
 
 
 def test_a_renewal_after_half_of_the_ttl_writes_nothing() -> None:

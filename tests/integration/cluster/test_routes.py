@@ -1,6 +1,5 @@
 """Every route of every listener, tried with every kind of credential, against one table."""
 
-import asyncio
 import contextlib
 import http.client
 import json
@@ -248,7 +247,7 @@ def test_every_route_serves_exactly_the_credentials_in_the_table(site, listener,
     assert "trusts the CA of the clients" not in site.member.log()
 
 
-def test_the_table_has_every_route_that_a_member_serves(tmp_path, monkeypatch):
+async def test_the_table_has_every_route_that_a_member_serves(tmp_path, monkeypatch):
     served = {("client", route.call) for route in json_routes().values()}
 
     def record(module, name):
@@ -265,13 +264,9 @@ def test_the_table_has_every_route_that_a_member_serves(tmp_path, monkeypatch):
     for module in (client_port, peer_port):
         record(module, "App")
         record(module, "Router")
-
-    async def start_and_stop():
-        urls = [f"--listen-{kind}-urls=http://127.0.0.1:0" for kind in ("client", "peer", "metrics")]
-        flags = [f"--data-dir={tmp_path}/data", "--advertise-client-urls=http://127.0.0.1:1", "--enable-pprof"]
-        member = MemberServer(parse([*urls, *flags], {}))
-        await member.start()
-        await member.stop()
-
-    asyncio.run(start_and_stop())
+    urls = [f"--listen-{kind}-urls=http://127.0.0.1:0" for kind in ("client", "peer", "metrics")]
+    flags = [f"--data-dir={tmp_path}/data", "--advertise-client-urls=http://127.0.0.1:1", "--enable-pprof"]
+    member = MemberServer(parse([*urls, *flags], {}))
+    await member.start()
+    await member.stop()
     assert served == ROUTES.keys()

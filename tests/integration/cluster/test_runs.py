@@ -48,10 +48,11 @@ def damage(member: MemberServer) -> None:
     member.replica.fail_stop.fail(StoreDamaged(MANIFEST, "fails its checksum"))
 
 
-def test_nothing_of_a_replica_or_its_repair_stays_in_memory(stopped: Process) -> None:
+async def test_nothing_of_a_replica_or_its_repair_stays_in_memory(stopped: Process) -> None:
     """The program exempts old objects from collections, so only those that it asks for count."""
 
-    async def run() -> None:
+    gc.disable()
+    try:
         member = MemberServer(config_of(stopped), collect_garbage=gc.collect)
         await member.start()
         try:
@@ -64,10 +65,6 @@ def test_nothing_of_a_replica_or_its_repair_stays_in_memory(stopped: Process) ->
             assert not [one for one in gc.get_objects() if type(one) is StoreRepair]
         finally:
             await member.stop()
-
-    gc.disable()
-    try:
-        asyncio.run(run())
     finally:
         gc.enable()
 
@@ -99,7 +96,7 @@ def test_a_stop_waits_for_a_store_that_has_arrived(stopped: Process, monkeypatch
         loop.run_until_complete(run())
 
 
-def test_a_stop_waits_for_a_store_that_is_being_opened(stopped: Process, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stop_waits_for_a_store_that_is_being_opened(stopped: Process, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the thread would use the data directory after its lock is gone, and nothing would close the store."""
     opening, released = threading.Event(), threading.Event()
 
@@ -108,42 +105,43 @@ def test_a_stop_waits_for_a_store_that_is_being_opened(stopped: Process, monkeyp
             opening.set()
             released.wait(SECONDS)
 
-    async def run() -> None:
-        member = MemberServer(config_of(stopped))
-        await member.start()
-        monkeypatch.setattr(failpoints, "on_reached", hold)
-        damage(member)
-        await until(opening.is_set)
-        assert await asyncio.to_thread(stopped.responds, "/livez", SECONDS)
-        stopping = asyncio.ensure_future(member.stop())
-        early, _ = await asyncio.wait([stopping], timeout=0.3)
-        released.set()
-        await stopping
-        assert not early
-        assert not await asyncio.to_thread(stopped.responds, "/livez")
-
-    asyncio.run(run())
+    member = MemberServer(config_of(stopped))
+    await member.start()
+    monkeypatch.setattr(failpoints, "on_reached", hold)
+    damage(member)
+    await until(opening.is_set)
+    assert await asyncio.to_thread(stopped.responds, "/livez", SECONDS)
+    stopping = asyncio.ensure_future(member.stop())
+    early, _ = await asyncio.wait([stopping], timeout=0.3)
+    released.set()
+    await stopping
+    assert not early
+    assert not await asyncio.to_thread(stopped.responds, "/livez")
 
 
-def test_a_store_that_differs_is_not_served_after_a_stop_at_that_moment(stopped: Process) -> None:
-    async def run() -> None:
-        member = MemberServer(config_of(stopped))
-        await member.start()
-        member.replica.fail_stop.fail(StateDiffers("it differs"))
-        await member.stop()
-        assert not list(stopped.data.glob("member/quarantine/*-differed"))
-        member = MemberServer(config_of(stopped))
-        await member.start()
-        await member.stop()
-
-    asyncio.run(run())
+async def test_a_store_that_differs_is_not_served_after_a_stop_at_that_moment(stopped: Process) -> None:
+    member = MemberServer(config_of(stopped))
+    await member.start()
+    member.replica.fail_stop.fail(StateDiffers("it differs"))
+    await member.stop()
+    assert not list(stopped.data.glob("member/quarantine/*-differed"))
+    member = MemberServer(config_of(stopped))
+    await member.start()
+    await member.stop()
     assert list(stopped.data.glob(f"member/quarantine/*-differed/{MANIFEST}"))
 
 
-def test_force_new_cluster_does_not_prevent_later_repairs(tmp_path: Path) -> None:
+async def test_force_new_cluster_does_not_prevent_later_repairs(tmp_path: Path) -> None:
     """If the member exited instead, a restart with the same flags would split it from the members added since."""
 
-    async def run(config: Config) -> None:
+    def add_learner() -> None:
+        with only.client() as client:
+            client.call(rpcs.MEMBER_ADD, rpc_pb2.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True))
+
+    with cluster(tmp_path, 1) as members:
+        only, learner = members.members[0], members.new_member("learner")
+        only.stop()
+        config = config_of(only)
         member = MemberServer(replace(config, force_new_cluster=True))
         await member.start()
         failed = asyncio.ensure_future(member.wait_failed())
@@ -157,12 +155,3 @@ def test_force_new_cluster_does_not_prevent_later_repairs(tmp_path: Path) -> Non
         finally:
             failed.cancel()
             await member.stop()
-
-    def add_learner() -> None:
-        with only.client() as client:
-            client.call(rpcs.MEMBER_ADD, rpc_pb2.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True))
-
-    with cluster(tmp_path, 1) as members:
-        only, learner = members.members[0], members.new_member("learner")
-        only.stop()
-        asyncio.run(run(config_of(only)))

@@ -59,8 +59,10 @@ class Workload:
 
 
 @pytest.mark.soak
-def test_watchers_keep_up_with_sustained_writes_and_catch_up_after_a_pause(tmp_path: Path) -> None:
-    async def scenario(leader: str, follower: str) -> None:
+async def test_watchers_keep_up_with_sustained_writes_and_catch_up_after_a_pause(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3) as running:
+        leading = running.leader()
+        leader, follower = leading.endpoint, running.serving_members(leading)[0].endpoint
         load = Workload()
         async with asyncio.timeout(600), grpc.aio.insecure_channel(leader, options=OPTIONS) as channel:
             writers = asyncio.gather(*(load.write(channel, random.Random(seed)) for seed in range(WRITERS)))
@@ -72,7 +74,3 @@ def test_watchers_keep_up_with_sustained_writes_and_catch_up_after_a_pause(tmp_p
         for lags in paused:
             assert max(lags) > MAX_LAG
             assert max(lags[-20:]) <= MAX_LAG
-
-    with cluster(tmp_path, 3) as running:
-        leader = running.leader()
-        asyncio.run(scenario(leader.endpoint, running.serving_members(leader)[0].endpoint))

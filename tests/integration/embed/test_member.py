@@ -211,7 +211,8 @@ def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):
                 context.load_cert_chain(certificate, key)
                 assert responds(HTTPSConnection(peers["a"], context=context), "/version")
 
-    asyncio.run(run())
+    with asyncio.Runner() as runner:
+        runner.run(run())
     # Neither the timeout nor the cancellation has left an attachment behind.
     assert not is_supervised(root / "a")
 
@@ -278,7 +279,8 @@ def test_a_cancelled_block_detaches_although_the_executor_is_busy(root):
         release.set()
         await busy
 
-    asyncio.run(run())
+    with asyncio.Runner() as runner:
+        runner.run(run())
     wait_until_ended(root / "data")
 
 

@@ -74,10 +74,13 @@ def cheap_passwords(running: FaultyCluster) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("turns", [2, pytest.param(12, marks=pytest.mark.soak)])
-def test_members_agree_after_auth_is_switched_during_partitions(tmp_path: Path, turns: int) -> None:
+async def test_members_agree_after_auth_is_switched_during_partitions(tmp_path: Path, turns: int) -> None:
     outcomes: set[str] = set()
 
-    async def main() -> None:
+    with faulty_cluster(tmp_path, 3, cheap_passwords) as running:
+        with Client(running.endpoints, timeout=20.0) as client:
+            set_up(client)
+        running.log_in("root", PASSWORD)
         done = asyncio.Event()
         who = (("ann", "ann"), ("ann", "bob"), ("", "no"))
         writers = [asyncio.create_task(write(running, user, name, done, outcomes)) for user, name in who]
@@ -88,12 +91,6 @@ def test_members_agree_after_auth_is_switched_during_partitions(tmp_path: Path, 
         finally:
             done.set()
             await asyncio.gather(*writers)
-
-    with faulty_cluster(tmp_path, 3, cheap_passwords) as running:
-        with Client(running.endpoints, timeout=20.0) as client:
-            set_up(client)
-        running.log_in("root", PASSWORD)
-        asyncio.run(main())
         with Client(running.endpoints, user="root", password=PASSWORD, timeout=20.0) as root:
             assert len(until(lambda: hashes(root, running.members), "every member responds to root")) == 1
         running.stop()

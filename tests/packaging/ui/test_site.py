@@ -90,37 +90,30 @@ def test_an_unusable_address_is_reported(endpoint: str) -> None:
         assert (result.status, remedy in result.stderr) == (128, True)
 
 
-def test_one_of_concurrent_edits_succeeds(endpoint: str) -> None:
-    async def run() -> None:
-        async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
-            revision = await client.put("contested", "")
-            edits = [KeyBrowser(client, None).save("contested", str(number), revision) for number in range(10)]
-            results = await asyncio.gather(*edits, return_exceptions=True)
-            assert sum(isinstance(result, SiteError) for result in results) == 9
-            assert (await client.get("contested")).value == b"%d" % results.index(None)
-
-    asyncio.run(run())
+async def test_one_of_concurrent_edits_succeeds(endpoint: str) -> None:
+    async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
+        revision = await client.put("contested", "")
+        edits = [KeyBrowser(client, None).save("contested", str(number), revision) for number in range(10)]
+        results = await asyncio.gather(*edits, return_exceptions=True)
+        assert sum(isinstance(result, SiteError) for result in results) == 9
+        assert (await client.get("contested")).value == b"%d" % results.index(None)
 
 
 @pytest.mark.parametrize("page_keys", [1, 3, 10])
-def test_pages_contain_every_child_once(endpoint: str, page_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pages_contain_every_child_once(endpoint: str, page_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tree, "PAGE_KEYS", page_keys)
     rng = random.Random(page_keys)
     keys = {bytes(rng.choices(b"\0.//0\xff", k=rng.randint(1, 6))) for _ in range(300)}
-
-    async def run() -> None:
-        async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
-            await client.delete(prefix="")
-            await asyncio.gather(*(client.put(key, "") for key in keys))
-            for prefix in (b"", b"/", b"./", b"\xff", b"none"):
-                rests = [key[len(prefix) :] for key in sorted(keys) if key.startswith(prefix)]
-                expected = Counter(rest[: rest.find(b"/") + 1 or None] for rest in rests)
-                pages = [await tree.list_children(client, prefix)]
-                while pages[-1].next:
-                    pages.append(await tree.list_children(client, prefix, pages[-1].next))
-                assert [child for page in pages for child in page.children.items()] == list(expected.items())
-
-    asyncio.run(run())
+    async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
+        await client.delete(prefix="")
+        await asyncio.gather(*(client.put(key, "") for key in keys))
+        for prefix in (b"", b"/", b"./", b"\xff", b"none"):
+            rests = [key[len(prefix) :] for key in sorted(keys) if key.startswith(prefix)]
+            expected = Counter(rest[: rest.find(b"/") + 1 or None] for rest in rests)
+            pages = [await tree.list_children(client, prefix)]
+            while pages[-1].next:
+                pages.append(await tree.list_children(client, prefix, pages[-1].next))
+            assert [child for page in pages for child in page.children.items()] == list(expected.items())
 
 
 def test_a_stream_ends_with_its_connection(endpoint: str, url: str) -> None:
@@ -146,14 +139,12 @@ def test_a_stream_ends_with_its_connection(endpoint: str, url: str) -> None:
         ("[1,2]", "[1,2", ["-[1,2]", "+[1,2"]),
     ],
 )
-def test_json_is_formatted_for_a_diff_that_hides_no_change(
+async def test_json_is_formatted_for_a_diff_that_hides_no_change(
     endpoint: str, old: str, new: str, changed: list[str]
 ) -> None:
-    async def diff() -> list[str]:
-        async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
-            return await KeyBrowser(client, None).diff("j", await client.put("j", old), await client.put("j", new))
-
-    assert [line for line in asyncio.run(diff()) if line[0] in "+-"] == changed
+    async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
+        diff = await KeyBrowser(client, None).diff("j", await client.put("j", old), await client.put("j", new))
+    assert [line for line in diff if line[0] in "+-"] == changed
 
 
 def test_formatting_json_changes_only_the_space_between_tokens() -> None:
@@ -163,10 +154,15 @@ def test_formatting_json_changes_only_the_space_between_tokens() -> None:
         assert formatted_json(other) is None
 
 
-def test_the_console_of_the_lab_follows_its_members(endpoint: str, tmp_path: Path) -> None:
+async def test_the_console_of_the_lab_follows_its_members(endpoint: str, tmp_path: Path) -> None:
     """tests/packaging/ui/test_lab.py replaces real members, which takes too long for every run."""
 
-    async def run(current: list[str]) -> None:
+    with serve("raftkv", tmp_path) as other:
+        for one in (endpoint, other):
+            with Client(one, timeout=60, dial_timeout=30) as client:
+                client.put("where", one)
+        current = [endpoint, other]
+
         async def shows(expected: str) -> None:
             while (await asyncio.to_thread(read)) != expected:
                 await asyncio.sleep(0.05)
@@ -186,9 +182,3 @@ def test_the_console_of_the_lab_follows_its_members(endpoint: str, tmp_path: Pat
             await shows(current[0])
             serving.cancel()
             following.cancel()
-
-    with serve("raftkv", tmp_path) as other:
-        for one in (endpoint, other):
-            with Client(one, timeout=60, dial_timeout=30) as client:
-                client.put("where", one)
-        asyncio.run(run([endpoint, other]))

@@ -2,8 +2,6 @@
 
 import asyncio
 import random
-from collections.abc import Callable
-from functools import wraps
 from typing import Any
 
 from raftkv.pb import log_pb2, rpc_pb2
@@ -12,11 +10,6 @@ from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import Store
-from tests.support import virtual
-
-
-def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
-    return wraps(test)(lambda **fixtures: virtual.run(test(**fixtures)))
 
 
 def new_node(*voters: int) -> RaftNode:

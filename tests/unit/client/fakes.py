@@ -1,16 +1,18 @@
 """Runs the whole asynchronous client in virtual time, with a transport that the test controls."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 from unittest import mock
+
+import pytest
 
 from raftkv.client import AsyncClient, rpcs
 from raftkv.client._async.transport import Transport
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
-from tests.support import virtual
 
 ENDPOINTS = ("a:1", "b:1", "c:1")
 
@@ -94,35 +96,21 @@ class FakeTransport(Transport):
         """Handle a request on a stream."""
 
 
-def run(transport: FakeTransport, test: Callable[[AsyncClient], Awaitable[None]], **options: Any) -> None:
-    """Run a test with a client of `transport`, and check that closing the client leaves no stream and no task."""
-
-    async def main() -> None:
-        with (
-            mock.patch("time.monotonic", asyncio.get_running_loop().time),
-            mock.patch("raftkv.client._async.connections.Transport", return_value=transport),
-        ):
-            async with asyncio.timeout(3600), AsyncClient(**{"endpoints": ENDPOINTS} | options) as client:
-                await test(client)
-        assert all(stream.closed for stream in transport.streams)
-        assert len(asyncio.all_tasks()) == 1
-
-    virtual.run(main())
+@asynccontextmanager
+async def client_of(transport: FakeTransport, **options: Any) -> AsyncIterator[AsyncClient]:
+    """Yield a client of `transport`, and check that closing it leaves no stream and no task."""
+    with (
+        mock.patch("time.monotonic", asyncio.get_running_loop().time),
+        mock.patch("raftkv.client._async.connections.Transport", return_value=transport),
+    ):
+        async with asyncio.timeout(3600), AsyncClient(**{"endpoints": ENDPOINTS} | options) as client:
+            yield client
+    assert all(stream.closed for stream in transport.streams)
+    assert len(asyncio.all_tasks()) == 1
 
 
-def scenario(
-    kind: type[FakeTransport], **options: Any
-) -> Callable[[Callable[[AsyncClient, Any], Awaitable[None]]], Callable[[], None]]:
-    """Make a test of a coroutine function that takes a client and its transport."""
-
-    def decorate(test: Callable[[AsyncClient, Any], Awaitable[None]]) -> Callable[[], None]:
-        def running() -> None:
-            transport = kind()
-            run(transport, lambda client: test(client, transport), **options)
-
-        return running
-
-    return decorate
+as_ann = pytest.mark.parametrize("options", [{"user": "ann", "password": "secret"}], ids=["ann"])
+"""Makes the fixture `client` log in."""
 
 
 def now() -> float:

@@ -6,6 +6,7 @@ import gc
 import pickle
 import tracemalloc
 from collections import defaultdict, deque
+from contextlib import AbstractAsyncContextManager
 from typing import Any, cast
 
 import pytest
@@ -14,7 +15,9 @@ from raftkv import errors
 from raftkv.client import AsyncClient, AsyncLease, LeaseLost, Refused, Unavailable
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
-from tests.unit.client.fakes import ENDPOINTS, FakeStream, FakeTransport, now, scenario, settle
+from tests.unit.client.fakes import ENDPOINTS, FakeStream, FakeTransport, as_ann, client_of, now, settle
+
+pytestmark = pytest.mark.loop("virtual")
 
 TTL = 9
 DENIED = (errors.PermissionDenied.CODE, errors.PermissionDenied.TEXT)
@@ -79,7 +82,21 @@ async def kept_alive(client: AsyncClient, count: int) -> list[AsyncLease]:
     return [await (await client.lease(TTL)).__aenter__() for _ in range(count)]
 
 
-@scenario(Leases)
+@pytest.fixture
+def server() -> Leases:
+    return Leases()
+
+
+@pytest.fixture
+def options() -> dict[str, str]:
+    return {}
+
+
+@pytest.fixture
+def client(server: Leases, options: dict[str, str]) -> AbstractAsyncContextManager[AsyncClient]:
+    return client_of(server, **options)
+
+
 async def test_a_lease_is_renewed_each_third_of_its_ttl_and_revoked(client: AsyncClient, server: Leases) -> None:
     async with client.lease(TTL) as lease:
         assert server.ttls == {lease.id: TTL}
@@ -92,7 +109,6 @@ async def test_a_lease_is_renewed_each_third_of_its_ttl_and_revoked(client: Asyn
     assert server.stream.closed
 
 
-@scenario(Leases)
 async def test_a_lease_is_lost_when_the_server_no_longer_has_it(client: AsyncClient, server: Leases) -> None:
     async with client.lease(TTL) as lease:
         server.ttls.clear()
@@ -103,7 +119,6 @@ async def test_a_lease_is_lost_when_the_server_no_longer_has_it(client: AsyncCli
     assert str(pickle.loads(pickle.dumps(lost.value))) == str(lost.value)
 
 
-@scenario(Leases)
 async def test_a_lease_without_responses_is_lost_after_its_ttl_for_good(client: AsyncClient, server: Leases) -> None:
     async with client.lease(TTL) as lease:
         assert not await lease.wait_lost(4)
@@ -118,7 +133,6 @@ async def test_a_lease_without_responses_is_lost_after_its_ttl_for_good(client: 
         assert len(server.renewals) <= 3
 
 
-@scenario(Leases)
 async def test_the_ttl_counts_from_the_request_not_from_the_response(client: AsyncClient, server: Leases) -> None:
     await client.lease_ids()
     server.delay = 2.5
@@ -130,7 +144,6 @@ async def test_the_ttl_counts_from_the_request_not_from_the_response(client: Asy
         assert lease.remaining == pytest.approx(3 + TTL - 6.5)
 
 
-@scenario(Leases)
 async def test_check_raises_before_the_task_notices_the_expiry(client: AsyncClient, server: Leases) -> None:
     async with client.lease(TTL) as lease:
         # The process is paused until long after the expiry.
@@ -139,7 +152,6 @@ async def test_check_raises_before_the_task_notices_the_expiry(client: AsyncClie
             lease.check()
 
 
-@scenario(Leases)
 async def test_a_lease_survives_interruptions_of_the_network(client: AsyncClient, server: Leases) -> None:
     async with client.lease(TTL) as lease:
         for _ in range(5):
@@ -150,7 +162,6 @@ async def test_a_lease_survives_interruptions_of_the_network(client: AsyncClient
         lease.check()
 
 
-@scenario(Leases)
 async def test_renewals_leave_a_frozen_member_in_time_for_the_shortest(client: AsyncClient, server: Leases) -> None:
     async with client.lease(60), client.lease(60):
         await asyncio.sleep(39)
@@ -160,14 +171,12 @@ async def test_renewals_leave_a_frozen_member_in_time_for_the_shortest(client: A
             assert server.stream.target == "b:1"
 
 
-@scenario(Leases)
 async def test_a_long_lease_survives_if_all_members_are_slow(client: AsyncClient, server: Leases) -> None:
     async with client.lease(120) as lease:
         server.delay = 4.0
         assert not await lease.wait_lost(600)
 
 
-@scenario(Leases)
 async def test_all_leases_share_one_stream(client: AsyncClient, server: Leases) -> None:
     leases = await kept_alive(client, 200)
     await asyncio.sleep(10)
@@ -175,7 +184,6 @@ async def test_all_leases_share_one_stream(client: AsyncClient, server: Leases) 
     assert not any(lease.lost for lease in leases)
 
 
-@scenario(Leases)
 async def test_denied_renewals_do_not_starve_the_others(client: AsyncClient, server: Leases) -> None:
     leases = await kept_alive(client, 300)
     for hidden in (False, True):
@@ -185,7 +193,6 @@ async def test_denied_renewals_do_not_starve_the_others(client: AsyncClient, ser
         assert {lease.id for lease in leases if lease.lost} == server.denied
 
 
-@scenario(Leases)
 async def test_a_denied_renewal_is_tried_again(client: AsyncClient, server: Leases) -> None:
     async with client.lease(TTL) as lease:
         server.denied.add(lease.id)
@@ -197,7 +204,7 @@ async def test_a_denied_renewal_is_tried_again(client: AsyncClient, server: Leas
         assert "permission denied" in lease.loss
 
 
-@scenario(Leases, user="ann", password="secret")
+@as_ann
 async def test_renewals_go_on_with_a_new_token(client: AsyncClient, server: Leases) -> None:
     server.hides_status = True
     leases = await kept_alive(client, 100)
@@ -208,21 +215,19 @@ async def test_renewals_go_on_with_a_new_token(client: AsyncClient, server: Leas
     assert not any(lease.lost for lease in leases)
 
 
-@scenario(Leases, user="ann", password="secret")
+@as_ann
 async def test_renewals_go_on_after_many_tokens_were_rejected(client: AsyncClient, server: Leases) -> None:
     async with client.lease(60) as lease:
         server.oldest_token = "7"
         assert not await lease.wait_lost(120)
 
 
-@scenario(Leases)
 async def test_a_grant_without_a_response_yields_one_lease(client: AsyncClient, server: Leases) -> None:
     server.lost_grants = 1
     lease = await client.lease(TTL)
     assert (server.ttls, lease.remaining) == ({lease.id: TTL}, TTL)
 
 
-@scenario(Leases)
 async def test_a_lease_outside_a_block_is_renewed_only_on_request(client: AsyncClient, server: Leases) -> None:
     lease = await client.lease(TTL)
     await asyncio.sleep(5)
@@ -235,7 +240,6 @@ async def test_a_lease_outside_a_block_is_renewed_only_on_request(client: AsyncC
         await lease.__aenter__()
 
 
-@scenario(Leases)
 async def test_a_single_renewal_moves_on_from_a_frozen_member(client: AsyncClient, server: Leases) -> None:
     lease = await client.lease(TTL)
     server.frozen.add("a:1")
@@ -251,7 +255,6 @@ async def test_a_single_renewal_moves_on_from_a_frozen_member(client: AsyncClien
     assert now() - began <= client.timeout
 
 
-@scenario(Leases)
 async def test_a_revocation_is_tried_for_a_limited_time(client: AsyncClient, server: Leases) -> None:
     async with client.lease(TTL):
         server.frozen.add("a:1")
@@ -262,7 +265,6 @@ async def test_a_revocation_is_tried_for_a_limited_time(client: AsyncClient, ser
     assert now() - began <= client.timeout
 
 
-@scenario(Leases)
 async def test_a_lease_whose_block_never_ends_expires_once_it_is_dropped(client: AsyncClient, server: Leases) -> None:
     await kept_alive(client, 1)
     gc.collect()
@@ -270,7 +272,6 @@ async def test_a_lease_whose_block_never_ends_expires_once_it_is_dropped(client:
     assert not server.renewals
 
 
-@scenario(Leases)
 async def test_closing_the_client_ends_all_waits_for_a_loss(client: AsyncClient, server: Leases) -> None:
     leases = [await client.lease(600), *await kept_alive(client, 1)]
     waits = asyncio.gather(*(lease.wait_lost() for lease in leases))
@@ -280,7 +281,6 @@ async def test_closing_the_client_ends_all_waits_for_a_loss(client: AsyncClient,
     assert now() < 2
 
 
-@scenario(Leases)
 async def test_leases_that_have_ended_take_no_memory(client: AsyncClient, server: Leases) -> None:
     async def churn(*, enter: bool) -> int:
         for _ in range(300):
@@ -301,7 +301,6 @@ async def test_leases_that_have_ended_take_no_memory(client: AsyncClient, server
         tracemalloc.stop()
 
 
-@scenario(Leases)
 async def test_renewals_that_wait_for_the_log_do_not_starve_the_others(client: AsyncClient, server: Leases) -> None:
     server.delay = 0.01
     stalled = [await (await client.lease(300)).__aenter__() for _ in range(20)]

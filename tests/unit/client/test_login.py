@@ -38,31 +38,23 @@ def test_a_client_without_a_user_has_no_token() -> None:
     assert rpcs.STATUS.metadata("") == ()
 
 
-def test_concurrent_calls_share_one_login() -> None:
+async def test_concurrent_calls_share_one_login() -> None:
     logins, log_in = scripted("t")
-
-    async def main() -> list[str]:
-        login = AsyncLogin("u")
-        return await asyncio.gather(*(login.renew(log_in, math.inf) for _ in range(5)))
-
-    assert asyncio.run(main()) == ["t"] * 5
+    login = AsyncLogin("u")
+    assert await asyncio.gather(*(login.renew(log_in, math.inf) for _ in range(5))) == ["t"] * 5
     assert len(logins) == 1
 
 
 @pytest.mark.parametrize("kind", [errors.InvalidAuthToken, errors.AuthOldRevision, errors.UserEmpty])
-def test_a_rejected_token_is_replaced_once(kind: type[errors.EtcdError]) -> None:
+async def test_a_rejected_token_is_replaced_once(kind: type[errors.EtcdError]) -> None:
     logins, log_in = scripted("first", "second")
-
-    async def main() -> None:
-        login = AsyncLogin("u")
-        first = await login.renew(log_in, math.inf)
-        assert login.rejected(first, refused(kind))
-        assert await login.renew(log_in, math.inf) == "second"
-        # A call that was sent with the first token before that.
-        assert login.rejected(first, refused(kind))
-        assert await login.renew(log_in, math.inf) == "second"
-
-    asyncio.run(main())
+    login = AsyncLogin("u")
+    first = await login.renew(log_in, math.inf)
+    assert login.rejected(first, refused(kind))
+    assert await login.renew(log_in, math.inf) == "second"
+    # A call that was sent with the first token before that.
+    assert login.rejected(first, refused(kind))
+    assert await login.renew(log_in, math.inf) == "second"
     assert len(logins) == 2
 
 
@@ -72,28 +64,20 @@ def test_other_errors_do_not_cause_a_login() -> None:
         assert not login.rejected("t", refused(kind))
 
 
-def test_there_is_no_token_until_authentication_is_enabled() -> None:
+async def test_there_is_no_token_until_authentication_is_enabled() -> None:
     logins, log_in = scripted(refused(errors.AuthNotEnabled), "t")
-
-    async def main() -> None:
-        login = AsyncLogin("u")
-        assert await login.renew(log_in, math.inf) == ""
-        assert await login.renew(log_in, math.inf) == ""
-        assert login.rejected("", refused(errors.UserEmpty))
-        assert await login.renew(log_in, math.inf) == "t"
-
-    asyncio.run(main())
+    login = AsyncLogin("u")
+    assert await login.renew(log_in, math.inf) == ""
+    assert await login.renew(log_in, math.inf) == ""
+    assert login.rejected("", refused(errors.UserEmpty))
+    assert await login.renew(log_in, math.inf) == "t"
     assert len(logins) == 2
 
 
-def test_a_failed_login_is_repeated_by_the_next_call() -> None:
+async def test_a_failed_login_is_repeated_by_the_next_call() -> None:
     logins, log_in = scripted(refused(errors.AuthFailed), "t")
-
-    async def main() -> None:
-        login = AsyncLogin("u")
-        with pytest.raises(errors.AuthFailed):
-            await login.renew(log_in, math.inf)
-        assert await login.renew(log_in, math.inf) == "t"
-
-    asyncio.run(main())
+    login = AsyncLogin("u")
+    with pytest.raises(errors.AuthFailed):
+        await login.renew(log_in, math.inf)
+    assert await login.renew(log_in, math.inf) == "t"
     assert len(logins) == 2

@@ -11,7 +11,7 @@ import pytest
 from raftkv.client import AsyncClient, AsyncWatch, WatchCompacted
 from raftkv.client._async import watch_stream
 from raftkv.pb import rpc_pb2 as pb
-from tests.unit.client.fakes import FakeStream, FakeTransport, events, run, settle
+from tests.unit.client.fakes import FakeStream, FakeTransport, client_of, events, settle
 
 KEYS = (b"a", b"b", b"c")
 
@@ -130,7 +130,8 @@ class Reader:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_each_watch_delivers_its_history_exactly_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.loop("virtual")
+async def test_each_watch_delivers_its_history_exactly_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_stream, "MAX_BUFFER_BYTES", 3 * watch_stream.RESPONSE_OVERHEAD_BYTES)
     choose = random.Random(seed)
     model = Model(choose)
@@ -156,7 +157,7 @@ def test_each_watch_delivers_its_history_exactly_once(seed: int, monkeypatch: py
         else:
             await reader.read()
 
-    async def test(client: AsyncClient) -> None:
+    async with client_of(model) as client:
         readers: list[Reader] = []
         weights = {"write": 20, "compact": 1, "disconnect": 1, "wait": 6, "open": 4, "close": 3, "progress": 8}
         for action in choose.choices([*weights, "read"], [*weights.values(), 20], k=200):
@@ -174,5 +175,3 @@ def test_each_watch_delivers_its_history_exactly_once(seed: int, monkeypatch: py
                 await reader.read()
         for reader in readers:
             await reader.close()
-
-    run(model, test)

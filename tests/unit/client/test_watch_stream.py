@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import itertools
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import pytest
@@ -12,7 +13,9 @@ from raftkv.client import AsyncClient, AsyncWatch, Closed, NotConnected, Refused
 from raftkv.client._async.watch_stream import ALL_WATCHERS, MAX_BUFFER_BYTES
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
-from tests.unit.client.fakes import ENDPOINTS, FakeStream, FakeTransport, events, now, run, scenario, settle
+from tests.unit.client.fakes import ENDPOINTS, FakeStream, FakeTransport, as_ann, client_of, events, now, settle
+
+pytestmark = pytest.mark.loop("virtual")
 
 FULL = "rpc error: code = ResourceExhausted desc = no room"
 EXPIRED_TOKEN = f"rpc error: code = Unauthenticated desc = {errors.InvalidAuthToken.TEXT}"
@@ -81,7 +84,21 @@ async def assert_works(watch: AsyncWatch[bytes], key: bytes, members: Members) -
     assert (await watch.next(1)).revision == revision
 
 
-@scenario(Members)
+@pytest.fixture
+def members() -> Members:
+    return Members()
+
+
+@pytest.fixture
+def options() -> dict[str, str]:
+    return {}
+
+
+@pytest.fixture
+def client(members: Members, options: dict[str, str]) -> AbstractAsyncContextManager[AsyncClient]:
+    return client_of(members, **options)
+
+
 async def test_a_timeout_of_a_wait_leaves_the_stream_alone(client: AsyncClient, members: Members) -> None:
     watch = await client.watch("k")
     with pytest.raises(TimeoutError, match="the watch had no event within 5 s"):
@@ -93,7 +110,6 @@ async def test_a_timeout_of_a_wait_leaves_the_stream_alone(client: AsyncClient, 
     assert len(members.streams) == 1
 
 
-@scenario(Members)
 async def test_a_second_reader_is_refused(client: AsyncClient, members: Members) -> None:
     watch = await client.watch("k")
     first = asyncio.create_task(watch.next())
@@ -103,7 +119,6 @@ async def test_a_second_reader_is_refused(client: AsyncClient, members: Members)
     assert members.put(b"k") == (await first).revision
 
 
-@scenario(Members)
 async def test_a_closed_or_dropped_watch_is_cancelled(client: AsyncClient, members: Members) -> None:
     watches = [await client.watch(key) for key in "abc"]
     await watches[0].close()
@@ -116,7 +131,6 @@ async def test_a_closed_or_dropped_watch_is_cancelled(client: AsyncClient, membe
     assert members.stream.closed
 
 
-@scenario(Members)
 async def test_a_watch_that_is_confirmed_too_late_is_cancelled(client: AsyncClient, members: Members) -> None:
     async with client.watch("kept"):
         members.frozen.add("a:1")
@@ -130,7 +144,6 @@ async def test_a_watch_that_is_confirmed_too_late_is_cancelled(client: AsyncClie
         assert list(members.active) == [b"kept"]
 
 
-@scenario(Members)
 async def test_a_watch_that_cannot_connect_creates_no_watcher(client: AsyncClient, members: Members) -> None:
     members.frozen.update(ENDPOINTS)
     with pytest.raises(TimeoutError):
@@ -142,7 +155,6 @@ async def test_a_watch_that_cannot_connect_creates_no_watcher(client: AsyncClien
     assert not members.streams
 
 
-@scenario(Members)
 async def test_closing_ends_a_wait_while_no_member_responds(client: AsyncClient, members: Members) -> None:
     watches = [await client.watch(key) for key in "ab"]
     waits = [asyncio.ensure_future(anext(watch, None)) for watch in watches]
@@ -155,7 +167,6 @@ async def test_closing_ends_a_wait_while_no_member_responds(client: AsyncClient,
         await waits[1]
 
 
-@scenario(Members)
 async def test_an_unread_watch_is_paused_and_resumes_at_its_next_revision(
     client: AsyncClient, members: Members
 ) -> None:
@@ -171,7 +182,6 @@ async def test_an_unread_watch_is_paused_and_resumes_at_its_next_revision(
     assert members.active[b"slow"].start_revision == sent[5]
 
 
-@scenario(Members)
 async def test_an_idle_watch_resumes_at_the_last_report(client: AsyncClient, members: Members) -> None:
     async with client.watch("k") as watch:
         members.revision = 50
@@ -180,7 +190,6 @@ async def test_an_idle_watch_resumes_at_the_last_report(client: AsyncClient, mem
         assert members.active[b"k"].start_revision == 51
 
 
-@scenario(Members)
 async def test_a_watch_from_a_future_revision_starts_now_and_drops_events(
     client: AsyncClient, members: Members
 ) -> None:
@@ -193,24 +202,19 @@ async def test_a_watch_from_a_future_revision_starts_now_and_drops_events(
 @pytest.mark.parametrize(
     ("version", "resumes_at"), [("3.4.23", 12), ("3.4.31", 21), ("3.5.12", 12), ("3.5.13", 21), ("3.6.0-rc.1", 21)]
 )
-def test_reports_of_old_versions_never_skip_events(version: str, resumes_at: int) -> None:
+async def test_reports_of_old_versions_never_skip_events(version: str, resumes_at: int) -> None:
     members = Members()
     members.version = version
-
-    async def test(client: AsyncClient) -> None:
-        async with client.watch("k") as watch:
-            await assert_works(watch, b"k", members)
-            members.revision = 20
-            watch.request_progress()
-            assert (await watch.next_batch(0.1)).revision == resumes_at - 1
-            await asyncio.sleep(5)
-            await members.reconnect()
-            assert members.active[b"k"].start_revision == resumes_at
-
-    run(members, test)
+    async with client_of(members) as client, client.watch("k") as watch:
+        await assert_works(watch, b"k", members)
+        members.revision = 20
+        watch.request_progress()
+        assert (await watch.next_batch(0.1)).revision == resumes_at - 1
+        await asyncio.sleep(5)
+        await members.reconnect()
+        assert members.active[b"k"].start_revision == resumes_at
 
 
-@scenario(Members)
 async def test_a_report_from_before_a_watcher_does_not_skip_its_history(client: AsyncClient, members: Members) -> None:
     async with client.watch("first"):
         members.reports = False
@@ -221,7 +225,6 @@ async def test_a_report_from_before_a_watcher_does_not_skip_its_history(client: 
             assert (await watch.next(1)).revision == 7
 
 
-@scenario(Members)
 async def test_progress_is_reported_after_many_requests_were_ignored(client: AsyncClient, members: Members) -> None:
     async with client.watch("first"):
         members.reports = False
@@ -234,7 +237,6 @@ async def test_progress_is_reported_after_many_requests_were_ignored(client: Asy
     assert len(members.streams) == 1
 
 
-@scenario(Members)
 async def test_watches_leave_a_frozen_member_within_five_seconds(client: AsyncClient, members: Members) -> None:
     async with client.watch("k") as watch:
         for frozen, following in itertools.pairwise(ENDPOINTS):
@@ -245,7 +247,7 @@ async def test_watches_leave_a_frozen_member_within_five_seconds(client: AsyncCl
             await assert_works(watch, b"k", members)
 
 
-@scenario(Members, user="ann", password="secret")
+@as_ann
 async def test_a_new_token_does_not_set_the_other_watches_back(client: AsyncClient, members: Members) -> None:
     async with client.watch("old") as old:
         for token in "234567":
@@ -258,7 +260,7 @@ async def test_a_new_token_does_not_set_the_other_watches_back(client: AsyncClie
         await assert_works(old, b"old", members)
 
 
-@scenario(Members, user="ann", password="secret")
+@as_ann
 async def test_a_watch_fails_if_no_token_is_accepted(client: AsyncClient, members: Members) -> None:
     members.oldest_token = "6"
     with pytest.raises(errors.InvalidAuthToken):
@@ -266,7 +268,7 @@ async def test_a_watch_fails_if_no_token_is_accepted(client: AsyncClient, member
     await assert_works(await client.watch("k"), b"k", members)
 
 
-@scenario(Members, user="ann", password="secret")
+@as_ann
 async def test_a_watch_waits_for_a_quorum_to_log_in(client: AsyncClient, members: Members) -> None:
     async with client.watch("k") as watch:
         members.oldest_token = "2"
@@ -277,7 +279,7 @@ async def test_a_watch_waits_for_a_quorum_to_log_in(client: AsyncClient, members
         await assert_works(watch, b"k", members)
 
 
-@scenario(Members, user="ann", password="secret")
+@as_ann
 async def test_a_watch_ends_if_its_user_cannot_log_in_any_more(client: AsyncClient, members: Members) -> None:
     async with client.watch("k") as watch:
         members.oldest_token = "2"
@@ -288,24 +290,19 @@ async def test_a_watch_ends_if_its_user_cannot_log_in_any_more(client: AsyncClie
 
 
 @pytest.mark.parametrize("code", [Code.RESOURCE_EXHAUSTED, Code.INTERNAL, Code.UNKNOWN])
-def test_a_request_that_ends_the_stream_ends_only_its_own_watch(code: Code) -> None:
+async def test_a_request_that_ends_the_stream_ends_only_its_own_watch(code: Code) -> None:
     members = Members()
     members.fatal[b"huge"] = (code, "too large")
-
-    async def test(client: AsyncClient) -> None:
-        async with client.watch("old") as old:
-            starts = (client.watch(key) for key in ("before", "huge", "after"))
-            before, huge, after = await asyncio.gather(*starts, return_exceptions=True)
-            assert isinstance(huge, Refused)
-            assert now() < 1
-            for key, watch in {b"old": old, b"before": before, b"after": after}.items():
-                assert isinstance(watch, AsyncWatch)
-                await assert_works(watch, key, members)
-
-    run(members, test)
+    async with client_of(members) as client, client.watch("old") as old:
+        starts = (client.watch(key) for key in ("before", "huge", "after"))
+        before, huge, after = await asyncio.gather(*starts, return_exceptions=True)
+        assert isinstance(huge, Refused)
+        assert now() < 1
+        for key, watch in {b"old": old, b"before": before, b"after": after}.items():
+            assert isinstance(watch, AsyncWatch)
+            await assert_works(watch, key, members)
 
 
-@scenario(Members)
 async def test_an_overload_only_delays_a_watch(client: AsyncClient, members: Members) -> None:
     async with client.watch("k") as watch:
         members.fatal[b"k"] = (Code.UNAVAILABLE, "raftkv: too many bytes are in flight")
@@ -317,14 +314,13 @@ async def test_an_overload_only_delays_a_watch(client: AsyncClient, members: Mem
 
 @pytest.mark.parametrize("by", ["answer", "status"])
 @pytest.mark.parametrize(("endpoints", "full"), [(3, 2), (1, 1), (2, 2)])
-def test_a_watch_tries_each_member_once_if_they_are_full(by: str, endpoints: int, full: int) -> None:
+async def test_a_watch_tries_each_member_once_if_they_are_full(by: str, endpoints: int, full: int) -> None:
     members = Members()
     for target in ENDPOINTS[:full]:
         members.room[target] = 0
         if by == "status":
             members.fatal[target] = (Code.RESOURCE_EXHAUSTED, "no room")
-
-    async def test(client: AsyncClient) -> None:
+    async with client_of(members, endpoints=ENDPOINTS[:endpoints]) as client:
         if full < endpoints:
             await assert_works(await client.watch("k"), b"k", members)
         else:
@@ -333,10 +329,7 @@ def test_a_watch_tries_each_member_once_if_they_are_full(by: str, endpoints: int
             assert caught.value.code is Code.RESOURCE_EXHAUSTED
         assert tuple(stream.target for stream in members.streams) == ENDPOINTS[:endpoints]
 
-    run(members, test, endpoints=ENDPOINTS[:endpoints])
 
-
-@scenario(Members)
 async def test_a_watch_without_room_does_not_end_the_others(client: AsyncClient, members: Members) -> None:
     members.room = {"a:1": 1, "b:1": 0, "c:1": 0}
     async with client.watch("old") as old:
@@ -346,7 +339,6 @@ async def test_a_watch_without_room_does_not_end_the_others(client: AsyncClient,
             await assert_works(old, b"old", members)
 
 
-@scenario(Members)
 async def test_a_watch_that_exceeds_a_limit_after_it_was_created_fails(client: AsyncClient, members: Members) -> None:
     """For example, a response is too large for a proxy: another member would send the same."""
     async with client.watch("k") as watch:

@@ -7,7 +7,7 @@ import asyncio
 import base64
 import json
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import count, pairwise
@@ -190,19 +190,14 @@ class Reader:
         return (revision - min(self.revisions.values(), default=revision)) / self._member.load.requests
 
 
-def for_each_load(scenario: Callable[[Member], Awaitable[None]]) -> Callable[..., None]:
-    @pytest.mark.parametrize("load", LOADS.values(), ids=LOADS)
-    def test(load: Load, tmp_path: Path) -> None:
-        async def main() -> None:
-            async with running(tmp_path, load) as member:
-                await scenario(member)
-
-        asyncio.run(main())
-
-    return test
+@pytest.fixture(params=LOADS)
+@asynccontextmanager
+async def member(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Member]:
+    """A member under each kind of load."""
+    async with running(tmp_path, LOADS[request.param]) as member:
+        yield member
 
 
-@for_each_load
 async def test_a_prompt_watcher_stays_synced_beside_clients_that_do_not_read(member: Member) -> None:
     """The others use little memory, and hardly any of the bytes in flight, which writes need."""
     prompt, *stuck = (Reader(member, paused=number > 0) for number in range(6))
@@ -219,7 +214,6 @@ async def test_a_prompt_watcher_stays_synced_beside_clients_that_do_not_read(mem
     )
 
 
-@for_each_load
 async def test_a_watcher_catches_up_after_a_pause(member: Member) -> None:
     reader = Reader(member, paused=True)
     reader.watch(2)
@@ -231,67 +225,55 @@ async def test_a_watcher_catches_up_after_a_pause(member: Member) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_watchers_at_any_positions_catch_up_in_bounded_steps(seed: int, tmp_path: Path) -> None:
+async def test_watchers_at_any_positions_catch_up_in_bounded_steps(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
     puts, value_bytes = rng.choice([1, 1, 8, 100]), rng.choice([100, 2000, 8000, 100_000])
     puts = min(puts, 200_000 // value_bytes)
     load = Load(max(1, min(200, 200_000 // value_bytes) // puts), puts, value_bytes)
-
-    async def scenario() -> None:
-        async with running(tmp_path, load, seed) as member:
-            await member.iterate(20)
-            member.store.flush()
-            readers = [Reader(member) for _ in range(rng.choice([1, 4]))]
-            watchers = rng.choice([1, 3, 8])
-            for _ in range(watchers):
-                start = rng.randrange(2, member.store.revision)
-                rng.choice(readers).watch(start, narrow=rng.random() < 0.4, prev_kv=rng.random() < 0.7)
-            hub, sent = member.replica.api.hub, [0]
-            await member.iterate(4)
-            while hub.count().unsynced or max(reader.lag for reader in readers) > 2:
-                assert member.iterations < 70, f"{load} starves {hub.count()}"
-                await member.iterate()
-                sent.append(hub.count().events)
-            assert all(after - before <= watchers * (10 * load.events + 300) for before, after in pairwise(sent[1:]))
-
-    asyncio.run(scenario())
+    async with running(tmp_path, load, seed) as member:
+        await member.iterate(20)
+        member.store.flush()
+        readers = [Reader(member) for _ in range(rng.choice([1, 4]))]
+        watchers = rng.choice([1, 3, 8])
+        for _ in range(watchers):
+            start = rng.randrange(2, member.store.revision)
+            rng.choice(readers).watch(start, narrow=rng.random() < 0.4, prev_kv=rng.random() < 0.7)
+        hub, sent = member.replica.api.hub, [0]
+        await member.iterate(4)
+        while hub.count().unsynced or max(reader.lag for reader in readers) > 2:
+            assert member.iterations < 70, f"{load} starves {hub.count()}"
+            await member.iterate()
+            sent.append(hub.count().events)
+        assert all(after - before <= watchers * (10 * load.events + 300) for before, after in pairwise(sent[1:]))
 
 
-def test_watchers_far_apart_do_not_starve_each_other(tmp_path: Path) -> None:
+async def test_watchers_far_apart_do_not_starve_each_other(tmp_path: Path) -> None:
     """In rotation, each of them would advance more slowly than the store."""
-
-    async def scenario() -> None:
-        async with running(tmp_path, Load(8, 1, 8000)) as member:
-            await member.iterate(160)
-            for number in range(8):
-                Reader(member).watch(2 + number * 160, narrow=True)
-            await member.iterate(30)
-            assert member.replica.api.hub.count().unsynced < 8
-            await member.iterate(70)
-            assert not member.replica.api.hub.count().unsynced
-
-    asyncio.run(scenario())
+    async with running(tmp_path, Load(8, 1, 8000)) as member:
+        await member.iterate(160)
+        for number in range(8):
+            Reader(member).watch(2 + number * 160, narrow=True)
+        await member.iterate(30)
+        assert member.replica.api.hub.count().unsynced < 8
+        await member.iterate(70)
+        assert not member.replica.api.hub.count().unsynced
 
 
-def test_a_prompt_watcher_catches_up_between_slow_ones(tmp_path: Path) -> None:
+async def test_a_prompt_watcher_catches_up_between_slow_ones(tmp_path: Path) -> None:
     """The closest and the farthest watcher have room in every iteration, but take less than is written."""
-
-    async def scenario() -> None:
-        async with running(tmp_path, LOADS["kubernetes"]) as member:
-            await member.iterate(30)
-            slow = [member.replica.api.hub.open(lambda: None) for _ in range(3)]
-            for stream, start in zip(slow, (2, 1400, 1800), strict=True):
-                stream.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", prev_kv=True, start_revision=start))
-            prompt = Reader(member)
-            prompt.watch(1000)
-            for _ in range(25):
-                for stream in slow:
-                    while stream.take():
-                        pass
-                await member.iterate()
-            assert prompt.lag <= 2
-
-    asyncio.run(scenario())
+    async with running(tmp_path, LOADS["kubernetes"]) as member:
+        await member.iterate(30)
+        slow = [member.replica.api.hub.open(lambda: None) for _ in range(3)]
+        for stream, start in zip(slow, (2, 1400, 1800), strict=True):
+            stream.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", prev_kv=True, start_revision=start))
+        prompt = Reader(member)
+        prompt.watch(1000)
+        for _ in range(25):
+            for stream in slow:
+                while stream.take():
+                    pass
+            await member.iterate()
+        assert prompt.lag <= 2
 
 
 class JsonReader:
@@ -312,7 +294,6 @@ class JsonReader:
             self.revision = int(events[-1]["kv"]["mod_revision"])
 
 
-@for_each_load
 async def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(member: Member) -> None:
     await member.iterate(3)
     reader = JsonReader(Gateway(member.app, max_receive_bytes=1 << 20))
@@ -321,19 +302,16 @@ async def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(member:
     reader.call.cancel()
 
 
-def test_json_watchers_that_exceed_the_budget_do_not_starve_a_later_one(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with running(tmp_path, LOADS["large transactions"]) as member:
-            gateway = Gateway(member.app, max_receive_bytes=1 << 20)
-            readers = [JsonReader(gateway) for _ in range(20)]
-            await member.iterate(8)
-            readers.append(JsonReader(gateway, b"k1"))
-            await member.iterate(16)
-            assert all(reader.revision for reader in readers)
-            for reader in readers:
-                reader.call.cancel()
-
-    asyncio.run(scenario())
+async def test_json_watchers_that_exceed_the_budget_do_not_starve_a_later_one(tmp_path: Path) -> None:
+    async with running(tmp_path, LOADS["large transactions"]) as member:
+        gateway = Gateway(member.app, max_receive_bytes=1 << 20)
+        readers = [JsonReader(gateway) for _ in range(20)]
+        await member.iterate(8)
+        readers.append(JsonReader(gateway, b"k1"))
+        await member.iterate(16)
+        assert all(reader.revision for reader in readers)
+        for reader in readers:
+            reader.call.cancel()
 
 
 class JsonConnection:
@@ -365,131 +343,111 @@ class JsonConnection:
 
 
 @pytest.mark.parametrize("http2", [False, True])
-def test_json_watchers_share_a_conversion_and_need_no_task(
+async def test_json_watchers_share_a_conversion_and_need_no_task(
     http2: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scenario() -> None:
-        async with running(tmp_path, Load(1, 1, 500)) as member:
-            gateway = Gateway(member.app, max_receive_bytes=1 << 20)
-            clients = [JsonConnection(gateway, http2) for _ in range(20)]
+    async with running(tmp_path, Load(1, 1, 500)) as member:
+        gateway = Gateway(member.app, max_receive_bytes=1 << 20)
+        clients = [JsonConnection(gateway, http2) for _ in range(20)]
+        await run_iterations()
+        encode = Mock(wraps=json_events.encode_watch_response)
+        monkeypatch.setattr(json_events, "encode_watch_response", encode)
+        monkeypatch.delattr(json_events.WatchLines, "convert")
+        for _ in range(3):
+            await member.iterate()
             await run_iterations()
-            encode = Mock(wraps=json_events.encode_watch_response)
-            monkeypatch.setattr(json_events, "encode_watch_response", encode)
-            monkeypatch.delattr(json_events.WatchLines, "convert")
-            for _ in range(3):
-                await member.iterate()
-                await run_iterations()
-            assert [client.revisions() for client in clients] == [[2, 3, 4]] * 20
-            assert encode.call_count == 3
-            for client in clients:
-                client.transport.abort()
-
-    asyncio.run(scenario())
+        assert [client.revisions() for client in clients] == [[2, 3, 4]] * 20
+        assert encode.call_count == 3
+        for client in clients:
+            client.transport.abort()
 
 
 @pytest.mark.parametrize("http2", [False, True])
-def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(http2: bool, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with running(tmp_path, Load(1, 1, 20_000)) as member:
-            client = JsonConnection(Gateway(member.app, max_receive_bytes=1 << 20), http2)
-            await run_iterations()
-            client.transport.stuck = True
-            for _ in range(40):
-                await member.iterate()
-                await run_iterations(3)
-            assert len(client.transport.written) < 400_000
-            assert member.replica.api.hub.count().events == 40
-            client.transport.read()
-            for _ in range(25):
-                await member.iterate()
-                client.revisions()
-                await run_iterations(3)
-            for _ in range(20):
-                client.revisions()
-                await run_iterations(3)
-            assert client.revisions() == list(range(2, 67))
-            client.transport.abort()
-
-    asyncio.run(scenario())
+async def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(http2: bool, tmp_path: Path) -> None:
+    async with running(tmp_path, Load(1, 1, 20_000)) as member:
+        client = JsonConnection(Gateway(member.app, max_receive_bytes=1 << 20), http2)
+        await run_iterations()
+        client.transport.stuck = True
+        for _ in range(40):
+            await member.iterate()
+            await run_iterations(3)
+        assert len(client.transport.written) < 400_000
+        assert member.replica.api.hub.count().events == 40
+        client.transport.read()
+        for _ in range(25):
+            await member.iterate()
+            client.revisions()
+            await run_iterations(3)
+        for _ in range(20):
+            client.revisions()
+            await run_iterations(3)
+        assert client.revisions() == list(range(2, 67))
+        client.transport.abort()
 
 
 @pytest.mark.parametrize("load", [Load(100, 1, 10), Load(4, 128, 10)], ids=str)
-def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with running(tmp_path, load) as member:
-            store = member.store
-            await member.iterate(20)
-            for _ in range(3):
-                store.compact(store.revision - 10 * load.requests)
-                member.replica.components.compaction.start()
-                for _ in range(12):
-                    before = store.counts.compacted
-                    await member.iterate()
-                    assert store.counts.compacted - before <= 50 * load.events
-                assert not store.compacting
-
-    asyncio.run(scenario())
+async def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_path: Path) -> None:
+    async with running(tmp_path, load) as member:
+        store = member.store
+        await member.iterate(20)
+        for _ in range(3):
+            store.compact(store.revision - 10 * load.requests)
+            member.replica.components.compaction.start()
+            for _ in range(12):
+                before = store.counts.compacted
+                await member.iterate()
+                assert store.counts.compacted - before <= 50 * load.events
+            assert not store.compacting
 
 
-def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
+async def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
     load = Load(2, 128, 10)
-
-    async def scenario() -> None:
-        async with running(tmp_path, load) as member:
-            leases, counts = member.replica.state.leases, member.store.counts
-            for lease in range(1, 200):
-                leases.grant(lease, 0)
-                before = counts.deletes
-                await member.iterate(lease=lease)
-                assert counts.deletes - before <= MAX_EXPIRY_BATCH_KEYS
-                assert len(leases) <= 50
-
-    asyncio.run(scenario())
+    async with running(tmp_path, load) as member:
+        leases, counts = member.replica.state.leases, member.store.counts
+        for lease in range(1, 200):
+            leases.grant(lease, 0)
+            before = counts.deletes
+            await member.iterate(lease=lease)
+            assert counts.deletes - before <= MAX_EXPIRY_BATCH_KEYS
+            assert len(leases) <= 50
 
 
 @pytest.mark.parametrize(("puts", "budgets"), [(0, 1), (64, 3), (400, 5)])
-def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets: int, tmp_path: Path) -> None:
+async def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets: int, tmp_path: Path) -> None:
     steps = count()
 
     def endless() -> Task[None]:
         for _ in steps:
             yield READ_BUDGET
 
-    async def scenario() -> None:
-        async with running(tmp_path, Load(0, 0, 0)) as member:
-            read = member.replica.api.scheduler.run(endless)
-            for _ in range(40):
-                for _ in range(puts):
-                    member.replica.api.consensus.propose("put", pb.PutRequest(key=b"k").SerializeToString())
-                await asyncio.sleep(0)
-            read.cancel()
-
-    asyncio.run(scenario())
+    async with running(tmp_path, Load(0, 0, 0)) as member:
+        read = member.replica.api.scheduler.run(endless)
+        for _ in range(40):
+            for _ in range(puts):
+                member.replica.api.consensus.propose("put", pb.PutRequest(key=b"k").SerializeToString())
+            await asyncio.sleep(0)
+        read.cancel()
     assert budgets / 2 < next(steps) / 40 <= budgets + 0.1
 
 
-def test_a_follower_that_falls_behind_applies_before_its_watchers_catch_up(tmp_path: Path) -> None:
+async def test_a_follower_that_falls_behind_applies_before_its_watchers_catch_up(tmp_path: Path) -> None:
     load = Load(500, 1, 1000)
     put = log_pb2.Proposal(put=pb.PutRequest(key=b"k1", value=bytes(load.value_bytes)))
     batch = log_pb2.Batch(proposals=[put] * load.requests).SerializeToString()
+    async with running(tmp_path, load, voters=3) as member:
+        await member.iterate(20)
+        replica = member.replica
+        stream = replica.api.hub.open(lambda: None)
+        stream.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2, filters=["NOPUT"]))
+        entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in range(1, 21)]
+        replica.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
 
-    async def scenario() -> None:
-        async with running(tmp_path, load, voters=3) as member:
-            await member.iterate(20)
-            replica = member.replica
-            stream = replica.api.hub.open(lambda: None)
-            stream.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2, filters=["NOPUT"]))
-            entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in range(1, 21)]
-            replica.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
+        async def revisions_per_iteration() -> float:
+            await run_iterations(2)
+            before = stream.watchers[0].next_revision
+            await run_iterations(3)
+            return (stream.watchers[0].next_revision - before) / 3
 
-            async def revisions_per_iteration() -> float:
-                await run_iterations(2)
-                before = stream.watchers[0].next_revision
-                await run_iterations(3)
-                return (stream.watchers[0].next_revision - before) / 3
-
-            assert await revisions_per_iteration() > 2 * load.events
-            member.iterations += round(OVERLOADED_SECONDS / ITERATION_SECONDS) + 1
-            assert 0 < await revisions_per_iteration() < load.events / 10
-
-    asyncio.run(scenario())
+        assert await revisions_per_iteration() > 2 * load.events
+        member.iterations += round(OVERLOADED_SECONDS / ITERATION_SECONDS) + 1
+        assert 0 < await revisions_per_iteration() < load.events / 10

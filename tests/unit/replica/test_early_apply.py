@@ -12,9 +12,10 @@ from raftkv.raft import AppendEntries, Entry, EntryKind
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import Follower, follower, iterations, put, until
 from tests.support.replica.stores import contents, generations, make_store
+
+pytestmark = pytest.mark.loop("virtual")
 
 FLUSHED, ALL = (1, 1, {b"1"}), (3, 1, {b"3"})
 """The `contents` of the store without and with the entries that `run_ahead` applies early."""
@@ -36,7 +37,6 @@ def logged(directory: Path) -> int:
     return len(found.entries)
 
 
-@in_virtual_time
 async def test_flushes_defragmentations_and_base_backups_wait_for_the_log(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await run_ahead(member)
@@ -49,7 +49,6 @@ async def test_flushes_defragmentations_and_base_backups_wait_for_the_log(tmp_pa
         assert contents(tmp_path) == (4, 1, {b"3"})
 
 
-@in_virtual_time
 async def test_applying_pauses_at_the_limit_until_the_log_continues(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await run_ahead(member)
@@ -66,7 +65,6 @@ ADD = log_pb2.ConfChange(add=rpc_pb2.Member(ID=9, peerURLs=["http://m9:2380"], i
 @pytest.mark.parametrize(
     "entry", [Entry(1, 4, EntryKind.CONF_CHANGE, ADD), Entry(2, 4, EntryKind.NORMAL, b"")], ids=["members", "term"]
 )
-@in_virtual_time
 async def test_a_change_of_the_members_or_the_term_waits_for_the_log(tmp_path: Path, entry: Entry) -> None:
     async with follower(tmp_path) as member:
         await run_ahead(member)
@@ -78,7 +76,6 @@ async def test_a_change_of_the_members_or_the_term_waits_for_the_log(tmp_path: P
         await until(lambda: member.state.index == 5)
 
 
-@in_virtual_time
 async def test_a_damaged_member_gets_no_hash_from_one_whose_log_is_stalled(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await run_ahead(member)
@@ -89,7 +86,6 @@ async def test_a_damaged_member_gets_no_hash_from_one_whose_log_is_stalled(tmp_p
         assert (await member.components.repairs.hash_at(4)).digest
 
 
-@in_virtual_time
 async def test_a_snapshot_ends_the_flush_that_waits_for_the_log(tmp_path: Path) -> None:
     make_store(tmp_path / "leader", 20, 5)
     async with follower(tmp_path) as member:
@@ -108,7 +104,6 @@ async def test_a_snapshot_ends_the_flush_that_waits_for_the_log(tmp_path: Path) 
 
 @pytest.mark.parametrize("flushing", [False, True])
 @pytest.mark.parametrize("differs", [False, True])
-@in_virtual_time
 async def test_a_shutdown_completes_the_log_and_then_flushes(tmp_path: Path, flushing: bool, differs: bool) -> None:
     async with follower(tmp_path, fails=differs) as member:
         await run_ahead(member)
@@ -120,7 +115,6 @@ async def test_a_shutdown_completes_the_log_and_then_flushes(tmp_path: Path, flu
 
 
 @pytest.mark.parametrize("written", [0, 1])
-@in_virtual_time
 async def test_a_shutdown_flushes_nothing_if_the_log_fails(tmp_path: Path, written: int) -> None:
     """The member has already failed for another reason, after which it would flush."""
     async with follower(tmp_path, fails=True) as member:

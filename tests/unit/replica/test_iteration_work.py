@@ -8,7 +8,7 @@ are so large that one pass over them, at one line per key or operation, exceeds 
 import asyncio
 import random
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -31,12 +31,11 @@ from raftkv.store.cooperative import BATCH_ITEMS, Ranking, finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
-from tests.support import virtual
 from tests.support.line_counts import counting_lines
 from tests.support.replica.idle import leading_replica
 from tests.support.store_steps import apply_delete, apply_put
 
-pytestmark = pytest.mark.plain_python("counts the lines that are executed")
+pytestmark = [pytest.mark.plain_python("counts the lines that are executed"), pytest.mark.loop("virtual")]
 
 KEYS = 5000
 MAX_LINES = 4500
@@ -148,71 +147,62 @@ class World:
         return request
 
 
-def run(directory: Path, seed: int, test: Callable[[World], Awaitable[None]], *, filled: bool = True) -> None:
-    async def main() -> None:
-        replica = await leading_replica(
-            directory, Store(Backend(), batch_keys=25), read_budget=25, apply_budget=6, watch_budget=25
-        )
-        world = World(replica, seed)
-        if filled:
-            world.fill()
-        await test(world)
-
-    virtual.run(main())
+async def new_world(directory: Path, seed: int, *, filled: bool = True) -> World:
+    replica = await leading_replica(
+        directory, Store(Backend(), batch_keys=25), read_budget=25, apply_budget=6, watch_budget=25
+    )
+    world = World(replica, seed)
+    if filled:
+        world.fill()
+    return world
 
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_ranges_of_every_shape(tmp_path: Path, seed: int) -> None:
-    async def test(world: World) -> None:
-        for target in pb.RangeRequest.SortTarget.values():
-            for order in pb.RangeRequest.SortOrder.values():
-                await world.check(world.kv.range, world.range(target, order))
-        for revision in (0, world.old_revision):
-            await world.check(world.kv.range, pb.RangeRequest(**PREFIX, revision=revision, count_only=True))
-            await world.check(world.kv.range_stream, pb.RangeRequest(**PREFIX, revision=revision, keys_only=True))
-
-    run(tmp_path, seed, test)
+async def test_ranges_of_every_shape(tmp_path: Path, seed: int) -> None:
+    world = await new_world(tmp_path, seed)
+    for target in pb.RangeRequest.SortTarget.values():
+        for order in pb.RangeRequest.SortOrder.values():
+            await world.check(world.kv.range, world.range(target, order))
+    for revision in (0, world.old_revision):
+        await world.check(world.kv.range, pb.RangeRequest(**PREFIX, revision=revision, count_only=True))
+        await world.check(world.kv.range_stream, pb.RangeRequest(**PREFIX, revision=revision, keys_only=True))
 
 
-def test_many_small_ranges_at_once(tmp_path: Path) -> None:
-    async def test(world: World) -> None:
-        request = pb.RangeRequest(key=b"k/00000", range_end=b"k/00022", sort_target="MOD", sort_order="DESCEND")
-        await world.check(world.kv.range, request, calls=200)
-
-    run(tmp_path, 0, test)
+async def test_many_small_ranges_at_once(tmp_path: Path) -> None:
+    world = await new_world(tmp_path, 0)
+    request = pb.RangeRequest(key=b"k/00000", range_end=b"k/00022", sort_target="MOD", sort_order="DESCEND")
+    await world.check(world.kv.range, request, calls=200)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("writes", [False, True])
-def test_transactions_that_compare_or_read_many_keys(tmp_path: Path, seed: int, writes: bool) -> None:
-    async def test(world: World) -> None:
-        rng = world.rng
-        world.log_in()
-        write = [pb.RequestOp(request_put=pb.PutRequest(key=b"k/new", lease=LEASE))] * writes
-        compare = pb.Compare(**PREFIX, result="NOT_EQUAL", target=rng.choice(("MOD", "VALUE")), value=b"none")
-        listing = pb.RequestOp(request_range=world.range(rng.randrange(5), rng.randrange(3)))
-        nested = pb.RequestOp(request_txn=pb.TxnRequest(compare=[compare], success=[listing]))
-        await world.check(world.kv.txn, pb.TxnRequest(compare=[compare], success=write))
-        await world.check(world.kv.txn, pb.TxnRequest(success=rng.sample([nested, *write], 1 + writes)))
-        # The form of Kubernetes, whose compare fails.
-        stale = pb.Compare(key=b"k/00000", target="MOD", mod_revision=1)
-        await world.check(world.kv.txn, pb.TxnRequest(compare=[stale], success=write, failure=[nested]))
+async def test_transactions_that_compare_or_read_many_keys(tmp_path: Path, seed: int, writes: bool) -> None:
+    world = await new_world(tmp_path, seed)
+    rng = world.rng
+    world.log_in()
+    write = [pb.RequestOp(request_put=pb.PutRequest(key=b"k/new", lease=LEASE))] * writes
+    compare = pb.Compare(**PREFIX, result="NOT_EQUAL", target=rng.choice(("MOD", "VALUE")), value=b"none")
+    listing = pb.RequestOp(request_range=world.range(rng.randrange(5), rng.randrange(3)))
+    nested = pb.RequestOp(request_txn=pb.TxnRequest(compare=[compare], success=[listing]))
+    await world.check(world.kv.txn, pb.TxnRequest(compare=[compare], success=write))
+    await world.check(world.kv.txn, pb.TxnRequest(success=rng.sample([nested, *write], 1 + writes)))
+    # The form of Kubernetes, whose compare fails.
+    stale = pb.Compare(key=b"k/00000", target="MOD", mod_revision=1)
+    await world.check(world.kv.txn, pb.TxnRequest(compare=[stale], success=write, failure=[nested]))
 
-        def get(number: int) -> pb.RequestOp:
-            end = rng.choice((b"", b"k/%05d" % (number + 3)))
-            return pb.RequestOp(request_range=pb.RangeRequest(key=b"k/%05d" % number, range_end=end))
+    def get(number: int) -> pb.RequestOp:
+        end = rng.choice((b"", b"k/%05d" % (number + 3)))
+        return pb.RequestOp(request_range=pb.RangeRequest(key=b"k/%05d" % number, range_end=end))
 
-        many = pb.RequestOp(request_txn=world.tree(get, 1000))
-        await world.check(world.kv.txn, pb.TxnRequest(success=[*write, many]))
-
-    run(tmp_path, seed, test)
+    many = pb.RequestOp(request_txn=world.tree(get, 1000))
+    await world.check(world.kv.txn, pb.TxnRequest(success=[*write, many]))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: int) -> None:
+async def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: int) -> None:
     def put(number: int) -> pb.RequestOp:
         return pb.RequestOp(request_put=pb.PutRequest(key=b"p%d" % number))
 
@@ -222,82 +212,71 @@ def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: 
     def compare(number: int) -> pb.RequestOp:
         return pb.RequestOp(request_txn=pb.TxnRequest(compare=[pb.Compare(key=b"c%d" % number)]))
 
-    async def test(world: World) -> None:
-        world.log_in()
-        deletes, puts, compares = (pb.RequestOp(request_txn=world.tree(leaf, 1024)) for leaf in (delete, put, compare))
-        await world.check(world.kv.txn, pb.TxnRequest(success=[compares], failure=[deletes, puts]))
-        await world.check(world.kv.txn, pb.TxnRequest(success=[deletes, puts]))
-        with pytest.raises(errors.DuplicateKey):
-            await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, deletes, put(1000)]))
-        with pytest.raises(errors.EmptyKey):
-            await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, pb.RequestOp(request_put=pb.PutRequest())]))
-        await raise_alarm(world.replica.api.consensus.propose, NOSPACE, 1)
-        await world.check(world.kv.txn, pb.TxnRequest(failure=[deletes] * 2))
-
-    run(tmp_path, seed, test, filled=False)
+    world = await new_world(tmp_path, seed, filled=False)
+    world.log_in()
+    deletes, puts, compares = (pb.RequestOp(request_txn=world.tree(leaf, 1024)) for leaf in (delete, put, compare))
+    await world.check(world.kv.txn, pb.TxnRequest(success=[compares], failure=[deletes, puts]))
+    await world.check(world.kv.txn, pb.TxnRequest(success=[deletes, puts]))
+    with pytest.raises(errors.DuplicateKey):
+        await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, deletes, put(1000)]))
+    with pytest.raises(errors.EmptyKey):
+        await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, pb.RequestOp(request_put=pb.PutRequest())]))
+    await raise_alarm(world.replica.api.consensus.propose, NOSPACE, 1)
+    await world.check(world.kv.txn, pb.TxnRequest(failure=[deletes] * 2))
 
 
 @pytest.mark.parametrize("kind", ["delete_range", "txn", "lease_revoke"])
-def test_deleting_all_keys_beside_a_watcher(tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_deleting_all_keys_beside_a_watcher(tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # With these budgets, one full batch of events would exceed the limit.
     for module in ("engine.history", "mvcc.events", "watch.event"):
         monkeypatch.setattr(f"raftkv.store.{module}.BATCH_ITEMS", 12)
-
-    async def test(world: World) -> None:
-        hub = world.replica.api.hub
-        finish(hub.notify())
-        hub.open(lambda: None).create(pb.WatchCreateRequest(**PREFIX, prev_kv=True, fragment=True))
-        deletion = pb.DeleteRangeRequest(**PREFIX, prev_kv=True)
-        if kind == "delete_range":
-            await world.check(world.kv.delete_range, deletion)
-        elif kind == "txn":
-            await world.check(world.kv.txn, pb.TxnRequest(success=[pb.RequestOp(request_delete_range=deletion)]))
-        else:
-            await world.check(world.leases.lease_revoke, pb.LeaseRevokeRequest(ID=LEASE))
-        # This entry waits until the watcher has its events.
-        await world.check(world.kv.put, pb.PutRequest(key=b"other"))
-        assert hub.count().events >= KEYS
-
-    run(tmp_path, 0, test)
+    world = await new_world(tmp_path, 0)
+    hub = world.replica.api.hub
+    finish(hub.notify())
+    hub.open(lambda: None).create(pb.WatchCreateRequest(**PREFIX, prev_kv=True, fragment=True))
+    deletion = pb.DeleteRangeRequest(**PREFIX, prev_kv=True)
+    if kind == "delete_range":
+        await world.check(world.kv.delete_range, deletion)
+    elif kind == "txn":
+        await world.check(world.kv.txn, pb.TxnRequest(success=[pb.RequestOp(request_delete_range=deletion)]))
+    else:
+        await world.check(world.leases.lease_revoke, pb.LeaseRevokeRequest(ID=LEASE))
+    # This entry waits until the watcher has its events.
+    await world.check(world.kv.put, pb.PutRequest(key=b"other"))
+    assert hub.count().events >= KEYS
 
 
-def test_other_requests_with_large_fields(tmp_path: Path) -> None:
-    async def test(world: World) -> None:
-        large = bytes(500_000)
-        for handler, request in (
-            (world.kv.put, pb.PutRequest(key=large, value=large)),
-            (world.kv.range, pb.RangeRequest(key=large, range_end=large + b"1", keys_only=True)),
-            (world.kv.delete_range, pb.DeleteRangeRequest(key=large, range_end=large + b"1")),
-            (world.kv.txn, pb.TxnRequest(compare=[pb.Compare(key=b"k")] * KEYS)),
-        ):
-            with suppress(StatusError):
-                await world.check(handler, request)
-
-    run(tmp_path, 0, test, filled=False)
+async def test_other_requests_with_large_fields(tmp_path: Path) -> None:
+    world = await new_world(tmp_path, 0, filled=False)
+    large = bytes(500_000)
+    for handler, request in (
+        (world.kv.put, pb.PutRequest(key=large, value=large)),
+        (world.kv.range, pb.RangeRequest(key=large, range_end=large + b"1", keys_only=True)),
+        (world.kv.delete_range, pb.DeleteRangeRequest(key=large, range_end=large + b"1")),
+        (world.kv.txn, pb.TxnRequest(compare=[pb.Compare(key=b"k")] * KEYS)),
+    ):
+        with suppress(StatusError):
+            await world.check(handler, request)
 
 
-def test_reads_of_leases_and_elections(tmp_path: Path) -> None:
-    async def test(world: World) -> None:
-        world.log_in()
-        for lease in range(100, KEYS):
-            world.replica.state.leases.grant(lease, 600)
-        await world.check(world.leases.lease_time_to_live, pb.LeaseTimeToLiveRequest(ID=LEASE, keys=True))
-        await world.check(world.leases.lease_leases, pb.LeaseLeasesRequest())
-        elections = ElectionService(world.replica.api, RequestLimits())
-        await world.check(elections.leader, v3election_pb2.LeaderRequest(name=b"k"))
-
-    run(tmp_path, 0, test)
+async def test_reads_of_leases_and_elections(tmp_path: Path) -> None:
+    world = await new_world(tmp_path, 0)
+    world.log_in()
+    for lease in range(100, KEYS):
+        world.replica.state.leases.grant(lease, 600)
+    await world.check(world.leases.lease_time_to_live, pb.LeaseTimeToLiveRequest(ID=LEASE, keys=True))
+    await world.check(world.leases.lease_leases, pb.LeaseLeasesRequest())
+    elections = ElectionService(world.replica.api, RequestLimits())
+    await world.check(elections.leader, v3election_pb2.LeaderRequest(name=b"k"))
 
 
-def test_permissions_for_the_keys_of_a_lease(tmp_path: Path) -> None:
-    async def test(world: World) -> None:
-        world.log_in()
-        put = pb.PutRequest(key=b"k/new", lease=LEASE)
-        await world.check(world.kv.put, put)
-        create = pb.TxnRequest(compare=[pb.Compare(key=b"k/x", target="MOD")], success=[pb.RequestOp(request_put=put)])
-        await world.check(world.kv.txn, create)
-        apply_put(world.replica.state.store, pb.PutRequest(key=b"z", lease=LEASE))
-        with pytest.raises(errors.PermissionDenied):
-            await world.check(world.leases.lease_revoke, pb.LeaseRevokeRequest(ID=LEASE))
-
-    run(tmp_path, 0, test)
+async def test_permissions_for_the_keys_of_a_lease(tmp_path: Path) -> None:
+    world = await new_world(tmp_path, 0)
+    world.log_in()
+    put = pb.PutRequest(key=b"k/new", lease=LEASE)
+    await world.check(world.kv.put, put)
+    create = pb.TxnRequest(compare=[pb.Compare(key=b"k/x", target="MOD")], success=[pb.RequestOp(request_put=put)])
+    await world.check(world.kv.txn, create)
+    apply_put(world.replica.state.store, pb.PutRequest(key=b"z", lease=LEASE))
+    with pytest.raises(errors.PermissionDenied):
+        await world.check(world.leases.lease_revoke, pb.LeaseRevokeRequest(ID=LEASE))

@@ -3,11 +3,9 @@
 import asyncio
 import random
 import shutil
-from collections.abc import Callable, Coroutine
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -32,6 +30,8 @@ from tests.support.replica.environment import make_environment
 from tests.support.replica.stores import OLD, contents, copy_of, generations, make_store, receive
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import apply_put, compact, open_backend
+
+pytestmark = pytest.mark.deadline(20)
 
 LEADER, FOLLOWER, TERM = 1, 2, 5
 
@@ -94,14 +94,6 @@ def directories(tmp_path: Path) -> tuple[Path, Path, Path]:
     return places
 
 
-def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(20.0):
-            await scenario()
-
-    asyncio.run(bounded())
-
-
 async def run_iterations(count: int = 10) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
@@ -111,137 +103,116 @@ def put(store: Store, key: bytes) -> None:
     apply_put(store, rpc_pb2.PutRequest(key=key, value=b"1"))
 
 
-def test_defragmentation_keeps_changes_flushed_at_the_same_time(
+async def test_defragmentation_keeps_changes_flushed_at_the_same_time(
     directories: tuple[Path, Path, Path],
 ) -> None:
     """etcd 14685: the new file was older than the original one, and the member applied entries twice."""
     place = directories[0]
-
-    async def scenario() -> None:
-        member = Follower(place)
-        member.leave_a_dead_record()
-        member.rewrites.held = True
-        defragmenting = asyncio.ensure_future(member.server.components.reclaimer.defragment())
-        await run_iterations()
-        ((copying, copied),) = member.rewrites.waiting
-        member.rewrites.waiting.clear()
-        copying()
-        put(member.store, b"meanwhile")
-        member.server.components.flusher.begin()
-        await run_iterations()
-        member.rewrites.held = False
-        copied(None)
-        await defragmenting
-        assert member.store.newest(b"meanwhile")
-        put(member.store, b"later")
-        await member.server.components.flusher.flushed()
-        await member.close()
-
-    run(scenario)
+    member = Follower(place)
+    member.leave_a_dead_record()
+    member.rewrites.held = True
+    defragmenting = asyncio.ensure_future(member.server.components.reclaimer.defragment())
+    await run_iterations()
+    ((copying, copied),) = member.rewrites.waiting
+    member.rewrites.waiting.clear()
+    copying()
+    put(member.store, b"meanwhile")
+    member.server.components.flusher.begin()
+    await run_iterations()
+    member.rewrites.held = False
+    copied(None)
+    await defragmenting
+    assert member.store.newest(b"meanwhile")
+    put(member.store, b"later")
+    await member.server.components.flusher.flushed()
+    await member.close()
     assert contents(place)[:2] == (OLD, OLD - 1 + 2)
 
 
-def test_defragmentation_does_not_undo_a_snapshot_installed_at_the_same_time(
+async def test_defragmentation_does_not_undo_a_snapshot_installed_at_the_same_time(
     directories: tuple[Path, Path, Path],
 ) -> None:
     """etcd 20271: both replaced the same file."""
     place, leader, _ = directories
-
-    async def scenario() -> None:
-        member = Follower(place)
-        message, loaded = member.load(leader)
-        member.leave_a_dead_record()
-        member.rewrites.held = True
-        defragmenting = asyncio.ensure_future(member.server.components.reclaimer.defragment())
-        await run_iterations()
-        copying, copied = member.rewrites.waiting.pop()
-        copying()
-        assert await member.server.components.installer.install(message, loaded)
-        copied(None)
-        member.rewrites.resume()
-        with pytest.raises(errors.Stopped):
-            await defragmenting
-        assert member.server.state.index == 40
-        put(member.store, b"after")
-        await member.close()
-
-    run(scenario)
+    member = Follower(place)
+    message, loaded = member.load(leader)
+    member.leave_a_dead_record()
+    member.rewrites.held = True
+    defragmenting = asyncio.ensure_future(member.server.components.reclaimer.defragment())
+    await run_iterations()
+    copying, copied = member.rewrites.waiting.pop()
+    copying()
+    assert await member.server.components.installer.install(message, loaded)
+    copied(None)
+    member.rewrites.resume()
+    with pytest.raises(errors.Stopped):
+        await defragmenting
+    assert member.server.state.index == 40
+    put(member.store, b"after")
+    await member.close()
     assert contents(place)[:2] == (40, 39 + 1)
     assert generations(place) == {"manifest", "2"}
 
 
-def test_the_log_is_compacted_only_after_the_store_is_flushed(directories: tuple[Path, Path, Path]) -> None:
+async def test_the_log_is_compacted_only_after_the_store_is_flushed(directories: tuple[Path, Path, Path]) -> None:
     """The applied entries are not durable in the store yet. Without the log, a crash would lose them."""
-
-    async def scenario() -> None:
-        member = Follower(directories[0], snapshot_count=10)
-        entries = [Entry(TERM, index, EntryKind.NORMAL, b"") for index in range(OLD + 1, 41)]
-        member.flushes.held = True
-        member.server.inbox.receive(AppendEntries(LEADER, FOLLOWER, TERM, OLD, 1, entries, 40))
-        await run_iterations()
-        assert member.server.state.index == 40
-        member.server.components.flusher.begin()
-        await run_iterations()
-        assert member.server.node.log.snapshot_index == OLD
-        member.flushes.resume()
-        await run_iterations()
-        assert member.server.node.log.snapshot_index == 35
-        await member.close()
-
-    run(scenario)
+    member = Follower(directories[0], snapshot_count=10)
+    entries = [Entry(TERM, index, EntryKind.NORMAL, b"") for index in range(OLD + 1, 41)]
+    member.flushes.held = True
+    member.server.inbox.receive(AppendEntries(LEADER, FOLLOWER, TERM, OLD, 1, entries, 40))
+    await run_iterations()
+    assert member.server.state.index == 40
+    member.server.components.flusher.begin()
+    await run_iterations()
+    assert member.server.node.log.snapshot_index == OLD
+    member.flushes.resume()
+    await run_iterations()
+    assert member.server.node.log.snapshot_index == 35
+    await member.close()
 
 
-def test_an_earlier_flush_does_not_overwrite_the_applied_index_of_a_snapshot(
+async def test_an_earlier_flush_does_not_overwrite_the_applied_index_of_a_snapshot(
     directories: tuple[Path, Path, Path],
 ) -> None:
     """etcd 13933: a commit of the old store ended after the snapshot was installed."""
     place, leader, _ = directories
-
-    async def scenario() -> None:
-        member = Follower(place)
-        message, loaded = member.load(leader)
-        member.flushes.held = True
-        put(member.store, b"before")
-        member.server.components.flusher.begin()
-        assert await member.server.components.installer.install(message, loaded)
-        member.flushes.resume()
-        await run_iterations()
-        assert member.server.state.index == 40
-        put(member.store, b"after")
-        await member.server.components.flusher.flushed()
-        await member.close()
-
-    run(scenario)
+    member = Follower(place)
+    message, loaded = member.load(leader)
+    member.flushes.held = True
+    put(member.store, b"before")
+    member.server.components.flusher.begin()
+    assert await member.server.components.installer.install(message, loaded)
+    member.flushes.resume()
+    await run_iterations()
+    assert member.server.state.index == 40
+    put(member.store, b"after")
+    await member.server.components.flusher.flushed()
+    await member.close()
     assert contents(place)[:2] == (40, 39 + 1)
 
 
-def test_two_snapshots_in_quick_succession_are_both_installed(directories: tuple[Path, Path, Path]) -> None:
+async def test_two_snapshots_in_quick_succession_are_both_installed(directories: tuple[Path, Path, Path]) -> None:
     """etcd 18055."""
     place, leader, later = directories
-
-    async def scenario() -> None:
-        member = Follower(place)
-        for source, index in ((leader, 40), (later, 60)):
-            message, loaded = member.load(source)
-            assert await member.server.components.installer.install(message, loaded)
-            assert (member.server.state.index, member.server.node.log.snapshot_index) == (index, index)
-            assert member.store.revision == index
-        # A late snapshot changes nothing.
-        message, loaded = member.load(leader)
-        assert not await member.server.components.installer.install(message, loaded)
-        loaded.store.backend.close()
-        assert member.store.revision == 60
-        await member.close()
-
-    run(scenario)
+    member = Follower(place)
+    for source, index in ((leader, 40), (later, 60)):
+        message, loaded = member.load(source)
+        assert await member.server.components.installer.install(message, loaded)
+        assert (member.server.state.index, member.server.node.log.snapshot_index) == (index, index)
+        assert member.store.revision == index
+    # A late snapshot changes nothing.
+    message, loaded = member.load(leader)
+    assert not await member.server.components.installer.install(message, loaded)
+    loaded.store.backend.close()
+    assert member.store.revision == 60
+    await member.close()
     assert contents(place)[:2] == (60, 59)
 
 
-def test_a_snapshot_is_refused_while_another_one_arrives(directories: tuple[Path, Path, Path]) -> None:
+async def test_a_snapshot_is_refused_while_another_one_arrives(directories: tuple[Path, Path, Path]) -> None:
     """etcd 18055: both would be written to the same file."""
     place, leader, _ = directories
-
-    async def scenario() -> None:
+    with closing(open_backend(place / "store")) as backend:
         with copy_of(leader) as copy:
             message = InstallSnapshot(LEADER, FOLLOWER, TERM, copy.metadata())
             part = copy.read(0, copy.size_bytes - 1)
@@ -264,9 +235,6 @@ def test_a_snapshot_is_refused_while_another_one_arrives(directories: tuple[Path
         second = transfers.begin(message)
         second.abandon()
         await run_iterations()
-
-    with closing(open_backend(place / "store")) as backend:
-        run(scenario)
     assert generations(place) == {"manifest", "1"}
 
 

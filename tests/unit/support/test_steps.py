@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from tests.support import virtual
 from tests.support.steps import assert_grows_with_sum, count_loop_steps, count_steps
 
 
@@ -19,12 +18,13 @@ def test_a_sum_passes_and_a_product_fails() -> None:
         assert_grows_with_sum(lambda first, second: count_steps(lambda: repeat(first * second)), 20, 30)
 
 
-def test_the_longest_iteration() -> None:
+@pytest.mark.loop("virtual")
+async def test_the_longest_iteration() -> None:
     async def work() -> None:
         for times in (1000, 5000, 1000):
             repeat(times)
             await asyncio.sleep(0)
 
-    steps = virtual.run(count_loop_steps(work()))
+    steps = await count_loop_steps(work())
     assert steps.longest == pytest.approx(count_steps(lambda: repeat(5000)), rel=0.1)
     assert steps.total == pytest.approx(count_steps(lambda: repeat(7000)), rel=0.1)

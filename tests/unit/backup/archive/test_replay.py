@@ -13,8 +13,9 @@ from raftkv.backup.archive.names import ArchiveSegment
 from raftkv.backup.snapshot import examine
 from raftkv.pb import archive_pb2
 from raftkv.store.lease import stored_leases
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import MemoryBucket, World, keys_of
+
+pytestmark = pytest.mark.loop("virtual")
 
 HOUR_US = 3_600_000_000
 
@@ -43,7 +44,6 @@ def change_value(block: archive_pb2.ArchivedChanges) -> None:
     next(entry for entry in block.entries if entry.kvs).kvs[0].value = b"other"
 
 
-@in_virtual_time
 async def test_a_cut_inside_an_entry_keeps_transactions_and_leases_whole(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         txn = {"txn": {"success": [{"request_put": {"key": b"x"}}, {"request_put": {"key": b"y"}}]}}
@@ -59,7 +59,6 @@ async def test_a_cut_inside_an_entry_keeps_transactions_and_leases_whole(tmp_pat
         assert len(indexes) == 1
 
 
-@in_virtual_time
 async def test_a_time_means_the_writes_until_then_and_no_lease_expires_in_a_replay(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.entry({"lease_grant": {"ID": 7, "TTL": 20}}, put(b"leased", lease=7))
@@ -76,7 +75,6 @@ async def test_a_time_means_the_writes_until_then_and_no_lease_expires_in_a_repl
                 assert found.point.time_us <= time_us
 
 
-@in_virtual_time
 async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(tmp_path: Path) -> None:
     """A member that catches up an hour after a new leader has asked for help still uploads those entries."""
 
@@ -101,7 +99,6 @@ async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(
 
 
 @pytest.mark.plain_python("replaces a constant")
-@in_virtual_time
 async def test_a_replay_compacts_as_the_cluster_did(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replay, "FLUSH_BYTES", 50_000)
     async with World(tmp_path, hash_seconds=0, maintenance_seconds=1000) as world:
@@ -139,7 +136,6 @@ def shorten(world: World, name: str) -> None:
 
 @pytest.mark.parametrize("fault", [remove, flip, exchange, alienate, shorten])
 @pytest.mark.parametrize("target", [Target(), Target(revision=10)])
-@in_virtual_time
 async def test_an_error_names_a_usable_restore_point(
     tmp_path: Path, fault: Callable[[World, str], None], target: Target
 ) -> None:
@@ -157,7 +153,6 @@ async def test_an_error_names_a_usable_restore_point(
             verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
 
 
-@in_virtual_time
 async def test_an_earlier_base_backup_stands_in_for_a_damaged_one(tmp_path: Path) -> None:
     async with World(tmp_path, base_backup_seconds=50) as world:
         await world.write(7, pause=10)
@@ -169,7 +164,6 @@ async def test_an_earlier_base_backup_stands_in_for_a_damaged_one(tmp_path: Path
             verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
 
 
-@in_virtual_time
 async def test_objects_that_contradict_each_other_are_refused(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         world.bucket.fail("after put")
@@ -186,7 +180,6 @@ async def test_objects_that_contradict_each_other_are_refused(tmp_path: Path) ->
     ("options", "message"),
     [({}, "differs from the hash that the cluster recorded"), ({"hash_seconds": 1000}, "differs from the changes")],
 )
-@in_virtual_time
 async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
     tmp_path: Path, options: dict[str, int], message: str
 ) -> None:
@@ -207,7 +200,6 @@ async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
 
 
 @pytest.mark.parametrize("by_time", [False, True])
-@in_virtual_time
 async def test_objects_may_be_merged_during_a_restore(tmp_path: Path, by_time: bool) -> None:
     async with World(tmp_path) as world:
         await world.write(10)
@@ -224,7 +216,6 @@ async def test_objects_may_be_merged_during_a_restore(tmp_path: Path, by_time: b
         assert len(world.timeline.changes) == 1
 
 
-@in_virtual_time
 async def test_the_bump_exceeds_all_that_clients_have_seen(tmp_path: Path) -> None:
     """It stays within the 14 digits of Lua, whatever the cluster's clock shows."""
     world = World(tmp_path)

@@ -15,15 +15,15 @@ from raftkv.backup.archive.labelling import label_archive
 from raftkv.backup.archive.names import LABEL
 from raftkv.backup.archiver import ArchiveStatus, Problem
 from raftkv.backup.archiver.access import ArchiveAccess
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.listings import ONE, add_timeline
 from tests.unit.backup.archive.world import MemoryBucket, World
+
+pytestmark = pytest.mark.loop("virtual")
 
 KEY, OTHER_KEY = (str(x25519.Identity.generate().to_public()) for _ in range(2))
 
 
 @pytest.mark.parametrize(("first", "then"), [([KEY], []), ([], [KEY]), ([KEY], [OTHER_KEY]), ([KEY], [KEY, OTHER_KEY])])
-@in_virtual_time
 async def test_other_recipients_upload_nothing_until_the_label_is_changed(
     tmp_path: Path, first: list[str], then: list[str]
 ) -> None:
@@ -43,7 +43,6 @@ async def test_other_recipients_upload_nothing_until_the_label_is_changed(
         assert (world.problems, is_encrypted(name, world.bucket.get(name))) == (set(), bool(then))
 
 
-@in_virtual_time
 async def test_new_recipients_get_a_base_backup_even_without_a_gap(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         world.encoder = BlockEncoder([KEY])
@@ -52,7 +51,6 @@ async def test_new_recipients_get_a_base_backup_even_without_a_gap(tmp_path: Pat
         assert (world.status.gaps, world.timeline.base_backups[-1].fingerprint) == (0, world.encoder.fingerprint)
 
 
-@in_virtual_time
 async def test_voters_that_disagree_create_no_archive(tmp_path: Path) -> None:
     world = World(tmp_path)
     world.peers |= {2: [KEY], 3: None}
@@ -66,7 +64,6 @@ async def test_voters_that_disagree_create_no_archive(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@in_virtual_time
 async def test_an_archive_that_is_gone_is_only_created_again_on_request(tmp_path: Path, restarts: bool) -> None:
     async with World(tmp_path, maintenance_seconds=1000) as world:
         assert world.status.intact
@@ -82,7 +79,6 @@ async def test_an_archive_that_is_gone_is_only_created_again_on_request(tmp_path
 
 
 @pytest.mark.parametrize("damaged", [False, True])
-@in_virtual_time
 async def test_a_new_cluster_does_not_label_the_objects_of_another(tmp_path: Path, damaged: bool) -> None:
     world = World(tmp_path)
     add_timeline(world.bucket, ONE, 1, 5)
@@ -93,7 +89,6 @@ async def test_a_new_cluster_does_not_label_the_objects_of_another(tmp_path: Pat
 
 
 @pytest.mark.parametrize("foreign", [False, True])
-@in_virtual_time
 async def test_another_url_is_followed_only_to_a_new_archive(tmp_path: Path, foreign: bool) -> None:
     async with World(tmp_path) as world:
         world.bucket = MemoryBucket()
@@ -108,7 +103,6 @@ async def test_another_url_is_followed_only_to_a_new_archive(tmp_path: Path, for
 
 
 @pytest.mark.parametrize("fault", ["get", "put", "delete", "list", "unshared"])
-@in_virtual_time
 async def test_a_follower_proves_its_access_within_the_check_interval(tmp_path: Path, fault: str) -> None:
     async with World(tmp_path, check_seconds=15) as world:
         own, status = MemoryBucket(), ArchiveStatus()
@@ -130,7 +124,6 @@ async def test_a_follower_proves_its_access_within_the_check_interval(tmp_path: 
         proving.cancel()
 
 
-@in_virtual_time
 async def test_nothing_is_uploaded_while_the_label_cannot_be_read(tmp_path: Path) -> None:
     async with World(tmp_path, access_seconds=1) as world:
         world.bucket.fail("get", on=LABEL)

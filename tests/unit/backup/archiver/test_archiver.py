@@ -12,11 +12,11 @@ from raftkv.backup.archive import ArchiveError, BlockDecoder, verify
 from raftkv.backup.archiver import Problem
 from raftkv.store.auth import stored_auth
 from raftkv.store.lease import stored_leases
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import World, keys_of
 
+pytestmark = pytest.mark.loop("virtual")
 
-@in_virtual_time
+
 async def test_leases_and_users_are_archived_although_they_take_no_revision(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.entry({"lease_grant": {"ID": 7, "TTL": 600}}, {"put": {"key": b"a", "lease": 7}})
@@ -28,7 +28,6 @@ async def test_leases_and_users_are_archived_although_they_take_no_revision(tmp_
             assert len(stored_auth(replay.store.backend).users) == 1
 
 
-@in_virtual_time
 async def test_an_archive_has_no_login_tokens(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.entry({"user_add": {"name": "root"}}, {"role_add": {"name": "root"}})
@@ -42,7 +41,6 @@ async def test_an_archive_has_no_login_tokens(tmp_path: Path) -> None:
         assert not any(b"secretletters" in block for block in blocks)
 
 
-@in_virtual_time
 async def test_an_upload_that_fails_after_all_leaves_a_harmless_overlap(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         world.bucket.fail("after put")
@@ -55,7 +53,6 @@ async def test_an_upload_that_fails_after_all_leaves_a_harmless_overlap(tmp_path
         assert verify(world.bucket, BlockDecoder(), directory=str(tmp_path)).hashes
 
 
-@in_virtual_time
 async def test_a_short_outage_leaves_no_gap(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with World(tmp_path) as world:
         assert world.archiver.age_seconds == 0
@@ -70,7 +67,6 @@ async def test_a_short_outage_leaves_no_gap(tmp_path: Path, caplog: pytest.LogCa
 
 
 @pytest.mark.parametrize("frozen", [False, True])
-@in_virtual_time
 async def test_a_long_outage_costs_bounded_memory_and_ends_with_a_base_backup(tmp_path: Path, frozen: bool) -> None:
     async with World(tmp_path, backlog_bytes=20_000) as world:
         await world.write(2)
@@ -90,7 +86,6 @@ async def test_a_long_outage_costs_bounded_memory_and_ends_with_a_base_backup(tm
             world.check_restores(10)
 
 
-@in_virtual_time
 async def test_the_backup_is_old_until_a_base_backup_is_complete(tmp_path: Path) -> None:
     def refuse_second_parts(operation: str, name: str) -> None:
         if operation == "put" and "-2of" in name:
@@ -108,7 +103,6 @@ async def test_the_backup_is_old_until_a_base_backup_is_complete(tmp_path: Path)
         world.check_restores()
 
 
-@in_virtual_time
 async def test_an_archive_that_was_emptied_gets_a_new_base_backup(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.write(3)
@@ -117,7 +111,6 @@ async def test_an_archive_that_was_emptied_gets_a_new_base_backup(tmp_path: Path
         world.check_restores()
 
 
-@in_virtual_time
 async def test_an_idle_cluster_is_covered_by_few_objects(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.write(1)
@@ -127,7 +120,6 @@ async def test_an_idle_cluster_is_covered_by_few_objects(tmp_path: Path) -> None
             assert replay.point.revision == 2
 
 
-@in_virtual_time
 async def test_a_stop_uploads_the_last_changes(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.write(3, pause=0)
@@ -137,7 +129,6 @@ async def test_a_stop_uploads_the_last_changes(tmp_path: Path) -> None:
         world.check_restores(3)
 
 
-@in_virtual_time
 async def test_a_stop_does_not_wait_for_a_frozen_archive(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         world.upload_thread.held = True
@@ -150,7 +141,6 @@ async def test_a_stop_does_not_wait_for_a_frozen_archive(tmp_path: Path) -> None
         world.check_restores()
 
 
-@in_virtual_time
 async def test_a_cluster_that_was_rolled_back_leaves_its_timeline_alone(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.stop()
@@ -179,7 +169,6 @@ async def test_a_cluster_that_was_rolled_back_leaves_its_timeline_alone(tmp_path
             assert keys_of(replay.store) == keys
 
 
-@in_virtual_time
 async def test_the_age_does_not_follow_a_clock_that_is_set_back(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         world.bucket.fail("put")
@@ -188,7 +177,6 @@ async def test_the_age_does_not_follow_a_clock_that_is_set_back(tmp_path: Path) 
         assert world.archiver.age_seconds == pytest.approx(5)
 
 
-@in_virtual_time
 async def test_a_long_interval_delays_neither_the_first_base_backup_nor_a_stop(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -203,7 +191,6 @@ async def test_a_long_interval_delays_neither_the_first_base_backup_nor_a_stop(
         world.check_restores(4)
 
 
-@in_virtual_time
 async def test_a_burst_does_not_wait_for_a_long_interval(tmp_path: Path) -> None:
     async with World(tmp_path, upload_seconds=3600, backlog_bytes=20_000) as world:
         await world.write(30, pause=0.01, value_bytes=2000)
@@ -212,7 +199,6 @@ async def test_a_burst_does_not_wait_for_a_long_interval(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("interval", [0.5, 29, 45])
-@in_virtual_time
 async def test_pauses_between_uploads_lie_between_the_interval_and_the_promised_silence(
     tmp_path: Path, interval: float
 ) -> None:

@@ -13,8 +13,9 @@ from raftkv.backup.archive.manifests import write_label
 from raftkv.backup.archive.names import MICROSECONDS
 from raftkv.backup.archiver import Problem
 from raftkv.backup.archiver.clock import ArchiveClock
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import DAY_US, EPOCH_US, World
+
+pytestmark = pytest.mark.loop("virtual")
 
 
 async def can_restore_by_time(world: World) -> bool:
@@ -29,7 +30,6 @@ async def can_restore_by_time(world: World) -> bool:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@in_virtual_time
 async def test_seconds_with_a_clock_a_year_ahead_do_no_harm(tmp_path: Path, restarts: bool) -> None:
     world = World(tmp_path, retention_seconds=7 * 86_400, maintenance_seconds=2, base_backup_seconds=30)
     world.offset_us = -3 * DAY_US
@@ -46,7 +46,6 @@ async def test_seconds_with_a_clock_a_year_ahead_do_no_harm(tmp_path: Path, rest
 
 
 @pytest.mark.parametrize("offset_us", [-2 * MICROSECONDS, 2 * MICROSECONDS])
-@in_virtual_time
 async def test_a_leader_that_no_majority_agrees_with_records_no_exact_times(tmp_path: Path, offset_us: int) -> None:
     world = World(tmp_path)
     world.peers |= {2: [], 3: None}
@@ -60,7 +59,6 @@ async def test_a_leader_that_no_majority_agrees_with_records_no_exact_times(tmp_
         assert not world.problems
 
 
-@in_virtual_time
 async def test_silent_voters_confirm_no_clock_and_refute_none(tmp_path: Path) -> None:
     world = World(tmp_path)
     world.peers |= {2: None, 3: None}

@@ -7,12 +7,11 @@ import pytest
 
 from raftkv.backup.archive import ArchiveError, limits
 from raftkv.backup.archiver import Problem, backlog
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import MemoryBucket, World
 
 
 @pytest.mark.parametrize(("keys", "gaps"), [(30, 0), (80, 1)])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_base_backup_stands_in_for_a_deletion_that_is_too_large(
     keys: int, gaps: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -42,7 +41,7 @@ class Inflated(MemoryBucket):
         return {name: 1 << 40 if name == self.inflated else size for name, size in super().list(prefix, after).items()}
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_an_object_that_is_too_large_is_replaced_without_delay(tmp_path: Path) -> None:
     world = World(tmp_path, maintenance_seconds=2)
     bucket = world.bucket = Inflated()

@@ -7,13 +7,12 @@ import pytest
 
 from raftkv.backup.archive import ArchiveError
 from raftkv.backup.archiver import Problem
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import World
 
 
 @pytest.mark.parametrize("returns", [False, True])
 @pytest.mark.parametrize("kind", ["-base-", "-changes-"])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_an_old_object_that_vanishes_is_reported_for_a_while(tmp_path: Path, kind: str, returns: bool) -> None:
     async with World(
         tmp_path, maintenance_seconds=2, check_seconds=25, base_backup_seconds=8, object_bytes=600
@@ -30,7 +29,7 @@ async def test_an_old_object_that_vanishes_is_reported_for_a_while(tmp_path: Pat
         assert not world.problems
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_expiry_is_no_loss_even_if_its_deletions_seem_to_fail(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -7,11 +7,11 @@ import pytest
 
 from raftkv.backup.archive import BlockDecoder, Catalog, verify
 from raftkv.backup.archiver import Problem
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import DAY_US, World
 
+pytestmark = pytest.mark.loop("virtual")
 
-@in_virtual_time
+
 async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: Path) -> None:
     async with World(tmp_path, retention_seconds=40) as world:
         for _ in range(8):
@@ -24,7 +24,6 @@ async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: 
 
 
 @pytest.mark.parametrize("operation", ["put", "after put", "delete"])
-@in_virtual_time
 async def test_an_interrupted_merge_loses_nothing(tmp_path: Path, operation: str) -> None:
     async with World(tmp_path, idle_seconds=1000, maintenance_seconds=25) as world:
         await world.write(8)
@@ -39,7 +38,6 @@ async def test_an_interrupted_merge_loses_nothing(tmp_path: Path, operation: str
         world.check_restores()
 
 
-@in_virtual_time
 async def test_many_changes_make_a_base_backup_due(tmp_path: Path) -> None:
     async with World(tmp_path, base_backup_after_bytes=10_000) as world:
         await world.write(20, value_bytes=1000)
@@ -47,7 +45,6 @@ async def test_many_changes_make_a_base_backup_due(tmp_path: Path) -> None:
         assert [span.base_backups for span in Catalog(world.listing()).spans] == [2]
 
 
-@in_virtual_time
 async def test_a_merge_that_is_stored_damaged_keeps_its_inputs(tmp_path: Path) -> None:
     def damage(operation: str, name: str) -> None:
         if operation == "after put" and "-changes-" in name:
@@ -63,7 +60,6 @@ async def test_a_merge_that_is_stored_damaged_keeps_its_inputs(tmp_path: Path) -
         world.check_restores(4)
 
 
-@in_virtual_time
 async def test_failing_deletions_cause_no_further_merges_or_listings(tmp_path: Path) -> None:
     async with World(tmp_path, maintenance_seconds=4) as world:
         world.bucket.fail("delete", on="-changes-")
@@ -73,7 +69,6 @@ async def test_failing_deletions_cause_no_further_merges_or_listings(tmp_path: P
         assert len(firsts) - len({*firsts}) == 1
 
 
-@in_virtual_time
 async def test_a_new_leader_makes_room_in_an_archive_that_is_too_full_for_a_base_backup(tmp_path: Path) -> None:
     async with World(tmp_path, retention_seconds=20) as world:
         await world.write(4, pause=5)
@@ -86,7 +81,6 @@ async def test_a_new_leader_makes_room_in_an_archive_that_is_too_full_for_a_base
 
 
 @pytest.mark.parametrize(("seconds", "expires"), [(1.2, False), (4, True)])
-@in_virtual_time
 async def test_only_the_time_that_markers_record_counts_across_restarts(
     tmp_path: Path, seconds: float, expires: bool
 ) -> None:
@@ -100,7 +94,6 @@ async def test_only_the_time_that_markers_record_counts_across_restarts(
         world.check_restores()
 
 
-@in_virtual_time
 async def test_nothing_expires_while_no_later_base_backup_can_be_checked(tmp_path: Path) -> None:
     async with World(tmp_path, retention_seconds=8) as world:
         world.bucket.fail("get", on="-base-")

@@ -9,15 +9,15 @@ import pytest
 from raftkv.backup.archive.errors import ObjectMissing
 from raftkv.backup.archive.names import DAMAGED, LABEL, MICROSECONDS
 from raftkv.backup.archiver import Problem
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import EPOCH_US, World
+
+pytestmark = pytest.mark.loop("virtual")
 
 FAST = {"maintenance_seconds": 2, "check_seconds": 10}
 
 
 @pytest.mark.parametrize("fault", ["flipped", "emptied", "truncated", "exchanged"])
 @pytest.mark.parametrize("kind", ["-base-", "-changes-"])
-@in_virtual_time
 async def test_damage_is_reported_and_answered_with_a_base_backup(tmp_path: Path, kind: str, fault: str) -> None:
     async with World(tmp_path, **FAST) as world:
         await world.write(1, pause=1)
@@ -33,7 +33,6 @@ async def test_damage_is_reported_and_answered_with_a_base_backup(tmp_path: Path
 
 
 @pytest.mark.parametrize("repaired", [False, True])
-@in_virtual_time
 async def test_damage_is_reported_until_the_object_is_repaired_or_deleted(tmp_path: Path, repaired: bool) -> None:
     async with World(tmp_path, **FAST) as world:
         (name,) = world.timeline.base_backups[0].names
@@ -47,7 +46,6 @@ async def test_damage_is_reported_until_the_object_is_repaired_or_deleted(tmp_pa
         assert (world.problems, name + DAMAGED in world.bucket.objects) == (set(), False)
 
 
-@in_virtual_time
 async def test_damage_counts_even_if_it_cannot_be_recorded(tmp_path: Path) -> None:
     async with World(tmp_path, **FAST) as world:
         world.bucket.fail("put", on=DAMAGED)
@@ -57,7 +55,6 @@ async def test_damage_counts_even_if_it_cannot_be_recorded(tmp_path: Path) -> No
         world.check_restores()
 
 
-@in_virtual_time
 async def test_an_unreadable_base_backup_is_no_longer_called_intact_and_is_replaced(tmp_path: Path) -> None:
     async with World(tmp_path, **FAST) as world:
         world.bucket.fail("get", on=world.timeline.base_backups[0].stem)
@@ -68,7 +65,6 @@ async def test_an_unreadable_base_backup_is_no_longer_called_intact_and_is_repla
         world.check_restores()
 
 
-@in_virtual_time
 async def test_an_object_is_read_once_in_each_interval_and_the_oldest_read_is_reported(tmp_path: Path) -> None:
     world = World(tmp_path, **FAST)
     reads = world.bucket.record("get", "-base-")
@@ -83,7 +79,6 @@ async def test_an_object_is_read_once_in_each_interval_and_the_oldest_read_is_re
         )
 
 
-@in_virtual_time
 async def test_reads_are_paced_and_nothing_is_claimed_before_the_last(tmp_path: Path) -> None:
     world = World(tmp_path, object_bytes=100, maintenance_seconds=2, check_bytes_per_second=(64 << 10) / 6)
     reads = world.bucket.record("get", "-base-")
@@ -96,7 +91,6 @@ async def test_reads_are_paced_and_nothing_is_claimed_before_the_last(tmp_path: 
 
 
 @pytest.mark.parametrize("kind", ["-base-", "-changes-"])
-@in_virtual_time
 async def test_storage_that_damages_everything_gets_ever_fewer_base_backups(tmp_path: Path, kind: str) -> None:
     def damage(operation: str, name: str) -> None:
         if operation == "after put" and kind in name and not name.endswith(DAMAGED):
@@ -113,7 +107,6 @@ async def test_storage_that_damages_everything_gets_ever_fewer_base_backups(tmp_
         world.check_restores()
 
 
-@in_virtual_time
 async def test_a_base_backup_that_is_listed_but_never_found_is_replaced(tmp_path: Path) -> None:
     async with World(tmp_path, **FAST) as world:
         lost = world.timeline.base_backups[0].names

@@ -8,8 +8,9 @@ import pytest
 from raftkv.backup.archive import ArchiveError
 from raftkv.backup.archiver import Problem
 from raftkv.backup.archiver.access import HUNG_SECONDS
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import World
+
+pytestmark = pytest.mark.loop("virtual")
 
 
 def seconds_since(moment: float | None) -> float:
@@ -17,7 +18,6 @@ def seconds_since(moment: float | None) -> float:
     return asyncio.get_running_loop().time() - moment
 
 
-@in_virtual_time
 async def test_an_archive_that_hangs_is_reported_until_it_responds(tmp_path: Path) -> None:
     async with World(tmp_path, access_seconds=1) as world:
         world.upload_thread.held = True
@@ -29,7 +29,6 @@ async def test_an_archive_that_hangs_is_reported_until_it_responds(tmp_path: Pat
 
 
 @pytest.mark.parametrize(("error_days", "seconds"), [(0, 5), (365, 20), (-365, 20)])
-@in_virtual_time
 async def test_a_verdict_from_a_wrong_clock_is_as_old_as_its_base_backup(
     tmp_path: Path, error_days: int, seconds: int
 ) -> None:
@@ -44,7 +43,6 @@ async def test_a_verdict_from_a_wrong_clock_is_as_old_as_its_base_backup(
         assert seconds_since(world.status.unchecked_since) == pytest.approx(20, abs=1)
 
 
-@in_virtual_time
 async def test_a_skipped_verification_is_repeated_before_the_next_interval(tmp_path: Path) -> None:
     world, calls = World(tmp_path, maintenance_seconds=2, check_seconds=20), []
 

@@ -14,9 +14,10 @@ from raftkv.backup.archive.names import ManifestName
 from raftkv.backup.archiver import ArchiveOptions, Problem
 from raftkv.backup.archiver.timelines import TimelineSurvey
 from raftkv.pb.log_pb2 import Ancestry, TimelineMarker
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.listings import ONE, OTHER, THIRD, add_timeline, archive
 from tests.unit.backup.archive.world import MemoryBucket, World
+
+pytestmark = pytest.mark.loop("virtual")
 
 
 def restored_leader(bucket: MemoryBucket) -> TimelineSurvey:
@@ -52,7 +53,6 @@ def problems(survey: TimelineSurvey) -> list[Problem]:
     return [kind for kind, message in survey.problems().items() if message]
 
 
-@in_virtual_time
 async def test_a_member_that_has_lost_its_volume_reports_its_earlier_timeline(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.write(1)
@@ -65,7 +65,6 @@ async def test_a_member_that_has_lost_its_volume_reports_its_earlier_timeline(tm
             world.check_restores()
 
 
-@in_virtual_time
 async def test_a_second_writer_is_reported_until_it_has_been_silent_for_long(tmp_path: Path) -> None:
     async with World(tmp_path, maintenance_seconds=2) as world:
         add_timeline(world.bucket, ONE, 1, 5, silence_ms=4000)
@@ -141,7 +140,6 @@ def test_a_large_other_timeline_is_seldom_listed() -> None:
     assert prefixes == ["", *[OTHER] * 9, ""]
 
 
-@in_virtual_time
 async def test_an_unreadable_manifest_of_another_cluster_does_not_stop_the_maintenance(tmp_path: Path) -> None:
     async with World(tmp_path, maintenance_seconds=2, base_backup_seconds=10) as world:
         add_timeline(world.bucket, ONE, 1, 5)

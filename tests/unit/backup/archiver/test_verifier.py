@@ -9,8 +9,9 @@ import pytest
 from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, verify
 from raftkv.backup.archive.errors import Damaged
 from raftkv.backup.archiver import Problem
-from tests.support.replica.alone import in_virtual_time
 from tests.unit.backup.archive.world import World
+
+pytestmark = pytest.mark.loop("virtual")
 
 
 class Verifying(World):
@@ -31,7 +32,6 @@ class Verifying(World):
         await self.replay(timeline, since)
 
 
-@in_virtual_time
 async def test_only_what_was_replayed_is_called_verified(tmp_path: Path) -> None:
     async with (world := Verifying(tmp_path, check_seconds=20)):
         await world.write(1, pause=15)
@@ -42,7 +42,6 @@ async def test_only_what_was_replayed_is_called_verified(tmp_path: Path) -> None
         assert (world.status.verified.revision, len(world.started_from), len(world.timeline.verdicts)) == (2, 2, 1)
 
 
-@in_virtual_time
 async def test_each_base_backup_is_verified_from_the_one_before(tmp_path: Path) -> None:
     async with (world := Verifying(tmp_path, base_backup_seconds=10)):
         await world.write(5, pause=5)
@@ -50,7 +49,6 @@ async def test_each_base_backup_is_verified_from_the_one_before(tmp_path: Path) 
         assert (world.started_from, world.timeline.verdicts[-1].base) == ([first, first, second], third)
 
 
-@in_virtual_time
 async def test_a_failed_verdict_stands_until_a_new_base_backup_is_verified(tmp_path: Path) -> None:
     async with World(tmp_path, maintenance_seconds=2) as world:
         await world.replay(world.timeline.id, 0)
@@ -71,7 +69,6 @@ async def test_a_failed_verdict_stands_until_a_new_base_backup_is_verified(tmp_p
         assert (world.problems, bool(world.status.verified)) == (set(), True)
 
 
-@in_virtual_time
 async def test_a_failure_counts_even_if_its_verdict_cannot_be_stored(tmp_path: Path) -> None:
     async with (world := Verifying(tmp_path, check_seconds=10)):
         world.error = Damaged("differs")
@@ -82,7 +79,6 @@ async def test_a_failure_counts_even_if_its_verdict_cannot_be_stored(tmp_path: P
         assert not world.problems
 
 
-@in_virtual_time
 async def test_a_verification_without_a_verdict_is_repeated_soon_and_then_less_often(tmp_path: Path) -> None:
     async with (world := Verifying(tmp_path, check_seconds=40)):
         world.error = ArchiveError("no space")
@@ -94,7 +90,6 @@ async def test_a_verification_without_a_verdict_is_repeated_soon_and_then_less_o
         assert not world.problems
 
 
-@in_virtual_time
 async def test_a_slow_verification_runs_alone_and_is_followed_by_a_rest(tmp_path: Path) -> None:
     world = Verifying(tmp_path, base_backup_seconds=10)
     world.seconds = 5

@@ -1,12 +1,14 @@
 """The applier's budget for one event loop iteration."""
 
+import pytest
+
 from raftkv.pb import log_pb2
 from raftkv.raft import (
     AppendEntries,
     Entry,
     EntryKind,
 )
-from tests.support.replica.alone import in_virtual_time, settle
+from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
     PUT,
     Follower,
@@ -14,7 +16,7 @@ from tests.support.replica.follower import (
 )
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_entries_beyond_the_budget_are_applied_in_later_iterations() -> None:
     one, puts = Follower(), list[int]()
     data = log_pb2.Batch(proposals=[log_pb2.Proposal(put=PUT)]).SerializeToString()

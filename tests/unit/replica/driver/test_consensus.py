@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv import errors
-from tests.support.replica.alone import in_virtual_time, settle
+from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
     PUT,
     Follower,
@@ -11,7 +11,7 @@ from tests.support.replica.follower import (
 )
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_writes_and_reads_are_queued_for_the_ready_loop_until_the_member_stops() -> None:
     one, queued = Follower(), list[bool]()
     one.wakeup.subscribe(lambda: queued.append(one.proposals.queued))

@@ -3,14 +3,17 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from raftkv.pb import rpc_pb2
 from raftkv.replica.driver.fan_out import BURST_SECONDS, COST_PER_SECOND, TIME_SHARE
 from raftkv.replica.driver.watches import WATCH_BUDGET
 from raftkv.store.watch import WatchStream
 from raftkv.store.watch.hub import WRITE_COST
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import ALL, Follower, follower, iterations, put
 from tests.support.virtual import VirtualLoop
+
+pytestmark = pytest.mark.loop("virtual")
 
 STREAMS = 3000
 
@@ -31,7 +34,6 @@ def prompt_stream(member: Follower, write_seconds: float = 0.0) -> WatchStream:
     return stream
 
 
-@in_virtual_time
 async def test_an_occasional_change_is_delivered_in_steps_without_a_pause(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         streams = [prompt_stream(member) for _ in range(STREAMS)]
@@ -46,7 +48,6 @@ async def test_an_occasional_change_is_delivered_in_steps_without_a_pause(tmp_pa
         assert sent == len(streams)
 
 
-@in_virtual_time
 async def test_sustained_changes_share_responses(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         streams = [prompt_stream(member) for _ in range(STREAMS)]
@@ -59,7 +60,6 @@ async def test_sustained_changes_share_responses(tmp_path: Path) -> None:
         assert responses * WRITE_COST <= (1.2 + BURST_SECONDS) * COST_PER_SECOND
 
 
-@in_virtual_time
 async def test_slow_writes_leave_time_for_other_work(tmp_path: Path) -> None:
     clock, write_seconds = asyncio.get_running_loop().time, 0.0002
     async with follower(tmp_path) as member:

@@ -5,7 +5,7 @@ import pytest
 from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Propose
 from raftkv.replica.driver.inbox import Inbox
 from raftkv.system.budget import MemoryBudget
-from tests.support.replica.alone import in_virtual_time, settle
+from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
     HEARTBEAT,
     SNAPSHOT,
@@ -13,8 +13,9 @@ from tests.support.replica.follower import (
 )
 from tests.unit.raft.group import Group
 
+pytestmark = pytest.mark.loop("virtual")
 
-@in_virtual_time
+
 async def test_messages_step_raft_and_wake_the_ready_loop_until_the_member_stops() -> None:
     one, terms = Follower(), list[int]()
     one.wakeup.subscribe(lambda: terms.append(one.node.term))
@@ -26,7 +27,6 @@ async def test_messages_step_raft_and_wake_the_ready_loop_until_the_member_stops
     assert (terms, one.node.leader) == ([1], 2)
 
 
-@in_virtual_time
 async def test_a_snapshot_message_counts_only_with_its_store() -> None:
     one = Follower()
     inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup)
@@ -36,7 +36,6 @@ async def test_a_snapshot_message_counts_only_with_its_store() -> None:
 
 
 @pytest.mark.parametrize(("committed", "accepted"), [(True, 3), (False, 10)])
-@in_virtual_time
 async def test_entries_are_dropped_while_too_many_committed_ones_wait(committed: bool, accepted: int) -> None:
     one = Follower()
     inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup, max_unapplied_bytes=250)
@@ -51,7 +50,6 @@ async def test_entries_are_dropped_while_too_many_committed_ones_wait(committed:
 
 
 @pytest.mark.parametrize(("free_bytes", "kept"), [(1000, 10), (0, 6)])
-@in_virtual_time
 async def test_forwarded_proposals_wait_for_room_in_the_log(free_bytes: int, kept: int) -> None:
     one, group = Follower(), Group(3, max_uncommitted_bytes=500)
     group.elect(1)
@@ -68,7 +66,6 @@ async def test_forwarded_proposals_wait_for_room_in_the_log(free_bytes: int, kep
     assert memory.own_bytes == 0
 
 
-@in_virtual_time
 async def test_a_delayed_proposal_is_dropped_when_its_call_has_timed_out() -> None:
     one, group = Follower(), Group(3)
     group.elect(1)

@@ -3,13 +3,15 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from raftkv.replica.driver.inbox import Inbox
 from raftkv.replica.driver.installer import SnapshotInstaller
 from raftkv.replica.persistence.snapshot_files import LoadedStore
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
-from tests.support.replica.alone import apply, in_virtual_time, new_state, settle
+from tests.support.replica.alone import apply, new_state, settle
 from tests.support.replica.follower import (
     PUT,
     SNAPSHOT,
@@ -26,7 +28,7 @@ class InMemory(LoadedStore):
         pass
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_the_state_changes_only_after_the_log_has_recorded_the_snapshot(tmp_path: Path) -> None:
     one, leader, thread, replaced = Follower(), new_state(Store(Backend())), Thread(), list[Backend]()
     apply(leader, put=PUT)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raftkv import errors
-from tests.support.replica.alone import in_virtual_time, settle
+from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
     HEARTBEAT,
     Follower,
@@ -13,7 +13,7 @@ from tests.support.replica.follower import (
 
 
 @pytest.mark.parametrize(("had_leader", "error"), [(False, errors.Timeout), (True, errors.NoLeader)])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_only_unlimited_waits_outlast_three_leaderless_elections(had_leader: bool, error: type) -> None:
     one = Follower()
     leadership = one.leadership

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from raftkv.raft import Message, RequestVote
 from raftkv.replica.driver.log_retention import LogRetention
 from raftkv.replica.driver.log_writer import LogWriter
@@ -11,7 +13,7 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
-from tests.support.replica.alone import in_virtual_time, new_node, settle
+from tests.support.replica.alone import new_node, settle
 from tests.support.replica.threads import Thread
 
 
@@ -44,7 +46,7 @@ class Voter:
         self.writer.sync()
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_votes_wait_for_their_write_and_those_during_a_write_share_the_next(tmp_path: Path) -> None:
     voter = Voter(tmp_path)
     for term in (1, 2, 3):
@@ -58,7 +60,7 @@ async def test_votes_wait_for_their_write_and_those_during_a_write_share_the_nex
     assert [vote.term for vote in voter.sent] == [1, 2, 3]
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_failed_write_stops_the_member_and_acknowledges_nothing(tmp_path: Path) -> None:
     voter = Voter(tmp_path)
     voter.vote(1)

@@ -19,9 +19,10 @@ from raftkv.store.cooperative import BATCH_ITEMS, finish
 from raftkv.store.engine import MANIFEST, Backend, StoreDamaged, read_tables
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import OsDisk
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import ALL, Follower, damage, follower, iterations, put, until
 from tests.support.replica.stores import NEW, all_keys, contents, generations, make_store
+
+pytestmark = pytest.mark.loop("virtual")
 
 KEYS = 4 * BATCH_ITEMS
 LEASE = 7
@@ -65,7 +66,6 @@ def on_disk(member: Follower) -> tuple[int, int, int]:
 
 
 @deletions
-@in_virtual_time
 async def test_reads_see_no_part_of_a_revision(tmp_path: Path, deletion: log_pb2.Proposal) -> None:
     async with follower(tmp_path, apply_budget=10) as member:
         await pause_within(member, deletion)
@@ -83,7 +83,6 @@ async def test_reads_see_no_part_of_a_revision(tmp_path: Path, deletion: log_pb2
 
 
 @deletions
-@in_virtual_time
 async def test_the_keys_of_a_lease_are_listed_between_two_entries(tmp_path: Path, deletion: log_pb2.Proposal) -> None:
     """Virtual time passes only if the waiting call does not poll."""
     async with follower(tmp_path, apply_budget=10) as member:
@@ -100,7 +99,6 @@ async def test_the_keys_of_a_lease_are_listed_between_two_entries(tmp_path: Path
         await until(lambda: member.caught_up)
 
 
-@in_virtual_time
 async def test_flushes_and_hashes_wait_for_the_end_of_an_entry(tmp_path: Path) -> None:
     async with follower(tmp_path, apply_budget=10) as member:
         await pause_within(member, REVOKE)
@@ -115,7 +113,6 @@ async def test_flushes_and_hashes_wait_for_the_end_of_an_entry(tmp_path: Path) -
         assert (history, state) == (await maintenance.hash(0), await state_hash(member))
 
 
-@in_virtual_time
 async def test_closing_stores_no_part_of_an_entry_and_ends_those_who_wait_for_it(tmp_path: Path) -> None:
     async with follower(tmp_path, apply_budget=10) as member:
         await pause_within(member, REVOKE)
@@ -127,7 +124,6 @@ async def test_closing_stores_no_part_of_an_entry_and_ends_those_who_wait_for_it
 
 
 @deletions
-@in_virtual_time
 async def test_a_snapshot_leaves_no_part_of_an_entry(tmp_path: Path, deletion: log_pb2.Proposal) -> None:
     make_store(tmp_path / "leader", NEW, 5)
     async with follower(tmp_path, apply_budget=10) as member:
@@ -142,7 +138,6 @@ async def test_a_snapshot_leaves_no_part_of_an_entry(tmp_path: Path, deletion: l
     assert generations(tmp_path) == {"manifest", "2"}
 
 
-@in_virtual_time
 async def test_a_snapshot_discards_a_compare_that_waits_for_the_disk(tmp_path: Path) -> None:
     make_store(tmp_path / "leader", NEW, 5)
     async with follower(tmp_path) as member:
@@ -172,7 +167,6 @@ async def most_per_iteration(member: Follower, done: Any) -> int:
 
 
 @deletions
-@in_virtual_time
 async def test_a_large_deletion_is_spread_over_iterations(tmp_path: Path, deletion: log_pb2.Proposal) -> None:
     async with follower(tmp_path, apply_budget=50) as member:
         await fill(member)
@@ -181,7 +175,6 @@ async def test_a_large_deletion_is_spread_over_iterations(tmp_path: Path, deleti
 
 
 @pytest.mark.parametrize(("entries", "puts", "size", "most"), [(1, 500, 0, 50), (500, 1, 0, 50), (20, 1, 1 << 20, 2)])
-@in_virtual_time
 async def test_many_or_large_puts_are_spread_over_iterations(
     tmp_path: Path, entries: int, puts: int, size: int, most: int
 ) -> None:
@@ -195,7 +188,6 @@ async def test_many_or_large_puts_are_spread_over_iterations(
 
 @pytest.mark.parametrize("proposal", [REVOKE, put(b"k0", lease=LEASE)], ids=["revocation", "put"])
 @pytest.mark.parametrize("forbidden", [False, True])
-@in_virtual_time
 async def test_the_keys_of_a_lease_are_authorized_over_several_iterations(
     tmp_path: Path, proposal: log_pb2.Proposal, forbidden: bool
 ) -> None:
@@ -225,7 +217,6 @@ async def test_the_keys_of_a_lease_are_authorized_over_several_iterations(
 
 
 @pytest.mark.parametrize("full", [False, True])
-@in_virtual_time
 async def test_entries_wait_for_a_slow_flush_but_not_for_a_full_disk(
     tmp_path: Path, full: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -277,7 +268,6 @@ async def damaged_key(member: Follower) -> Path:
 
 
 @pytest.mark.parametrize("proposal", (NEEDS_VALUE | RETURNS_VALUE).values(), ids=NEEDS_VALUE | RETURNS_VALUE)
-@in_virtual_time
 async def test_damage_stops_the_member_and_is_never_the_result_of_a_write(
     tmp_path: Path, proposal: log_pb2.Proposal
 ) -> None:
@@ -290,7 +280,6 @@ async def test_damage_stops_the_member_and_is_never_the_result_of_a_write(
     assert applied_position(read_tables(OsDisk(), str(member.directory / MANIFEST)))[0] == 1
 
 
-@in_virtual_time
 async def test_damage_in_a_read_is_data_loss_and_the_member_continues(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         path = await damaged_key(member)

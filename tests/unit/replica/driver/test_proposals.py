@@ -14,7 +14,6 @@ from raftkv.replica.environment import LOG_WINDOWS
 from raftkv.replica.state.entries import encode_proposal
 from raftkv.server.config.memory import MIN_LIMIT_BYTES, memory_budget
 from raftkv.system.budget import MemoryBudget
-from tests.support.replica.alone import in_virtual_time
 
 
 class Fixed:
@@ -29,55 +28,44 @@ def put(key: bytes, depth: int = 0) -> bytes:
     return rpc_pb2.PutRequest(key=key).SerializeToString() + b"\xa3\x06" * depth + b"\xa4\x06" * depth
 
 
-def test_a_request_that_could_not_be_decoded_from_the_log_is_not_proposed() -> None:
+async def test_a_request_that_could_not_be_decoded_from_the_log_is_not_proposed() -> None:
     """The request can be decoded by itself, but not inside an entry. Applying the entry would stop every member, again
     after each restart."""
     deepest = next(depth for depth in range(1, 1000) if not decodes(put(b"k", depth + 1)))
-
-    async def main() -> None:
-        proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
-        assert proposals.prepare("put", put(b"a", 1)).request.key == b"a"
-        with pytest.raises(StatusError) as refused:
-            proposals.prepare("put", put(b"b", deepest))
-        assert refused.value.code is Code.INTERNAL
-        assert not proposals.queued
-        assert proposals.pending_bytes == 0
-
-    asyncio.run(main())
+    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+    assert proposals.prepare("put", put(b"a", 1)).request.key == b"a"
+    with pytest.raises(StatusError) as refused:
+        proposals.prepare("put", put(b"b", deepest))
+    assert refused.value.code is Code.INTERNAL
+    assert not proposals.queued
+    assert proposals.pending_bytes == 0
 
 
-def test_only_the_same_entry_reuses_the_decoded_requests() -> None:
-    async def main() -> None:
-        proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
-        own = proposals.prepare("put", put(b"own"))
-        proposals.add(own)
-        entries: list[bytes] = []
-        proposals.submit_batch(3, 1 << 20, entries.append)
-        assert proposals.take_decoded(encode_proposal(own.id, "put", put(b"not"))) is None
-        assert proposals.take_decoded(entries[0]) == [own]
-
-    asyncio.run(main())
+async def test_only_the_same_entry_reuses_the_decoded_requests() -> None:
+    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+    own = proposals.prepare("put", put(b"own"))
+    proposals.add(own)
+    entries: list[bytes] = []
+    proposals.submit_batch(3, 1 << 20, entries.append)
+    assert proposals.take_decoded(encode_proposal(own.id, "put", put(b"not"))) is None
+    assert proposals.take_decoded(entries[0]) == [own]
 
 
-def test_a_proposal_that_a_snapshot_may_contain_is_not_repeated() -> None:
+async def test_a_proposal_that_a_snapshot_may_contain_is_not_repeated() -> None:
     """The snapshot may contain the entry, so proposing it again might apply it twice."""
-
-    async def main() -> None:
-        proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
-        submitted = proposals.add(proposals.prepare("put", put(b"a")))
-        proposals.submit_batch(3, 1 << 20, lambda _: None)
-        queued = proposals.add(proposals.prepare("put", put(b"b")))
-        proposals.entries_skipped(errors.Timeout)
-        proposals.term_applied(4)
-        with pytest.raises(errors.Timeout):
-            await submitted
-        entries: list[bytes] = []
-        proposals.submit_batch(4, 1 << 20, entries.append)
-        batch = log_pb2.Batch.FromString(b"".join(entries))
-        assert [proposal.put.key for proposal in batch.proposals] == [b"b"]
-        assert not queued.done()
-
-    asyncio.run(main())
+    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+    submitted = proposals.add(proposals.prepare("put", put(b"a")))
+    proposals.submit_batch(3, 1 << 20, lambda _: None)
+    queued = proposals.add(proposals.prepare("put", put(b"b")))
+    proposals.entries_skipped(errors.Timeout)
+    proposals.term_applied(4)
+    with pytest.raises(errors.Timeout):
+        await submitted
+    entries: list[bytes] = []
+    proposals.submit_batch(4, 1 << 20, entries.append)
+    batch = log_pb2.Batch.FromString(b"".join(entries))
+    assert [proposal.put.key for proposal in batch.proposals] == [b"b"]
+    assert not queued.done()
 
 
 def decodes(request: bytes) -> bool:
@@ -88,29 +76,25 @@ def decodes(request: bytes) -> bool:
     return True
 
 
-def test_cancelled_proposals_are_not_handed_to_a_leader() -> None:
+async def test_cancelled_proposals_are_not_handed_to_a_leader() -> None:
     """After a time without a leader, most queued proposals may belong to clients that have given up."""
-
-    async def main() -> None:
-        proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
-        lost = proposals.add(proposals.prepare("put", put(b"lost")))
-        proposals.submit_batch(3, 1 << 20, lambda _: None)
-        queued = [proposals.add(proposals.prepare("put", put(key))) for key in (b"a", b"b", b"c")]
-        lost.cancel()
-        queued[1].cancel()
-        assert len(proposals) == 4, "the cancelled proposal that the leader has may still be applied"
-        proposals.term_applied(4)
-        entries: list[bytes] = []
-        proposals.submit_batch(4, 1 << 20, entries.append)
-        batch = log_pb2.Batch.FromString(b"".join(entries))
-        assert [proposal.put.key for proposal in batch.proposals] == [b"a", b"c"]
-        assert len(proposals) == 2
-        assert proposals.pending_bytes == len(entries[0])
-
-    asyncio.run(main())
+    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+    lost = proposals.add(proposals.prepare("put", put(b"lost")))
+    proposals.submit_batch(3, 1 << 20, lambda _: None)
+    queued = [proposals.add(proposals.prepare("put", put(key))) for key in (b"a", b"b", b"c")]
+    lost.cancel()
+    queued[1].cancel()
+    assert len(proposals) == 4, "the cancelled proposal that the leader has may still be applied"
+    proposals.term_applied(4)
+    entries: list[bytes] = []
+    proposals.submit_batch(4, 1 << 20, entries.append)
+    batch = log_pb2.Batch.FromString(b"".join(entries))
+    assert [proposal.put.key for proposal in batch.proposals] == [b"a", b"c"]
+    assert len(proposals) == 2
+    assert proposals.pending_bytes == len(entries[0])
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_part_of_a_window_is_submitted_at_a_time() -> None:
     memory, sent = MemoryBudget(1 << 20, 16 * 1500, limited=True), list[bytes]()
     proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=memory)
@@ -128,7 +112,7 @@ async def test_a_part_of_a_window_is_submitted_at_a_time() -> None:
 
 
 @pytest.mark.parametrize("size", [100_000, 1_000_000, 1_500_000])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_the_leader_has_room_for_what_seven_members_submit(size: int) -> None:
     memory, sent = memory_budget(MIN_LIMIT_BYTES), list[bytes]()
     proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=memory)
@@ -138,7 +122,7 @@ async def test_the_leader_has_room_for_what_seven_members_submit(size: int) -> N
     assert 0 < 7 * sum(map(len, sent)) <= LOG_WINDOWS * memory.window_bytes
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_the_smallest_leader_has_room_for_what_a_member_without_a_limit_submits() -> None:
     proposals, sent = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0), list[bytes]()
     for _ in range(20):
@@ -147,7 +131,7 @@ async def test_the_smallest_leader_has_room_for_what_a_member_without_a_limit_su
     assert 0 < sum(map(len, sent)) <= LOG_WINDOWS * memory_budget(MIN_LIMIT_BYTES).window_bytes
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_lost_proposals_hold_up_later_ones_only_until_a_probe_is_applied() -> None:
     proposals, sent = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=7.0), list[bytes]()
     lost, probe, later = (proposals.prepare("put", put(key)) for key in (bytes(MAX_SUBMITTED_BYTES), b"a", b"b"))

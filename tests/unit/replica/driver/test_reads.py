@@ -7,32 +7,27 @@ import pytest
 
 from raftkv.raft import Heartbeat, ReadIndex, ReadState
 from raftkv.replica.driver import reads
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.follower import Follower
 from tests.support.replica.members import member_of_three
 
 
-def test_a_late_response_confirms_its_own_round_but_not_the_next(
+async def test_a_late_response_confirms_its_own_round_but_not_the_next(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reads, "RETRY_SECONDS", 0)
-
-    async def scenario() -> None:
-        replica = member_of_three(tmp_path, [], lambda work, done: None)
-        replica.node.step(Heartbeat(2, 1, 1, 0, b""))
-        rounds = replica.components.reads
-        first = rounds.wait()
-        rounds.start_round()
-        rounds.tick()
-        original, repeated = (sent for sent in replica.node.ready().messages if isinstance(sent, ReadIndex))
-        second = rounds.wait()
-        rounds.confirmed([ReadState(original.context, 0)], 0)
-        assert first.done()
-        rounds.start_round()
-        rounds.confirmed([ReadState(repeated.context, 0)], 0)
-        assert not second.done()
-
-    asyncio.run(scenario())
+    replica = member_of_three(tmp_path, [], lambda work, done: None)
+    replica.node.step(Heartbeat(2, 1, 1, 0, b""))
+    rounds = replica.components.reads
+    first = rounds.wait()
+    rounds.start_round()
+    rounds.tick()
+    original, repeated = (sent for sent in replica.node.ready().messages if isinstance(sent, ReadIndex))
+    second = rounds.wait()
+    rounds.confirmed([ReadState(original.context, 0)], 0)
+    assert first.done()
+    rounds.start_round()
+    rounds.confirmed([ReadState(repeated.context, 0)], 0)
+    assert not second.done()
 
 
 async def distant_follower() -> Follower:
@@ -52,7 +47,7 @@ async def read(one: Follower) -> tuple["asyncio.Future[None]", list[bytes]]:
     return one.reads.wait(), one.start_round()
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_response_confirms_its_round_and_earlier_ones_but_no_later_one() -> None:
     one = await distant_follower()
     (first, _), (second, (context,)), (third, _) = [await read(one) for _ in range(3)]
@@ -62,7 +57,7 @@ async def test_a_response_confirms_its_round_and_earlier_ones_but_no_later_one()
     assert [first.done(), second.done(), third.done()] == [True, True, False]
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_rounds_in_flight_are_limited_and_further_reads_share_the_next_one() -> None:
     one = await distant_follower()
     started = [await read(one) for _ in range(reads.MAX_ROUNDS + 2)]
@@ -74,7 +69,7 @@ async def test_rounds_in_flight_are_limited_and_further_reads_share_the_next_one
     assert all(future.done() for future, _ in started)
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_read_that_is_too_early_for_a_round_wakes_the_ready_loop_later() -> None:
     one = await distant_follower()
     sent: list[bytes] = []
@@ -86,7 +81,7 @@ async def test_a_read_that_is_too_early_for_a_round_wakes_the_ready_loop_later()
     assert len(sent) == 1
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_one_short_round_ends_the_overlap() -> None:
     one = await distant_follower()
     _, (context,) = await read(one)
@@ -94,7 +89,7 @@ async def test_one_short_round_ends_the_overlap() -> None:
     assert [len((await read(one))[1]) for _ in range(2)] == [1, 0]
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None:
     one = Follower()
     first, second = one.reads.wait(), one.reads.wait()
@@ -109,7 +104,7 @@ async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None
     assert not late.done(), "the response belongs to a round that started before this read"
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_backlog_of_reads_completes_over_several_iterations() -> None:
     one = Follower()
     backlog = [one.reads.wait() for _ in range(3 * reads.MAX_RELEASED)]

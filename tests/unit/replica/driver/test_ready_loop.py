@@ -5,6 +5,8 @@ import random
 from pathlib import Path
 from unittest.mock import Mock
 
+import pytest
+
 from raftkv.pb import log_pb2
 from raftkv.raft import (
     Message,
@@ -14,7 +16,7 @@ from raftkv.replica.driver.applier import Applier
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.ready_loop import ReadyLoop
 from raftkv.system.budget import MemoryBudget
-from tests.support.replica.alone import in_virtual_time, settle
+from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
     HEARTBEAT,
     PUT,
@@ -42,7 +44,7 @@ def new_ready_loop(
     )
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_proposals_wait_for_a_stream_to_the_leader_and_leave_as_one_batch(tmp_path: Path) -> None:
     one, sent, connected = Follower(), list[Message](), set[int]()
     ready_loop = new_ready_loop(one, tmp_path, sent, connected, new_applier(one))
@@ -58,7 +60,7 @@ async def test_proposals_wait_for_a_stream_to_the_leader_and_leave_as_one_batch(
     assert len(log_pb2.Batch.FromString(batch).proposals) == 2
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_throttled_proposal_leaves_as_soon_as_the_previous_one_is_applied(tmp_path: Path) -> None:
     one, sent, memory = Follower(), list[Message](), MemoryBudget(1 << 20, 16, limited=True)
     one.proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=memory)

@@ -3,10 +3,11 @@
 import asyncio
 import random
 
+import pytest
+
 from raftkv import errors
 from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.driver.ticker import Ticker
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.follower import (
     PUT,
     Follower,
@@ -22,7 +23,7 @@ class Counter:
         self.ticks += 1
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_ticks_reach_the_components_and_end_late_proposals_until_they_are_cancelled() -> None:
     one, component = Follower(), Counter()
     ticker = Ticker(

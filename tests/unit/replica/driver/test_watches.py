@@ -9,9 +9,10 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.driver.watches import PARK_AFTER_SECONDS
 from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.watch import WatchStream
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import ALL, Follower, follower, iterations, put, until
 from tests.support.replica.stores import NEW, make_store
+
+pytestmark = pytest.mark.loop("virtual")
 
 
 def watch(member: Follower, **fields: int) -> WatchStream:
@@ -20,7 +21,6 @@ def watch(member: Follower, **fields: int) -> WatchStream:
     return stream
 
 
-@in_virtual_time
 async def test_a_backlog_of_entries_does_not_starve_history(tmp_path: Path) -> None:
     async with follower(tmp_path, apply_budget=1, watch_budget=1) as member:
         await member.apply(put(b"old"))
@@ -32,7 +32,6 @@ async def test_a_backlog_of_entries_does_not_starve_history(tmp_path: Path) -> N
         assert member.state.index < 10
 
 
-@in_virtual_time
 async def test_a_stream_of_new_watchers_does_not_starve_writes(tmp_path: Path) -> None:
     async with follower(tmp_path, watch_budget=1) as member:
         await member.apply(put(b"old"))
@@ -52,7 +51,6 @@ async def test_a_stream_of_new_watchers_does_not_starve_writes(tmp_path: Path) -
         running = False
 
 
-@in_virtual_time
 async def test_a_compaction_in_the_same_batch_waits_for_the_events(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await member.apply(put(b"k", b"first"))
@@ -70,7 +68,6 @@ async def test_a_compaction_in_the_same_batch_waits_for_the_events(tmp_path: Pat
         assert member.store.counts.compacted == 2
 
 
-@in_virtual_time
 async def test_a_snapshot_ends_a_notification_that_waits_for_the_disk(tmp_path: Path) -> None:
     make_store(tmp_path / "leader", NEW, 5)
     async with follower(tmp_path) as member:
@@ -90,7 +87,6 @@ async def test_a_snapshot_ends_a_notification_that_waits_for_the_disk(tmp_path: 
 
 
 @pytest.mark.parametrize("leaves", [False, True])
-@in_virtual_time
 async def test_entries_do_not_wait_long_for_history_on_a_stalled_disk(tmp_path: Path, leaves: bool) -> None:
     """The batch continues afterwards even without its watcher, because it holds back compaction."""
     async with follower(tmp_path) as member:
@@ -116,7 +112,6 @@ async def put_large_revision(member: Follower, batches: int) -> int:
     return len(ops)
 
 
-@in_virtual_time
 async def test_entries_do_not_wait_long_for_history_that_needs_many_short_reads(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         keys = await put_large_revision(member, 8)
@@ -136,7 +131,6 @@ async def test_entries_do_not_wait_long_for_history_that_needs_many_short_reads(
         assert stream.events_sent == keys + 1
 
 
-@in_virtual_time
 async def test_an_overdue_batch_lets_entries_pass_and_serves_no_compacted_watcher(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,7 +13,6 @@ from raftkv.replica.state.changes import StateHash, hash_state
 from raftkv.replica.state.membership import Membership
 from raftkv.store.engine import AUTH, LEASES, META, Backend
 from raftkv.store.mvcc import Store
-from tests.support.replica.alone import in_virtual_time
 
 
 def compared(digests: str, voters: int = 3) -> Comparison:
@@ -73,7 +72,7 @@ def test_damaged_members_leave_a_majority_and_a_source(digests: str, voters: int
 
 
 @pytest.mark.parametrize(("own", "differs"), [(b"a", False), (b"b", True)])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(own: bytes, differs: bool) -> None:
     async def hash_state(member: int, request: peer_pb2.StateHashRequest, *, timeout: float) -> peer_pb2.StateHash:
         await asyncio.sleep(timeout if member == 2 else 0.1)

@@ -12,7 +12,8 @@ from raftkv.replica.persistence.compaction import AutoCompactor
 from raftkv.replica.runtime.protocols import Proposer, RaftView
 from raftkv.store.auth import Caller
 from raftkv.store.mvcc import Store
-from tests.support import virtual
+
+pytestmark = pytest.mark.loop("virtual")
 
 
 class World:
@@ -68,61 +69,46 @@ async def minutes(count: float) -> None:
         ("2h30m", [(150, 1), (210, 55), (270, 115)]),
     ],
 )
-def test_the_history_of_the_retention_period_is_kept(retention: str, expected: list[tuple[float, int]]) -> None:
-    async def scenario() -> None:
-        async with World("periodic", retention) as world:
-            await minutes(expected[-1][0])
-            assert world.compactions == expected
-
-    virtual.run(scenario())
+async def test_the_history_of_the_retention_period_is_kept(retention: str, expected: list[tuple[float, int]]) -> None:
+    async with World("periodic", retention) as world:
+        await minutes(expected[-1][0])
+        assert world.compactions == expected
 
 
-def test_the_configured_number_of_revisions_is_kept() -> None:
-    async def scenario() -> None:
-        async with World("revision", "12") as world:
-            await minutes(25)
-            # At 10 minutes, the revision is only 11, so nothing is compacted.
-            assert world.compactions == [(15, 4), (20, 9), (25, 14)]
-
-    virtual.run(scenario())
+async def test_the_configured_number_of_revisions_is_kept() -> None:
+    async with World("revision", "12") as world:
+        await minutes(25)
+        # At 10 minutes, the revision is only 11, so nothing is compacted.
+        assert world.compactions == [(15, 4), (20, 9), (25, 14)]
 
 
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", "5m"), ("revision", "3")])
-def test_nothing_is_compacted_without_new_revisions(mode: str, retention: str) -> None:
-    async def scenario() -> None:
-        world = World(mode, retention)
-        world.frozen = 100
-        async with world:
-            await minutes(60)
-            assert len(world.compactions) == 1
-
-    virtual.run(scenario())
+async def test_nothing_is_compacted_without_new_revisions(mode: str, retention: str) -> None:
+    world = World(mode, retention)
+    world.frozen = 100
+    async with world:
+        await minutes(60)
+        assert len(world.compactions) == 1
 
 
-def test_a_new_leader_knows_earlier_revisions() -> None:
-    async def scenario() -> None:
-        async with World("periodic", "10m") as world:
-            world.leading = False
-            await minutes(35)
-            assert world.compactions == []
-            world.leading = True
-            await minutes(1)
-            assert world.compactions == [(36, 26)]
-
-    virtual.run(scenario())
+async def test_a_new_leader_knows_earlier_revisions() -> None:
+    async with World("periodic", "10m") as world:
+        world.leading = False
+        await minutes(35)
+        assert world.compactions == []
+        world.leading = True
+        await minutes(1)
+        assert world.compactions == [(36, 26)]
 
 
-def test_a_failed_compaction_is_repeated_unless_the_revision_is_already_compacted() -> None:
-    async def scenario() -> None:
-        async with World("periodic", "10m") as world:
-            world.error = errors.Timeout()
-            await minutes(11)
-            assert world.compactions == [(10, 1), (11, 1)]
-            world.error = errors.Compacted()
-            await minutes(10)
-            assert world.compactions[2:] == [(12, 2)]
-
-    virtual.run(scenario())
+async def test_a_failed_compaction_is_repeated_unless_the_revision_is_already_compacted() -> None:
+    async with World("periodic", "10m") as world:
+        world.error = errors.Timeout()
+        await minutes(11)
+        assert world.compactions == [(10, 1), (11, 1)]
+        world.error = errors.Compacted()
+        await minutes(10)
+        assert world.compactions[2:] == [(12, 2)]
 
 
 @pytest.mark.parametrize(
@@ -135,41 +121,32 @@ def test_a_failed_compaction_is_repeated_unless_the_revision_is_already_compacte
         ("revision", "8", True),
     ],
 )
-def test_a_retention_of_zero_disables_compaction(mode: str, retention: str, enabled: bool) -> None:
-    async def scenario() -> None:
-        async with World(mode, retention) as world:
-            await minutes(24 * 60)
-            assert bool(world.compactions) is enabled
-
-    virtual.run(scenario())
+async def test_a_retention_of_zero_disables_compaction(mode: str, retention: str, enabled: bool) -> None:
+    async with World(mode, retention) as world:
+        await minutes(24 * 60)
+        assert bool(world.compactions) is enabled
 
 
 @pytest.mark.parametrize("idle_minutes", [0, 1, 11, 25, 480])
-def test_short_runs_keep_the_retention_and_no_more(idle_minutes: int) -> None:
-    async def scenario() -> None:
-        world, written_at = World("periodic", "1h"), {}
-        for revision in range(2, 300):
-            async with world:
-                await asyncio.sleep(1)
-                world.frozen, written_at[revision] = revision, asyncio.get_running_loop().time() / 60
-                await asyncio.sleep(59)
-            await asyncio.sleep(60 * idle_minutes)
-        assert len(world.compactions) >= 4
-        for minute, revision in world.compactions[1:]:
-            assert minute - written_at[revision] >= 59.9
-            assert minute - written_at[revision + 1] <= 72
-
-    virtual.run(scenario())
+async def test_short_runs_keep_the_retention_and_no_more(idle_minutes: int) -> None:
+    world, written_at = World("periodic", "1h"), {}
+    for revision in range(2, 300):
+        async with world:
+            await asyncio.sleep(1)
+            world.frozen, written_at[revision] = revision, asyncio.get_running_loop().time() / 60
+            await asyncio.sleep(59)
+        await asyncio.sleep(60 * idle_minutes)
+    assert len(world.compactions) >= 4
+    for minute, revision in world.compactions[1:]:
+        assert minute - written_at[revision] >= 59.9
+        assert minute - written_at[revision + 1] <= 72
 
 
 @pytest.mark.parametrize(("retention", "damage"), [("20m", b""), ("10m", b"\xff")])
-def test_a_schedule_that_is_damaged_or_has_another_period_begins_again(retention: str, damage: bytes) -> None:
-    async def scenario() -> None:
-        async with World("periodic", "10m") as world:
-            await minutes(9)
-        world.settings, world.schedule = ("periodic", retention), world.schedule + damage
-        async with world:
-            await minutes(9)
-        assert world.compactions == []
-
-    virtual.run(scenario())
+async def test_a_schedule_that_is_damaged_or_has_another_period_begins_again(retention: str, damage: bytes) -> None:
+    async with World("periodic", "10m") as world:
+        await minutes(9)
+    world.settings, world.schedule = ("periodic", retention), world.schedule + damage
+    async with world:
+        await minutes(9)
+    assert world.compactions == []

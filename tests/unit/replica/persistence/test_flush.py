@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from raftkv.pb import rpc_pb2
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.runtime.background import BackgroundJobs
@@ -9,13 +11,13 @@ from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.store.mvcc import Store
-from tests.support.replica.alone import apply, in_virtual_time, new_state, settle
+from tests.support.replica.alone import apply, new_state, settle
 from tests.support.replica.stores import all_keys
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path) -> None:
     backend = open_backend(tmp_path / "store")
     state, fail_stop, thread, flushed = new_state(Store(backend)), FailStop(1), Thread(), list[int]()
@@ -42,7 +44,7 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
     reopened.backend.close()
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_memory_limit_starts_a_flush_and_then_pauses_applying(tmp_path: Path) -> None:
     backend = open_backend(tmp_path / "store")
     state, fail_stop, thread = new_state(Store(backend)), FailStop(1), Thread()

@@ -10,7 +10,7 @@ from raftkv.replica.persistence.maintenance import Maintenance
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.mvcc import hash_history
-from tests.support.replica.alone import apply, in_virtual_time, settle
+from tests.support.replica.alone import apply, settle
 from tests.support.replica.conditions import poll_until
 from tests.support.replica.follower import (
     PUT,
@@ -19,7 +19,7 @@ from tests.support.replica.follower import (
 from tests.support.replica.threads import Thread
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
     one = Follower()
     flusher = Flusher(

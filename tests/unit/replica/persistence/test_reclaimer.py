@@ -9,9 +9,10 @@ from raftkv import errors
 from raftkv.replica.persistence.disk_space import RESERVE_BYTES
 from raftkv.replica.persistence.reclaimer import CHECK_SECONDS, COMPACTION_WAIT_SECONDS
 from raftkv.store.engine import StoreDamaged
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import Follower, damage, follower, iterations, put, until
 from tests.support.replica.stores import NEW, contents, generations, make_store
+
+pytestmark = pytest.mark.loop("virtual")
 
 VALUE_BYTES = 10_000
 
@@ -38,7 +39,6 @@ async def tick(member: Follower, seconds: float = CHECK_SECONDS) -> None:
 
 
 @pytest.mark.parametrize(("dead", "left"), [(2, 10), (7, 3)])
-@in_virtual_time
 async def test_only_a_mostly_dead_segment_is_rewritten_by_itself(tmp_path: Path, dead: int, left: int) -> None:
     async with follower(tmp_path) as member:
         await waste(member, dead)
@@ -50,7 +50,6 @@ async def test_only_a_mostly_dead_segment_is_rewritten_by_itself(tmp_path: Path,
     assert contents(tmp_path)[1:] == (12, {b"", b"precious", bytes(VALUE_BYTES)})
 
 
-@in_virtual_time
 async def test_a_few_dead_versions_are_reclaimed_when_memory_is_short(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await waste(member, 2)
@@ -61,7 +60,6 @@ async def test_a_few_dead_versions_are_reclaimed_when_memory_is_short(tmp_path: 
         assert not member.components.reclaimer.free_memory()
 
 
-@in_virtual_time
 async def test_the_index_is_compressed_only_when_memory_is_short(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -75,7 +73,6 @@ async def test_the_index_is_compressed_only_when_memory_is_short(
         await until(lambda: not member.components.reclaimer.free_memory())
 
 
-@in_virtual_time
 async def test_a_defragmentation_waits_for_a_rewrite_and_outlives_its_caller(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await waste(member, 7)
@@ -90,7 +87,6 @@ async def test_a_defragmentation_waits_for_a_rewrite_and_outlives_its_caller(tmp
         assert stored_values(member) == 3
 
 
-@in_virtual_time
 async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await waste(member, 7)
@@ -106,7 +102,6 @@ async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("spare", "stored"), [(2, 3), (4, 13)])
-@in_virtual_time
 async def test_old_files_are_removed_at_once_if_the_copies_reach_the_reserve(
     tmp_path: Path, spare: int, stored: int
 ) -> None:
@@ -119,7 +114,6 @@ async def test_old_files_are_removed_at_once_if_the_copies_reach_the_reserve(
 
 
 @pytest.mark.parametrize(("flushes", "at_once"), [(0, True), (1, True), (2, False)])
-@in_virtual_time
 async def test_a_copy_counts_until_any_two_flushes_have_freed_its_old_files(
     tmp_path: Path, flushes: int, at_once: bool
 ) -> None:
@@ -139,7 +133,6 @@ async def test_a_copy_counts_until_any_two_flushes_have_freed_its_old_files(
         assert stored_values(member) == (1 if at_once else before + 1)
 
 
-@in_virtual_time
 async def test_damage_is_neither_copied_nor_tried_again(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await waste(member, 7)
@@ -163,7 +156,6 @@ async def test_damage_is_neither_copied_nor_tried_again(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("first", ["rewrites", "flushes"])
 @pytest.mark.parametrize("full", [False, True])
-@in_virtual_time
 async def test_a_snapshot_during_a_rewrite_and_a_flush_leaves_only_its_own_files(
     tmp_path: Path, first: str, full: bool
 ) -> None:
@@ -185,7 +177,6 @@ async def test_a_snapshot_during_a_rewrite_and_a_flush_leaves_only_its_own_files
     assert contents(tmp_path) == (NEW, NEW - 1, {b"5"})
 
 
-@in_virtual_time
 async def test_closing_waits_for_a_rewrite_and_commits_it(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await waste(member, 7)

@@ -40,70 +40,63 @@ def open_files(directory: Path) -> set[str]:
     return {target.name for target in targets if target.parent == directory.resolve()}
 
 
-def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Path) -> None:
+async def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Path) -> None:
     directory = tmp_path / "store"
-
-    async def scenario() -> None:
-        store, rng = Store(Backend(str(directory))), random.Random(1)
-        store.backend.tidy()
-        membership = Membership(store)
-        membership.bootstrap([rpc_pb2.Member(ID=1)])
-        wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"")
-        components = Replica(
-            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
-            wal=wal,
-            store=store,
-            membership=membership,
-            headers=HeaderEncoder(1, 1),
-            environment=make_environment(rng, **dict.fromkeys(THREADS, at_once)),
-            options=ReplicaOptions(tick_seconds=1e6, election_ticks=10),
-        ).components
-        for key in (b"a", b"a", b"b"):
-            apply_put(store, rpc_pb2.PutRequest(key=key, value=b"value"))
-        await components.flusher.flushed()
-        before = open_files(directory)
-        store.compact(store.revision)
-        while store.compaction_step():
-            pass
-        await components.reclaimer.defragment()
-        after = open_files(directory)
-        store.backend.close()
-        wal.close()
-        assert after == {path.name for path in directory.glob("*.seg")} != before
-
-    asyncio.run(scenario())
+    store, rng = Store(Backend(str(directory))), random.Random(1)
+    store.backend.tidy()
+    membership = Membership(store)
+    membership.bootstrap([rpc_pb2.Member(ID=1)])
+    wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"")
+    components = Replica(
+        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
+        wal=wal,
+        store=store,
+        membership=membership,
+        headers=HeaderEncoder(1, 1),
+        environment=make_environment(rng, **dict.fromkeys(THREADS, at_once)),
+        options=ReplicaOptions(tick_seconds=1e6, election_ticks=10),
+    ).components
+    for key in (b"a", b"a", b"b"):
+        apply_put(store, rpc_pb2.PutRequest(key=key, value=b"value"))
+    await components.flusher.flushed()
+    before = open_files(directory)
+    store.compact(store.revision)
+    while store.compaction_step():
+        pass
+    await components.reclaimer.defragment()
+    after = open_files(directory)
+    store.backend.close()
+    wal.close()
+    assert after == {path.name for path in directory.glob("*.seg")} != before
 
 
-def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        store, rng, held = Store(Backend(str(tmp_path / "store"))), random.Random(1), []
-        store.backend.tidy()
-        membership = Membership(store)
-        membership.bootstrap([rpc_pb2.Member(ID=1)])
-        wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"", 4096)
-        threads = dict.fromkeys(THREADS, at_once) | {"reclaim_thread": lambda *job: held.append(job)}
-        replica = Replica(
-            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
-            wal=wal,
-            store=store,
-            membership=membership,
-            headers=HeaderEncoder(1, 1),
-            environment=make_environment(rng, **threads),
-            options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, snapshot_count=1, catch_up_entries=0),
-        )
-        replica.start()
-        put = rpc_pb2.PutRequest(key=b"k", value=bytes(3000)).SerializeToString()
-        for _ in range(3):
-            await replica.api.consensus.propose("put", put)
-        await replica.components.flusher.flushed()
-        for _ in range(2):
-            await replica.api.consensus.propose("put", put)
-        assert list(tmp_path.glob("wal/*.retired"))
-        for job in held:
-            at_once(*job)
-        assert not list(tmp_path.glob("wal/*.retired"))
-        assert not any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))
-        store.backend.close()
-        wal.close()
-
-    asyncio.run(scenario())
+async def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tmp_path: Path) -> None:
+    store, rng, held = Store(Backend(str(tmp_path / "store"))), random.Random(1), []
+    store.backend.tidy()
+    membership = Membership(store)
+    membership.bootstrap([rpc_pb2.Member(ID=1)])
+    wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"", 4096)
+    threads = dict.fromkeys(THREADS, at_once) | {"reclaim_thread": lambda *job: held.append(job)}
+    replica = Replica(
+        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
+        wal=wal,
+        store=store,
+        membership=membership,
+        headers=HeaderEncoder(1, 1),
+        environment=make_environment(rng, **threads),
+        options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, snapshot_count=1, catch_up_entries=0),
+    )
+    replica.start()
+    put = rpc_pb2.PutRequest(key=b"k", value=bytes(3000)).SerializeToString()
+    for _ in range(3):
+        await replica.api.consensus.propose("put", put)
+    await replica.components.flusher.flushed()
+    for _ in range(2):
+        await replica.api.consensus.propose("put", put)
+    assert list(tmp_path.glob("wal/*.retired"))
+    for job in held:
+        at_once(*job)
+    assert not list(tmp_path.glob("wal/*.retired"))
+    assert not any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))
+    store.backend.close()
+    wal.close()

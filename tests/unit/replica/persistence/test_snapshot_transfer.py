@@ -18,10 +18,11 @@ from raftkv.replica.persistence.snapshot_transfer import (
 )
 from raftkv.store.mvcc import Store
 from raftkv.system.budget import MemoryBudget
-from tests.support import virtual
 from tests.support.replica.stores import NEW, copy_of, make_store
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
+
+pytestmark = pytest.mark.loop("virtual")
 
 PEER = 2
 
@@ -75,86 +76,74 @@ class Sender:
         self.backend.close()
 
 
-def test_a_failed_transfer_is_repeated_after_growing_pauses(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        sender = Sender(tmp_path, failures=7)
-        for _ in range(8):
-            await sender.transfer()
-        times = [0.0, *(time for time, _ in sender.reported)]
-        pauses = [later - earlier for earlier, later in pairwise(times)]
-        first, longest = RETRY_SECONDS
-        assert [round(pause) for pause in pauses] == [first, 2, 4, 8, 16, longest, longest, 0]
-        assert [ok for _, ok in sender.reported] == [False] * 7 + [True]
-        # After a successful transfer, the pause is as short as at first.
-        sender.failures = 1
+async def test_a_failed_transfer_is_repeated_after_growing_pauses(tmp_path: Path) -> None:
+    sender = Sender(tmp_path, failures=7)
+    for _ in range(8):
         await sender.transfer()
-        assert round(sender.reported[-1][0] - sender.reported[-2][0]) == first
-        times = sender.transfers.sent[PEER]
-        assert (times.successes, times.failures, times.under_way, sum(times.seconds.counts)) == (1, 8, 0, 1)
-        await sender.close()
-
-    virtual.run(scenario())
-
-
-def test_the_log_is_kept_until_the_peer_has_caught_up_or_a_time_limit(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        sender = Sender(tmp_path, failures=1)
-        transfer = asyncio.ensure_future(sender.transfer())
-        await asyncio.sleep(0)
-        assert sender.transfers.holding(NEW + 1)
-        await transfer
-        assert not sender.transfers.holding(NEW + 1)
-        await sender.transfer()
-        sender.matched = NEW
-        assert sender.transfers.holding(NEW + 1)
-        sender.matched = NEW + 1
-        assert not sender.transfers.holding(NEW + 1)
-        await sender.transfer()
-        sender.matched = NEW
-        await asyncio.sleep(HOLD_SECONDS / 2)
-        assert sender.transfers.holding(NEW + 1)
-        await asyncio.sleep(HOLD_SECONDS + 1)
-        assert not sender.transfers.holding(NEW + 1)
-        await sender.close()
-
-    virtual.run(scenario())
+    times = [0.0, *(time for time, _ in sender.reported)]
+    pauses = [later - earlier for earlier, later in pairwise(times)]
+    first, longest = RETRY_SECONDS
+    assert [round(pause) for pause in pauses] == [first, 2, 4, 8, 16, longest, longest, 0]
+    assert [ok for _, ok in sender.reported] == [False] * 7 + [True]
+    # After a successful transfer, the pause is as short as at first.
+    sender.failures = 1
+    await sender.transfer()
+    assert round(sender.reported[-1][0] - sender.reported[-2][0]) == first
+    times = sender.transfers.sent[PEER]
+    assert (times.successes, times.failures, times.under_way, sum(times.seconds.counts)) == (1, 8, 0, 1)
+    await sender.close()
 
 
-def test_the_log_is_kept_while_the_peer_gains_on_the_entries_of_a_long_transfer(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        sender = Sender(tmp_path, failures=0)
-        await sender.transfer()
-        for fetched in range(1, 5):
-            sender.matched = NEW + 200 * fetched
-            assert sender.transfers.holding(NEW + 1000 + 100 * fetched)
-            await asyncio.sleep(HOLD_SECONDS * 0.6)
-        # It still fetches entries, but no faster than they are written.
-        for fetched, held in ((5, True), (6, False)):
-            sender.matched = NEW + 200 * fetched
-            assert sender.transfers.holding(sender.matched + 600) == held
-            await asyncio.sleep(HOLD_SECONDS * 0.6)
-        await sender.close()
+async def test_the_log_is_kept_until_the_peer_has_caught_up_or_a_time_limit(tmp_path: Path) -> None:
+    sender = Sender(tmp_path, failures=1)
+    transfer = asyncio.ensure_future(sender.transfer())
+    await asyncio.sleep(0)
+    assert sender.transfers.holding(NEW + 1)
+    await transfer
+    assert not sender.transfers.holding(NEW + 1)
+    await sender.transfer()
+    sender.matched = NEW
+    assert sender.transfers.holding(NEW + 1)
+    sender.matched = NEW + 1
+    assert not sender.transfers.holding(NEW + 1)
+    await sender.transfer()
+    sender.matched = NEW
+    await asyncio.sleep(HOLD_SECONDS / 2)
+    assert sender.transfers.holding(NEW + 1)
+    await asyncio.sleep(HOLD_SECONDS + 1)
+    assert not sender.transfers.holding(NEW + 1)
+    await sender.close()
 
-    virtual.run(scenario())
+
+async def test_the_log_is_kept_while_the_peer_gains_on_the_entries_of_a_long_transfer(tmp_path: Path) -> None:
+    sender = Sender(tmp_path, failures=0)
+    await sender.transfer()
+    for fetched in range(1, 5):
+        sender.matched = NEW + 200 * fetched
+        assert sender.transfers.holding(NEW + 1000 + 100 * fetched)
+        await asyncio.sleep(HOLD_SECONDS * 0.6)
+    # It still fetches entries, but no faster than they are written.
+    for fetched, held in ((5, True), (6, False)):
+        sender.matched = NEW + 200 * fetched
+        assert sender.transfers.holding(sender.matched + 600) == held
+        await asyncio.sleep(HOLD_SECONDS * 0.6)
+    await sender.close()
 
 
-def test_the_values_of_an_incoming_store_take_no_memory() -> None:
-    async def scenario() -> None:
-        memory = MemoryBudget(1 << 20, limited=True)
-        transfers = IncomingSnapshots(
-            accept=Mock(),
-            install=Mock(),
-            space=AsyncMock(),
-            purpose="",
-            thread=Thread().run,
-            fail=Mock(),
-            memory=memory,
-        )
-        snapshot = transfers.begin(Mock(sender=PEER))
-        await snapshot.reserve(1 << 30, 1000)
-        assert memory.used_bytes == 1000
-        snapshot.abandon()
-        await transfers.close()
-        assert memory.used_bytes == 0
-
-    virtual.run(scenario())
+async def test_the_values_of_an_incoming_store_take_no_memory() -> None:
+    memory = MemoryBudget(1 << 20, limited=True)
+    transfers = IncomingSnapshots(
+        accept=Mock(),
+        install=Mock(),
+        space=AsyncMock(),
+        purpose="",
+        thread=Thread().run,
+        fail=Mock(),
+        memory=memory,
+    )
+    snapshot = transfers.begin(Mock(sender=PEER))
+    await snapshot.reserve(1 << 30, 1000)
+    assert memory.used_bytes == 1000
+    snapshot.abandon()
+    await transfers.close()
+    assert memory.used_bytes == 0

@@ -17,7 +17,6 @@ from raftkv.replica.requests.password_checker import Origin, PasswordChecker
 from raftkv.replica.state.state_machine import apply_login
 from raftkv.store.auth import AuthStore, Caller, passwords
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
-from tests.support.replica.alone import in_virtual_time
 
 KEY = b"a secret of at least sixty-four bytes, the minimum length for HS512"
 COST = 5
@@ -99,7 +98,9 @@ def simple() -> SimpleTokens:
 
 
 @pytest.mark.parametrize("name", ["ann", "unset", "nobody"])
-def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """This includes the first login after a start."""
     world, check = World(simple()), bcrypt.checkpw
     checked: list[bytes] = []
@@ -109,16 +110,12 @@ def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(name: str, mon
         return check(password, hashed)
 
     monkeypatch.setattr(bcrypt, "checkpw", record)
-
-    async def scenario() -> None:
-        assert await world.outcomes([world.log_in(name, "wrong")]) == [False]
-
-    asyncio.run(scenario())
+    assert await world.outcomes([world.log_in(name, "wrong")]) == [False]
     assert world.bcrypts == 1
     assert checked == [b"$2b$%02d$" % COST]
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_user_without_permissions_cannot_fill_the_log_with_logins() -> None:
     world = World(simple())
     world.without_permissions = {"ann", "bob"}
@@ -136,7 +133,7 @@ async def test_a_user_without_permissions_cannot_fill_the_log_with_logins() -> N
 
 
 @pytest.mark.parametrize("threads", [1, 4])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_storm_with_one_password_costs_one_bcrypt(threads: int) -> None:
     world = World(simple(), threads)
     for _ in range(2):
@@ -144,14 +141,14 @@ async def test_a_storm_with_one_password_costs_one_bcrypt(threads: int) -> None:
     assert world.bcrypts == 1
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_storm_with_one_outdated_password_costs_one_bcrypt() -> None:
     world = World(simple())
     assert not any(await world.outcomes([world.log_in("ann", "outdated", f"host {n}") for n in range(100)]))
     assert world.bcrypts == 1
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_only_the_same_user_password_and_hash_are_remembered() -> None:
     world = World(simple())
     attempts = [("ann", "right"), ("ann", "wrong"), ("ann", "wrong"), ("bob", "right"), ("an", "nright")]
@@ -170,7 +167,7 @@ async def test_only_the_same_user_password_and_hash_are_remembered() -> None:
 
 @pytest.mark.parametrize("stage", ["bcrypt", "log"])
 @pytest.mark.parametrize("password_changes", [False, True])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_login_is_checked_again_if_users_change_meanwhile(stage: str, password_changes: bool) -> None:
     world = World(simple())
     login = world.log_in("ann", "right")
@@ -191,7 +188,7 @@ async def test_a_login_is_checked_again_if_users_change_meanwhile(stage: str, pa
     ],
     ids=["host", "user", "connection"],
 )
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_wrong_passwords_do_not_starve_other_logins(flood: Callable[[int], tuple[str, str, str, str]]) -> None:
     world = World(simple())
     wrong = [world.log_in(*flood(n)) for n in range(100)]
@@ -200,7 +197,7 @@ async def test_wrong_passwords_do_not_starve_other_logins(flood: Callable[[int],
 
 
 @pytest.mark.parametrize("remembered", [False, True])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_strangers_at_the_same_address_do_not_delay_clients_with_a_token(
     remembered: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -229,7 +226,7 @@ def test_only_a_valid_token_of_the_same_user_counts() -> None:
         assert authenticator.token_user({}) is None
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_connection_gains_no_turns_by_inventing_users() -> None:
     world = World(simple())
     for n in range(100):
@@ -238,7 +235,7 @@ async def test_a_connection_gains_no_turns_by_inventing_users() -> None:
     assert world.bcrypts == 4, "the one that had started, one turn in each queue, and the valid login"
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_remembered_password_needs_no_turn() -> None:
     world = World(simple())
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
@@ -247,7 +244,7 @@ async def test_a_remembered_password_needs_no_turn() -> None:
     assert world.bcrypts == 1
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_abandoned_logins_cost_no_bcrypt() -> None:
     world = World(simple())
     logins = [world.log_in("ann", f"wrong {n}") for n in range(100)]
@@ -259,7 +256,7 @@ async def test_abandoned_logins_cost_no_bcrypt() -> None:
 
 
 @pytest.mark.parametrize("logged_in", [False, True])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_guesses_at_a_remembered_password_are_not_answered_without_bcrypt(logged_in: bool) -> None:
     world = World(simple())
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
@@ -273,7 +270,7 @@ async def test_guesses_at_a_remembered_password_are_not_answered_without_bcrypt(
     assert world.bcrypts == 3
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_few_logins_of_a_storm_are_ahead_of_a_write() -> None:
     world = World(simple())
     logins = [world.log_in("ann", "right") for _ in range(1000)]
@@ -282,7 +279,7 @@ async def test_few_logins_of_a_storm_are_ahead_of_a_write() -> None:
     assert all(await world.outcomes(logins))
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_few_tokens_are_signed_in_one_iteration() -> None:
     world = World(JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0))
     logins = [world.log_in("ann", "right") for _ in range(200)]
@@ -293,7 +290,7 @@ async def test_few_tokens_are_signed_in_one_iteration() -> None:
     assert await world.authenticator.identify({"token": logins[-1].result()}) == Caller("ann", 7)
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_waiting_logins_are_limited_and_one_host_cannot_take_all_places(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_WAITING", 6)
     monkeypatch.setattr(module, "RESERVED_PER_CLIENT", 2)
@@ -306,7 +303,7 @@ async def test_waiting_logins_are_limited_and_one_host_cannot_take_all_places(mo
         assert not any(await world.outcomes([login for login in logins if not login.done()]))
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_one_connection_cannot_take_all_places_of_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_WAITING", 100)
     world = World(simple())
@@ -315,29 +312,19 @@ async def test_one_connection_cannot_take_all_places_of_its_host(monkeypatch: py
     assert sum(not login.cancel() and isinstance(login.exception(), Overloaded) for login in wrong) == 75
 
 
-def test_a_login_fails_if_users_changed_before_it_is_applied() -> None:
-    async def scenario() -> None:
-        world = World(simple())
-        with pytest.raises(errors.AuthOldRevision):
-            apply_login(
-                cast(AuthStore, world.store), simple(), log_pb2.LogIn(name="ann", token_prefix="p", revision=6), 5
-            )
-        assert (
-            apply_login(
-                cast(AuthStore, world.store), simple(), log_pb2.LogIn(name="ann", token_prefix="p", revision=7), 5
-            )
-            == "p.5"
-        )
-
-    asyncio.run(scenario())
+async def test_a_login_fails_if_users_changed_before_it_is_applied() -> None:
+    world = World(simple())
+    with pytest.raises(errors.AuthOldRevision):
+        apply_login(cast(AuthStore, world.store), simple(), log_pb2.LogIn(name="ann", token_prefix="p", revision=6), 5)
+    assert (
+        apply_login(cast(AuthStore, world.store), simple(), log_pb2.LogIn(name="ann", token_prefix="p", revision=7), 5)
+        == "p.5"
+    )
 
 
-def test_a_token_with_a_future_revision_is_invalid() -> None:
-    async def scenario() -> None:
-        tokens = JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0)
-        world = World(tokens)
-        assert await world.authenticator.identify({"token": tokens.sign("ann", 7)}) == Caller("ann", 7)
-        with pytest.raises(errors.InvalidAuthToken):
-            await world.authenticator.identify({"token": tokens.sign("ann", 8)})
-
-    asyncio.run(scenario())
+async def test_a_token_with_a_future_revision_is_invalid() -> None:
+    tokens = JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0)
+    world = World(tokens)
+    assert await world.authenticator.identify({"token": tokens.sign("ann", 7)}) == Caller("ann", 7)
+    with pytest.raises(errors.InvalidAuthToken):
+        await world.authenticator.identify({"token": tokens.sign("ann", 8)})

@@ -8,14 +8,13 @@ import pytest
 from raftkv import errors
 from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.transport.peer.client import NoAnswer
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.conditions import poll_until
 
 
 @pytest.mark.parametrize(
     ("unknown", "raised"), [(NoAnswer("reset"), errors.TimeoutDueToConnectionLost), (errors.Timeout, errors.Timeout)]
 )
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_it_is_repeated_only_after_not_leader(unknown: Exception, raised: type[Exception]) -> None:
     there = AsyncMock(side_effect=[errors.NotLeader, unknown, "repeated"])
     with pytest.raises(raised):
@@ -23,7 +22,7 @@ async def test_it_is_repeated_only_after_not_leader(unknown: Exception, raised: 
     assert there.await_count == 2
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_it_waits_for_a_leader_and_stays_with_it() -> None:
     node = Mock(id=1, leader=0)
     forwarder = Forwarder(node, poll_until, 5.0)

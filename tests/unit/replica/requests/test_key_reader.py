@@ -11,7 +11,7 @@ from raftkv.raft import (
 from raftkv.replica.requests.key_reader import KeyReader
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import Timings
-from tests.support.replica.alone import apply, in_virtual_time, settle
+from tests.support.replica.alone import apply, settle
 from tests.support.replica.follower import (
     PUT,
     Follower,
@@ -21,7 +21,7 @@ from tests.support.replica.follower import (
 
 
 @pytest.mark.parametrize("range_end", [b"", b"z"], ids=["key", "range"])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_only_a_serializable_read_is_served_before_the_leader_confirms(range_end: bytes) -> None:
     one, request = Follower(), rpc_pb2.RangeRequest(key=b"a", range_end=range_end)
     reader = KeyReader(

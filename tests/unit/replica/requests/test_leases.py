@@ -2,9 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any
 
 import pytest
 
@@ -32,6 +30,8 @@ from raftkv.transport.peer.paths import LEASE_RENEW
 from tests.support import virtual
 from tests.support.replica.conditions import poll_until
 from tests.support.steps import assert_grows_with_sum, count_loop_steps
+
+pytestmark = pytest.mark.loop("virtual")
 
 OPTIONS = ReplicaOptions(tick_seconds=0.1, election_ticks=10)
 
@@ -202,21 +202,8 @@ class Group:
             await asyncio.sleep(0.1)
 
 
-def scenario(test: Callable[[Group], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    """Run a test in virtual time with its own group."""
-
-    def run() -> None:
-        async def main() -> None:
-            await test(Group())
-
-        virtual.run(main())
-
-    run.__name__, run.__doc__ = test.__name__, test.__doc__
-    return run
-
-
-@scenario
-async def test_a_renewal_waits_until_leadership_is_confirmed(group: Group) -> None:
+async def test_a_renewal_waits_until_leadership_is_confirmed() -> None:
+    group = Group()
     await group.grant(7, 10)
     group.confirms = False
     renewal = group.members[1].leases.renew(7)
@@ -226,9 +213,9 @@ async def test_a_renewal_waits_until_leadership_is_confirmed(group: Group) -> No
     assert await renewal == 10
 
 
-@scenario
-async def test_a_lease_can_be_renewed_before_the_leader_has_applied_its_grant(group: Group) -> None:
+async def test_a_lease_can_be_renewed_before_the_leader_has_applied_its_grant() -> None:
     """etcd 13932: the member that was asked for the renewal had applied the grant before the leader."""
+    group = Group()
     group.lagging = {1}
     request = rpc_pb2.LeaseGrantRequest(ID=7, TTL=10)
     await group.members[2].propose("lease_grant", request.SerializeToString())
@@ -236,8 +223,8 @@ async def test_a_lease_can_be_renewed_before_the_leader_has_applied_its_grant(gr
     assert await group.members[2].leases.renew(7) == 10
 
 
-@scenario
-async def test_a_renewal_counts_from_the_time_of_its_request(group: Group) -> None:
+async def test_a_renewal_counts_from_the_time_of_its_request() -> None:
+    group = Group()
     await group.grant(7, 10)
     await group.run(4)
     group.confirms = False
@@ -248,8 +235,8 @@ async def test_a_renewal_counts_from_the_time_of_its_request(group: Group) -> No
     assert group.remaining(7) == pytest.approx(7, abs=0.5)
 
 
-@scenario
-async def test_a_renewal_counts_from_its_real_time_within_a_long_iteration(group: Group) -> None:
+async def test_a_renewal_counts_from_its_real_time_within_a_long_iteration() -> None:
+    group = Group()
     await group.grant(7, 2)
     await group.run(1)
     group.iteration_seconds = 0.9
@@ -263,8 +250,8 @@ async def test_a_renewal_counts_from_its_real_time_within_a_long_iteration(group
     assert group.members[1].state.leases.exists(7)
 
 
-@scenario
-async def test_many_renewed_leases_are_checked_in_batches(group: Group) -> None:
+async def test_many_renewed_leases_are_checked_in_batches() -> None:
+    group = Group()
     leader = group.members[1]
     for lease_id in range(1, 4 * LOOK_LEASES):
         await group.grant(lease_id, 20)
@@ -277,8 +264,8 @@ async def test_many_renewed_leases_are_checked_in_batches(group: Group) -> None:
     assert len(leader.state.leases) == 4 * LOOK_LEASES - 1
 
 
-@scenario
-async def test_refused_checkpoints_are_proposed_again(group: Group) -> None:
+async def test_refused_checkpoints_are_proposed_again() -> None:
+    group = Group()
     await group.grant(7, 100)
     group.refuses = True
     await group.run(61)
@@ -291,8 +278,8 @@ async def test_refused_checkpoints_are_proposed_again(group: Group) -> None:
     assert [one.lease_checkpoints.ids for one in marks] == [[7]]
 
 
-@scenario
-async def test_a_replaced_leader_does_not_confirm_renewals_by_itself(group: Group) -> None:
+async def test_a_replaced_leader_does_not_confirm_renewals_by_itself() -> None:
+    group = Group()
     await group.grant(7, 10)
     group.elect(2, unaware=(1,))
     old = group.members[1]
@@ -307,8 +294,8 @@ async def test_a_replaced_leader_does_not_confirm_renewals_by_itself(group: Grou
     assert group.remaining(7) > before
 
 
-@scenario
-async def test_a_replaced_leader_learns_that_a_lease_has_expired(group: Group) -> None:
+async def test_a_replaced_leader_learns_that_a_lease_has_expired() -> None:
+    group = Group()
     await group.grant(7, 3)
     group.elect(2, unaware=(1,))
     old = group.members[1]
@@ -322,8 +309,8 @@ async def test_a_replaced_leader_learns_that_a_lease_has_expired(group: Group) -
     assert await renewal == 0
 
 
-@scenario
-async def test_a_renewal_without_a_response_times_out(group: Group) -> None:
+async def test_a_renewal_without_a_response_times_out() -> None:
+    group = Group()
     await group.grant(7, 30)
     group.elect(2, unaware=(1,))
     started = asyncio.get_running_loop().time()
@@ -332,8 +319,8 @@ async def test_a_renewal_without_a_response_times_out(group: Group) -> None:
     assert asyncio.get_running_loop().time() - started == pytest.approx(OPTIONS.request_seconds)
 
 
-@scenario
-async def test_calls_fail_without_a_leader(group: Group) -> None:
+async def test_calls_fail_without_a_leader() -> None:
+    group = Group()
     for member in group.members.values():
         member.node.leader, member.node.role = 0, Role.FOLLOWER
     with pytest.raises(errors.NoLeader):
@@ -342,8 +329,8 @@ async def test_calls_fail_without_a_leader(group: Group) -> None:
         await group.members[3].leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=7))
 
 
-@scenario
-async def test_a_follower_forwards_renewals_in_one_call(group: Group) -> None:
+async def test_a_follower_forwards_renewals_in_one_call() -> None:
+    group = Group()
     for lease_id in range(1, 101):
         await group.grant(lease_id, 10)
     await group.run(3)
@@ -354,8 +341,8 @@ async def test_a_follower_forwards_renewals_in_one_call(group: Group) -> None:
     assert group.remaining(50) == pytest.approx(10, abs=0.3)
 
 
-@scenario
-async def test_periodic_renewals_share_a_round_that_starts_after_the_last_has_arrived(group: Group) -> None:
+async def test_periodic_renewals_share_a_round_that_starts_after_the_last_has_arrived() -> None:
+    group = Group()
     await group.grant(7, 30)
     leases, renewals = group.members[2].leases, []
     assert await leases.renew(7, 10.0) == 30
@@ -371,8 +358,8 @@ async def test_periodic_renewals_share_a_round_that_starts_after_the_last_has_ar
     assert len(group.calls) == 2
 
 
-@scenario
-async def test_first_rapid_and_late_renewals_do_not_wait_for_others(group: Group) -> None:
+async def test_first_rapid_and_late_renewals_do_not_wait_for_others() -> None:
+    group = Group()
     await group.grant(7, 30)
     leases, began = group.members[2].leases, asyncio.get_running_loop().time()
     for period_seconds in (10.0, 0.0, 0.5, 16.0):
@@ -380,8 +367,8 @@ async def test_first_rapid_and_late_renewals_do_not_wait_for_others(group: Group
     assert asyncio.get_running_loop().time() == began
 
 
-@scenario
-async def test_a_lease_does_not_expire_while_its_renewal_waits_for_a_batch(group: Group) -> None:
+async def test_a_lease_does_not_expire_while_its_renewal_waits_for_a_batch() -> None:
+    group = Group()
     await group.grant(7, 3)
     await group.run(2)
     group.confirms, leases = False, group.members[1].leases
@@ -395,8 +382,8 @@ async def test_a_lease_does_not_expire_while_its_renewal_waits_for_a_batch(group
     assert await renewal == 3
 
 
-@scenario
-async def test_a_renewal_that_arrived_during_a_long_iteration_precedes_the_expiry(group: Group) -> None:
+async def test_a_renewal_that_arrived_during_a_long_iteration_precedes_the_expiry() -> None:
+    group = Group()
     await group.grant(7, 2)
     await group.run(1.5)
     group.iteration_seconds = 0.9
@@ -407,8 +394,8 @@ async def test_a_renewal_that_arrived_during_a_long_iteration_precedes_the_expir
     assert await group.members[1].leases.renew(7) == 2
 
 
-@scenario
-async def test_idle_leases_are_checkpointed_together(group: Group) -> None:
+async def test_idle_leases_are_checkpointed_together() -> None:
+    group = Group()
     for lease_id in range(1, 61):
         await group.grant(lease_id, 3600)
         await group.run(1)
@@ -420,16 +407,16 @@ async def test_idle_leases_are_checkpointed_together(group: Group) -> None:
         assert lease.remaining_ttl(group.members[1].state.leases.clock) - group.remaining(lease.id) <= 62
 
 
-@scenario
-async def test_an_invalid_response_ends_a_renewal(group: Group) -> None:
+async def test_an_invalid_response_ends_a_renewal() -> None:
+    group = Group()
     await group.grant(7, 10)
     for group.garbled in (b"\xff", peer_pb2.LeaseRenewResponse(ttls=[1, 2]).SerializeToString()):
         with pytest.raises((ValueError, errors.Timeout)):
             await asyncio.wait_for(group.members[2].leases.renew(7), 20)
 
 
-@scenario
-async def test_a_renewal_is_forwarded_to_the_next_leader(group: Group) -> None:
+async def test_a_renewal_is_forwarded_to_the_next_leader() -> None:
+    group = Group()
     await group.grant(7, 20)
     group.cut.add(1)
     renewal = group.members[2].leases.renew(7)
@@ -439,8 +426,8 @@ async def test_a_renewal_is_forwarded_to_the_next_leader(group: Group) -> None:
     assert [peer for peer, _ in group.calls] == [1, 3]
 
 
-@scenario
-async def test_a_new_leader_renews_leases_only_after_its_first_entry(group: Group) -> None:
+async def test_a_new_leader_renews_leases_only_after_its_first_entry() -> None:
+    group = Group()
     await group.grant(7, 20)
     follower = group.members[2]
     # The member is elected, but has not applied an entry of its own term yet.
@@ -455,9 +442,9 @@ async def test_a_new_leader_renews_leases_only_after_its_first_entry(group: Grou
     assert follower.lessor.term == group.term
 
 
-@scenario
-async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals(group: Group) -> None:
+async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals() -> None:
     """The entry that resets a checkpoint is committed, but the next leader applies it only after its election."""
+    group = Group()
     await group.grant(7, 40)
     await group.run(28)
     group.lagging.add(2)
@@ -477,8 +464,8 @@ async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals(g
     assert group.remaining(7) >= 40
 
 
-@scenario
-async def test_a_renewal_after_a_checkpoint_waits_for_the_log(group: Group) -> None:
+async def test_a_renewal_after_a_checkpoint_waits_for_the_log() -> None:
+    group = Group()
     await group.grant(7, 40)
     await group.run(28)
     lease = group.members[1].state.leases.get(7)
@@ -497,8 +484,8 @@ async def test_a_renewal_after_a_checkpoint_waits_for_the_log(group: Group) -> N
         assert not copy.deadline
 
 
-@scenario
-async def test_a_renewal_of_an_expiring_lease_waits_for_the_expiry_to_be_applied(group: Group) -> None:
+async def test_a_renewal_of_an_expiring_lease_waits_for_the_expiry_to_be_applied() -> None:
+    group = Group()
     await group.grant(7, 2)
     await group.run(1.8)
     group.commits = False
@@ -511,8 +498,8 @@ async def test_a_renewal_of_an_expiring_lease_waits_for_the_expiry_to_be_applied
     assert await renewal == 0
 
 
-@scenario
-async def test_renewals_that_need_the_log_delay_no_others_and_outlast_a_stall(group: Group) -> None:
+async def test_renewals_that_need_the_log_delay_no_others_and_outlast_a_stall() -> None:
+    group = Group()
     checkpointed, expiring, fresh = 7, 8, 9
     for lease_id, ttl in ((checkpointed, 300), (expiring, 71)):
         await group.grant(lease_id, ttl)
@@ -531,8 +518,8 @@ async def test_renewals_that_need_the_log_delay_no_others_and_outlast_a_stall(gr
     assert await asyncio.gather(*slow) == [300, 0] * 6 * MAX_BATCHES
 
 
-@scenario
-async def test_a_lease_whose_expiry_is_void_is_renewed_by_the_next_leader(group: Group) -> None:
+async def test_a_lease_whose_expiry_is_void_is_renewed_by_the_next_leader() -> None:
+    group = Group()
     await group.grant(7, 2)
     await group.run(1.8)
     group.commits = False
@@ -546,8 +533,8 @@ async def test_a_lease_whose_expiry_is_void_is_renewed_by_the_next_leader(group:
     assert group.remaining(7) > 1.5
 
 
-@scenario
-async def test_many_leases_expire_in_batches_one_at_a_time(group: Group) -> None:
+async def test_many_leases_expire_in_batches_one_at_a_time() -> None:
+    group = Group()
     for lease_id in range(1, 201):
         await group.grant(lease_id, 2)
         for number in range(10):
@@ -568,8 +555,8 @@ async def test_many_leases_expire_in_batches_one_at_a_time(group: Group) -> None
         assert member.store.count((b"", None)) == 1
 
 
-@scenario
-async def test_a_follower_asks_the_leader_for_the_remaining_time(group: Group) -> None:
+async def test_a_follower_asks_the_leader_for_the_remaining_time() -> None:
+    group = Group()
     await group.grant(7, 10)
     await group.put(b"b", 7)
     await group.put(b"a", 7)
@@ -586,8 +573,8 @@ async def test_a_follower_asks_the_leader_for_the_remaining_time(group: Group) -
     assert await ask(8, keys=True) == rpc_pb2.LeaseTimeToLiveResponse(ID=8, TTL=-1)
 
 
-@scenario
-async def test_stopping_ends_renewals(group: Group) -> None:
+async def test_stopping_ends_renewals() -> None:
+    group = Group()
     await group.grant(7, 10)
     group.confirms = False
     renewals = [group.members[1].leases.renew(7)]
@@ -600,11 +587,8 @@ async def test_stopping_ends_renewals(group: Group) -> None:
 
 
 @pytest.mark.parametrize(("election", "seconds"), [(1.0, 2), (0.5, 1), (2.0, 3), (5.0, 8)])
-def test_the_minimum_ttl_is_one_and_a_half_election_timeouts(election: float, seconds: int) -> None:
-    async def main() -> int:
-        return Member(Group(), 1, election).leases.min_ttl_seconds
-
-    assert virtual.run(main()) == seconds
+async def test_the_minimum_ttl_is_one_and_a_half_election_timeouts(election: float, seconds: int) -> None:
+    assert Member(Group(), 1, election).leases.min_ttl_seconds == seconds
 
 
 @pytest.mark.plain_python("counts the lines that are executed")
@@ -624,4 +608,8 @@ def test_a_renewal_costs_the_same_however_many_wait_for_the_log() -> None:
 
         return (await count_loop_steps(renew())).total
 
-    assert_grows_with_sum(lambda waiting, renewals: virtual.run(cost(waiting, renewals)), 500, 30)
+    def cost_on_a_new_loop(waiting: int, renewals: int) -> int:
+        with asyncio.Runner(loop_factory=virtual.VirtualLoop) as runner:
+            return runner.run(cost(waiting, renewals))
+
+    assert_grows_with_sum(cost_on_a_new_loop, 500, 30)

@@ -17,7 +17,7 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.peer.client import PeerClient
-from tests.support.replica.alone import in_virtual_time, new_node
+from tests.support.replica.alone import new_node
 from tests.support.replica.conditions import poll_until
 
 
@@ -64,7 +64,7 @@ def sole_leader() -> tuple[RaftNode, Membership, MemberChanges]:
     return node, membership, changes
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> None:
     node, membership, changes = sole_leader()
     changed = await changes.change(learner("http://two:2380"))
@@ -80,7 +80,7 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
     assert not node.conf_state.learners
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_learner_with_a_full_index_is_not_promoted() -> None:
     node, membership, changes = sole_leader()
     member = (await changes.change(learner("http://two:2380"))).member.ID

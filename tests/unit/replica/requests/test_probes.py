@@ -8,7 +8,6 @@ import pytest
 from raftkv import errors
 from raftkv.pb.peer_pb2 import ProbeRequest, ProbeResponse
 from raftkv.replica.requests.probes import Presence, Prober
-from tests.support.replica.alone import in_virtual_time
 
 
 @pytest.mark.parametrize(
@@ -21,7 +20,7 @@ from tests.support.replica.alone import in_virtual_time
         (6, 3, 2, Presence.DETACHED),
     ],
 )
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_log_is_outdated_if_it_lacks_acknowledged_entries_without_a_new_loss(
     index: int, term: int, losses: int, presence: Presence
 ) -> None:
@@ -30,7 +29,7 @@ async def test_a_log_is_outdated_if_it_lacks_acknowledged_entries_without_a_new_
     assert (await Prober(leader, Mock(), Mock(), peers, random.Random(1)).probe(2, ["url"])).presence is presence
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_read_that_began_before_a_membership_change_does_not_count() -> None:
     node, membership = Mock(id=2, leader=1, losses=0, log=Mock(last_index=7, last_term=3)), Mock(changed_at=0)
 

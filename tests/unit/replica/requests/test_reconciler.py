@@ -12,7 +12,6 @@ from raftkv.raft.config import DiskStatus
 from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.replica.requests.probes import Finding, Presence
 from raftkv.replica.requests.reconciler import Reconciler
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.conditions import poll_until
 
 DETACHED = Finding(Presence.DETACHED, "url", "cannot read")
@@ -36,7 +35,7 @@ HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": Fa
         (DiskStatus(), {"match": 6}, "b has not caught up yet"),
     ],
 )
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_no_voter_is_removed_while_a_listed_one_is_unhealthy(
     disk: DiskStatus, follower: dict[str, Any], problem: str
 ) -> None:

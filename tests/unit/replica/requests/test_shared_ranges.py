@@ -19,9 +19,9 @@ from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.system.budget import MemoryBudget
-from tests.support import virtual
-from tests.support.replica.alone import in_virtual_time
 from tests.support.store_steps import apply_delete, apply_put
+
+pytestmark = pytest.mark.loop("virtual")
 
 ALL = pb.RangeRequest(key=b"k", range_end=b"l")
 
@@ -62,7 +62,6 @@ def decoded(response: SharedMessage) -> pb.RangeResponse:
     return pb.RangeResponse.FromString(b"".join(response))
 
 
-@in_virtual_time
 async def test_a_range_is_read_once_while_other_keys_are_written() -> None:
     world, responses = World(), []
     for _ in range(5):
@@ -83,41 +82,37 @@ STEPS = st.sampled_from([0, 0, 0, 1, 2, "wait", "wait", "finish", "compact", "de
 
 
 @given(st.lists(STEPS, min_size=10, max_size=40))
-def test_each_response_is_the_state_at_a_moment_of_its_call(steps: list[Any]) -> None:
+async def test_each_response_is_the_state_at_a_moment_of_its_call(steps: list[Any]) -> None:
     def own_read(store: Store, request: pb.RangeRequest) -> bytes | None:
         try:
             return HeaderEncoder(1, 1).encode(store.revision, 1) + b"".join(store.range(request))
         except errors.Compacted:
             return None
 
-    async def main() -> None:
-        world = World()
-        calls: list[tuple[asyncio.Future[Any], list[bytes | None]]] = []
-        for step in steps:
-            if isinstance(step, int):
-                # The moment of the permission check must be the one whose state is returned.
-                seen: list[bytes | None] = []
-                request = REQUESTS[step]
-                future = world.call(request, lambda s=seen, r=request: s.append(own_read(world.store, r)))  # type: ignore[misc]
-                calls.append((future, seen))
-            elif isinstance(step, bytes):
-                world.put(step)
-            elif step == "delete":
-                apply_delete(world.store, pb.DeleteRangeRequest(key=b"k005", range_end=b"k008"))
-            elif step == "compact":
-                world.compact()
-            else:
-                await asyncio.sleep(0 if step == "wait" else 0.001)
-        for future, seen in calls:
-            try:
-                assert [b"".join(await future)] == seen
-            except errors.Compacted:
-                assert seen == [None]
-
-    virtual.run(main())
+    world = World()
+    calls: list[tuple[asyncio.Future[Any], list[bytes | None]]] = []
+    for step in steps:
+        if isinstance(step, int):
+            # The moment of the permission check must be the one whose state is returned.
+            seen: list[bytes | None] = []
+            request = REQUESTS[step]
+            future = world.call(request, lambda s=seen, r=request: s.append(own_read(world.store, r)))  # type: ignore[misc]
+            calls.append((future, seen))
+        elif isinstance(step, bytes):
+            world.put(step)
+        elif step == "delete":
+            apply_delete(world.store, pb.DeleteRangeRequest(key=b"k005", range_end=b"k008"))
+        elif step == "compact":
+            world.compact()
+        else:
+            await asyncio.sleep(0 if step == "wait" else 0.001)
+    for future, seen in calls:
+        try:
+            assert [b"".join(await future)] == seen
+        except errors.Compacted:
+            assert seen == [None]
 
 
-@in_virtual_time
 async def test_each_caller_needs_its_own_permission() -> None:
     def refuse() -> None:
         raise errors.PermissionDenied
@@ -131,7 +126,6 @@ async def test_each_caller_needs_its_own_permission() -> None:
 
 
 @pytest.mark.parametrize("during_the_read", [False, True])
-@in_virtual_time
 async def test_a_snapshot_replaces_the_body(during_the_read: bool) -> None:
     world = World()
     call = world.call()
@@ -144,7 +138,6 @@ async def test_a_snapshot_replaces_the_body(during_the_read: bool) -> None:
     assert (response.header.revision, response.kvs[0].value) == (other.revision, b"other")
 
 
-@in_virtual_time
 async def test_responses_are_spread_over_iterations_and_ranges_take_turns() -> None:
     world, other = World(value=bytes(5000)), pb.RangeRequest(key=b"k", range_end=b"l", limit=1)
     size = len(await world.call())
@@ -159,7 +152,6 @@ async def test_responses_are_spread_over_iterations_and_ranges_take_turns() -> N
     await asyncio.gather(*calls)
 
 
-@in_virtual_time
 async def test_kept_bodies_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_KEPT_BYTES", 50_000)
     world = World(value=bytes(1000))
@@ -175,7 +167,6 @@ async def test_kept_bodies_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatc
     assert world.shared.reads == 5 + 3 + 2
 
 
-@in_virtual_time
 async def test_only_repeated_requests_are_shared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_RANGES", 1)
     world = World()
@@ -184,7 +175,6 @@ async def test_only_repeated_requests_are_shared(monkeypatch: pytest.MonkeyPatch
     assert not world.shared.is_repeated(b"a")
 
 
-@in_virtual_time
 async def test_a_read_ends_only_when_all_its_calls_are_cancelled() -> None:
     world = World(keys=200)
     first, *others = [world.call() for _ in range(4)]
@@ -198,7 +188,6 @@ async def test_a_read_ends_only_when_all_its_calls_are_cancelled() -> None:
     assert world.shared.reads == 2
 
 
-@in_virtual_time
 async def test_calls_end_when_the_member_stops() -> None:
     world = World()
     calls = [world.call(), world.call()]
@@ -206,7 +195,6 @@ async def test_calls_end_when_the_member_stops() -> None:
     assert all(isinstance(call.exception(), errors.Stopped) for call in calls)
 
 
-@in_virtual_time
 async def test_bodies_that_wait_to_be_sent_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
     monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
@@ -219,7 +207,6 @@ async def test_bodies_that_wait_to_be_sent_are_bounded(monkeypatch: pytest.Monke
     assert decoded(await world.call(requests[-1])).count == 2
 
 
-@in_virtual_time
 async def test_rounds_in_a_row_leave_no_callbacks_behind() -> None:
     class Counting(asyncio.Future[Any]):
         callbacks = 0
@@ -238,7 +225,6 @@ async def test_rounds_in_a_row_leave_no_callbacks_behind() -> None:
     await asyncio.gather(*calls)
 
 
-@in_virtual_time
 async def test_kept_bodies_give_way_to_any_other_use() -> None:
     world = World(value=bytes(1000))
     await world.call(pb.RangeRequest(key=b"k", range_end=b"l"))

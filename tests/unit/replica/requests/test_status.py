@@ -1,11 +1,13 @@
 """The status that a member reports."""
 
+import pytest
+
 from raftkv.pb import rpc_pb2
 from raftkv.raft import (
     Heartbeat,
     Role,
 )
-from tests.support.replica.alone import apply, in_virtual_time
+from tests.support.replica.alone import apply
 from tests.support.replica.follower import (
     PUT,
     Follower,
@@ -13,7 +15,7 @@ from tests.support.replica.follower import (
 )
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_the_status_follows_the_components_that_it_reads() -> None:
     one = Follower()
     status = new_status(one)

@@ -3,12 +3,13 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from raftkv.replica.runtime.read_scheduler import MAX_JOBS
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import follower, iterations, put
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_backlog_of_reads_stays_out_of_the_threads_and_is_dropped_when_cancelled(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         await member.apply(put(b"k", b"value"))

@@ -16,8 +16,9 @@ from raftkv.store.cooperative import Task, reserve, reserved_bytes
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.system.budget import EVICT_SECONDS, MEASURED_BYTES, WAIT_SECONDS, MemoryBudget
-from tests.support.replica.alone import in_virtual_time
 from tests.support.store_steps import apply_put
+
+pytestmark = pytest.mark.loop("virtual")
 
 UNIT = MEASURED_BYTES
 
@@ -45,14 +46,12 @@ class World:
             yield from [10] * 5
 
 
-@in_virtual_time
 async def test_reads_take_turns_and_leave_room_for_requests() -> None:
     world = World()
     await asyncio.gather(*[world.read(2) for _ in range(20)])
     assert (world.most, world.memory.used_bytes, world.scheduler.memory.refused) == (6, 0, 0)
 
 
-@in_virtual_time
 async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_it() -> None:
     world = World()
     await world.read(6)
@@ -61,7 +60,6 @@ async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_i
     await second
 
 
-@in_virtual_time
 async def test_a_small_read_passes_one_that_waits_until_it_is_refused() -> None:
     world, clock = World(), asyncio.get_running_loop().time
     world.memory.used_bytes, started = 4 * UNIT, clock()
@@ -73,7 +71,6 @@ async def test_a_small_read_passes_one_that_waits_until_it_is_refused() -> None:
     assert world.memory.used_bytes == 4 * UNIT
 
 
-@in_virtual_time
 async def test_a_release_wakes_a_waiting_read() -> None:
     world = World()
     world.memory.reserve(4 * UNIT)
@@ -83,7 +80,6 @@ async def test_a_release_wakes_a_waiting_read() -> None:
     await asyncio.wait_for(read, EVICT_SECONDS / 10)
 
 
-@in_virtual_time
 async def test_pages_take_turns_in_the_reserve() -> None:
     world = World(lambda size: False)
     world.memory.reserve(7 * UNIT)
@@ -91,14 +87,12 @@ async def test_pages_take_turns_in_the_reserve() -> None:
     assert world.most == 7
 
 
-@in_virtual_time
 async def test_the_largest_page_fits_beside_calls_that_stay_in_the_reserve() -> None:
     world = World()
     world.memory.reserve(7 * UNIT + UNIT // 4)
     await asyncio.gather(world.read(0.5), world.read(0.25, 0.25))
 
 
-@in_virtual_time
 async def test_a_page_is_not_refused_while_the_queue_moves() -> None:
     world = World()
     world.memory.reserve(8 * UNIT)
@@ -110,7 +104,6 @@ async def test_a_page_is_not_refused_while_the_queue_moves() -> None:
     await asyncio.gather(*pages)
 
 
-@in_virtual_time
 async def test_a_read_evicts_others_only_after_it_has_waited() -> None:
     world = World()
     world.memory.reserve(8 * UNIT)
@@ -122,7 +115,6 @@ async def test_a_read_evicts_others_only_after_it_has_waited() -> None:
     assert world.memory.used_bytes == 5 * UNIT
 
 
-@in_virtual_time
 async def test_a_response_that_can_never_fit_fails_at_once() -> None:
     world = World()
     with pytest.raises(StatusError, match="in pages") as caught:
@@ -130,14 +122,12 @@ async def test_a_response_that_can_never_fit_fails_at_once() -> None:
     assert (caught.value.code, world.memory.used_bytes) == (Code.RESOURCE_EXHAUSTED, 0)
 
 
-@in_virtual_time
 async def test_two_reads_do_not_wait_for_each_other() -> None:
     world = World()
     outcomes = await asyncio.wait_for(asyncio.gather(world.read(3, 3), world.read(3, 3), return_exceptions=True), 1)
     assert [outcome and outcome.code for outcome in outcomes] == [None, Code.UNAVAILABLE]
 
 
-@in_virtual_time
 async def test_responses_to_writes_neither_fail_nor_wait_for_each_other() -> None:
     world = World()
     await asyncio.wait_for(asyncio.gather(*[world.respond_to_write(3, 3) for _ in range(2)]), 1)
@@ -145,7 +135,6 @@ async def test_responses_to_writes_neither_fail_nor_wait_for_each_other() -> Non
     assert (world.memory.used_bytes, world.scheduler.memory.refused) == (0, 0)
 
 
-@in_virtual_time
 async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> None:
     world = World(lambda size: False)
     world.memory.used_bytes = 4 * UNIT
@@ -161,7 +150,6 @@ async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> N
     assert (world.most, world.memory.used_bytes) == (10, 4 * UNIT)
 
 
-@in_virtual_time
 async def test_a_read_waits_for_the_measured_memory() -> None:
     spare = UNIT
     world = World(lambda size: size <= spare)
@@ -172,7 +160,6 @@ async def test_a_read_waits_for_the_measured_memory() -> None:
     await read
 
 
-@in_virtual_time
 async def test_a_cancellation_and_a_stop_end_the_wait() -> None:
     world = World(lambda size: size <= 2 * UNIT)
     cancelled, stopped = world.read(1, 5), world.read(5)
@@ -197,7 +184,6 @@ def test_a_range_reserves_its_memory_before_it_fills_its_response(fields: dict[s
     assert 120_000 < len(response) <= reserved < 3 * len(response)
 
 
-@in_virtual_time
 async def test_pages_pass_small_calls_that_never_become_fewer() -> None:
     world = World()
     world.memory.reserve(7 * UNIT + UNIT * 3 // 4)

@@ -34,8 +34,8 @@ def logged_fields(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
     return [record.fields for record in caplog.records]  # type: ignore[attr-defined]
 
 
-def test_the_oldest_request_of_a_slow_batch_is_logged_with_its_phases(caplog: pytest.LogCaptureFixture) -> None:
-    async def scenario() -> None:
+async def test_the_oldest_request_of_a_slow_batch_is_logged_with_its_phases(caplog: pytest.LogCaptureFixture) -> None:
+    with caplog.at_level(logging.WARNING):
         clock = Clock()
         slow = SlowRequestLog(clock.time, 0.1)
         proposals = p.Proposals(clock, 1, random.Random(1), timeout_seconds=7.0)  # type: ignore[arg-type]
@@ -54,9 +54,6 @@ def test_the_oldest_request_of_a_slow_batch_is_logged_with_its_phases(caplog: py
         proposals.report(slow, started)
         proposals.report(slow, started)
         assert slow.applies == 1
-
-    with caplog.at_level(logging.WARNING):
-        asyncio.run(scenario())
     assert logged_fields(caplog) == [
         {
             "took": "245.0ms",

@@ -23,11 +23,13 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
-from tests.support.replica.alone import in_virtual_time, new_state, settle
+from tests.support.replica.alone import new_state, settle
 from tests.support.replica.controlled import FixedVolume
 from tests.support.replica.follower import unexpected
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
+
+pytestmark = pytest.mark.loop("virtual")
 
 OPERATOR = None
 MIB = 1 << 20
@@ -170,7 +172,6 @@ class Member:
 
 
 @pytest.mark.parametrize("sizes", [{"used_bytes": 900}, {"max_bytes": -1, "free_bytes": 64 * MIB + 100}])
-@in_virtual_time
 async def test_a_request_that_exceeds_the_quota_or_the_disk_raises_the_alarm_once(sizes: dict[str, int]) -> None:
     member = Member(**sizes)
     assert not await member.alarmed()
@@ -183,7 +184,6 @@ async def test_a_request_that_exceeds_the_quota_or_the_disk_raises_the_alarm_onc
 
 
 @pytest.mark.parametrize("sizes", [{"used_bytes": 899}, {"max_bytes": -1, "free_bytes": 161 * MIB}])
-@in_virtual_time
 async def test_a_request_that_is_too_large_for_a_member_with_room_raises_no_alarm(sizes: dict[str, int]) -> None:
     member = Member(**sizes)
     assert not await member.alarmed()
@@ -192,7 +192,6 @@ async def test_a_request_that_is_too_large_for_a_member_with_room_raises_no_alar
     assert member.proposed == []
 
 
-@in_virtual_time
 async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
     member = Member(used_bytes=1000)
     member.quota.raise_alarm()
@@ -203,7 +202,6 @@ async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
 
 
 @pytest.mark.parametrize("max_bytes", [1000, -1])
-@in_virtual_time
 async def test_the_disk_raises_the_alarm_at_64_mib_and_clears_it_above_160_mib(max_bytes: int) -> None:
     member = Member(max_bytes)
     for free_mib, alarmed in ((65, False), (64, True), (160, True), (161, False), (65, False)):
@@ -212,7 +210,6 @@ async def test_the_disk_raises_the_alarm_at_64_mib_and_clears_it_above_160_mib(m
     assert member.proposed == [ACTIVATE, DEACTIVATE]
 
 
-@in_virtual_time
 async def test_fast_writes_do_not_use_up_the_reserve_between_two_measurements() -> None:
     member = Member(max_bytes=-1, free_bytes=200 * MIB)
     member.quota.tick()
@@ -221,7 +218,6 @@ async def test_fast_writes_do_not_use_up_the_reserve_between_two_measurements() 
     assert member.volume.free == 64 * MIB
 
 
-@in_virtual_time
 async def test_a_restarted_member_keeps_its_alarm_until_it_has_measured_its_disk() -> None:
     member = Member()
     request(member.state, MEMBER, ACTIVATE)
@@ -231,7 +227,6 @@ async def test_a_restarted_member_keeps_its_alarm_until_it_has_measured_its_disk
     assert not await member.alarmed()
 
 
-@in_virtual_time
 async def test_a_member_does_not_try_to_clear_the_alarm_of_an_operator() -> None:
     member = Member()
     request(member.state, OPERATOR, ACTIVATE)
@@ -239,7 +234,6 @@ async def test_a_member_does_not_try_to_clear_the_alarm_of_an_operator() -> None
     assert member.proposed == []
 
 
-@in_virtual_time
 async def test_clearing_is_proposed_again_only_after_the_previous_proposal_has_failed() -> None:
     member = Member()
     request(member.state, MEMBER, ACTIVATE)

@@ -20,9 +20,10 @@ from raftkv.store import cluster_version
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend, UnsupportedFormat
 from raftkv.store.mvcc import Store
-from tests.support.replica.alone import in_virtual_time
 from tests.support.store_steps import open_backend
 from tests.unit.backup.archive.world import World
+
+pytestmark = pytest.mark.loop("virtual")
 
 TOO_NEW = "has cluster version 2, but this release of raftkv supports only cluster versions up to 1"
 
@@ -167,7 +168,6 @@ async def raise_cluster_version(world: World) -> None:
     await world.entry({"cluster_version_confirmation": {"member_id": 1, "cluster_version": 2}})
 
 
-@in_virtual_time
 async def test_newer_operations_and_changes_are_not_proposed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(cluster_version.OPERATION_VERSIONS, "put", 2)
     monkeypatch.setitem(cluster_version.OPERATION_VERSIONS, "add", 2)
@@ -184,7 +184,6 @@ async def test_newer_operations_and_changes_are_not_proposed(tmp_path: Path, mon
         await world.replica.api.member_changes.change(add)
 
 
-@in_virtual_time
 async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) -> None:
     async with World(tmp_path) as newer:
         await raise_cluster_version(newer)
@@ -204,7 +203,6 @@ async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) ->
         assert TOO_NEW in str(explain(older.replica.fail_stop.failed.result(), 1))
 
 
-@in_virtual_time
 async def test_an_archive_is_restored_only_up_to_a_cluster_version_that_is_too_new(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.write(2)

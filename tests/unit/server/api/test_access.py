@@ -1,7 +1,7 @@
 """Authentication and authorization before a handler runs, and changes to users while it runs."""
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine, Mapping
+from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 import pytest
@@ -26,8 +26,8 @@ LOGIN = "/etcdserverpb.Auth/Authenticate"
 class World:
     """A member with users. The token of each caller is its user name."""
 
-    def __init__(self, replica: Replica | None = None) -> None:
-        self.replica = replica or run(idle_replica())
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
         self.auth, self.node = self.replica.state.auth, self.replica.node
         for user in ("root", "ann"):
             self.auth.user_add(pb.AuthUserAddRequest(name=user), b"")
@@ -47,39 +47,35 @@ def context(user: str = "") -> Context:
     return Context([(b"token", user.encode())] if user else [], None, None)
 
 
-def run(call: Coroutine[Any, Any, Any]) -> Any:
-    return asyncio.run(call)
-
-
 async def caller_name(request: bytes, context: Context) -> bytes:
     return access.caller(context).user.encode()
 
 
-def test_no_caller_is_authenticated_while_authentication_is_disabled() -> None:
-    world = World()
+async def test_no_caller_is_authenticated_while_authentication_is_disabled() -> None:
+    world = World(await idle_replica())
     method = with_call_checks(world.replica.api, RANGE, Method.unary(caller_name))
-    assert run(method.handler(b"", context("ann"))) == b""
+    assert await method.handler(b"", context("ann")) == b""
     assert not world.identified
 
 
-def test_every_caller_is_authenticated_once_authentication_is_enabled() -> None:
-    world = World()
+async def test_every_caller_is_authenticated_once_authentication_is_enabled() -> None:
+    world = World(await idle_replica())
     method = with_call_checks(world.replica.api, RANGE, Method.unary(caller_name))
     world.auth.enable()
-    assert run(method.handler(b"", context("ann"))) == b"ann"
+    assert await method.handler(b"", context("ann")) == b"ann"
     with pytest.raises(errors.UserEmpty):
-        run(method.handler(b"", context()))
+        await method.handler(b"", context())
 
 
-def test_logging_in_requires_no_token() -> None:
-    world = World()
+async def test_logging_in_requires_no_token() -> None:
+    world = World(await idle_replica())
     world.auth.enable()
-    assert run(with_call_checks(world.replica.api, LOGIN, Method.unary(caller_name)).handler(b"", context())) == b""
+    assert await with_call_checks(world.replica.api, LOGIN, Method.unary(caller_name)).handler(b"", context()) == b""
 
 
 @pytest.mark.parametrize("path", [path for path, rule in RULES.items() if rule is Rule.ROOT])
-def test_methods_for_root_do_not_start_for_other_users(path: str) -> None:
-    world = World()
+async def test_methods_for_root_do_not_start_for_other_users(path: str) -> None:
+    world = World(await idle_replica())
     world.auth.enable()
     started: list[bytes] = []
 
@@ -89,11 +85,11 @@ def test_methods_for_root_do_not_start_for_other_users(path: str) -> None:
 
     method = with_call_checks(world.replica.api, path, Method.unary(handler))
     with pytest.raises(errors.PermissionDenied):
-        run(method.handler(b"", context("ann")))
+        await method.handler(b"", context("ann"))
     with pytest.raises(errors.UserEmpty):
-        run(method.handler(b"", context()))
+        await method.handler(b"", context())
     assert not started
-    run(method.handler(b"", context("root")))
+    await method.handler(b"", context("root"))
     assert started
 
 
@@ -126,11 +122,11 @@ async def call_method(method: Method, user: str) -> None:
 
 @pytest.mark.parametrize("rule", Rule)
 @pytest.mark.parametrize("kind", Kind)
-def test_every_kind_of_method_is_checked_by_its_rule_or_refused_at_start(
+async def test_every_kind_of_method_is_checked_by_its_rule_or_refused_at_start(
     kind: Kind, rule: Rule, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Some of these kinds are not used yet. The first method of such a kind must not be unprotected by accident."""
-    world, handler = World(), Handler()
+    world, handler = World(await idle_replica()), Handler()
     world.auth.enable()
     monkeypatch.setitem(RULES, RANGE, rule)
     unchecked = rule in (Rule.ANYONE, Rule.EACH_REQUEST)
@@ -142,23 +138,23 @@ def test_every_kind_of_method_is_checked_by_its_rule_or_refused_at_start(
     method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
     assert method.kind is kind
     if unchecked:
-        run(call_method(method, ""))
+        await call_method(method, "")
     else:
         with pytest.raises(errors.UserEmpty):
-            run(call_method(method, ""))
+            await call_method(method, "")
         assert not handler.started
-        run(call_method(method, "root"))
+        await call_method(method, "root")
     assert handler.started == 1
 
 
 @pytest.mark.parametrize("kind", [Kind.UNARY, Kind.SERVER_STREAM, Kind.BIDI])
-def test_a_learner_refuses_calls_of_every_kind(kind: Kind, monkeypatch: pytest.MonkeyPatch) -> None:
-    world, handler = World(), Handler()
+async def test_a_learner_refuses_calls_of_every_kind(kind: Kind, monkeypatch: pytest.MonkeyPatch) -> None:
+    world, handler = World(await idle_replica()), Handler()
     monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
     method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
     world.replica.components.conf_changes.learner = True
     with pytest.raises(errors.NotSupportedForLearner):
-        run(call_method(method, ""))
+        await call_method(method, "")
     assert not handler.started
 
 
@@ -166,47 +162,43 @@ def requiring_leader() -> Context:
     return Context([(b"hasleader", b"true")], None, None)
 
 
-def test_a_unary_call_that_requires_a_leader_is_refused_without_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    world, handler = World(), Handler()
+async def test_a_unary_call_that_requires_a_leader_is_refused_without_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, handler = World(await idle_replica()), Handler()
     monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
     method = with_call_checks(world.replica.api, RANGE, handler.method(Kind.UNARY))
     world.node.leader = 0
     with pytest.raises(errors.NoLeader):
-        run(method.handler(b"", requiring_leader()))
+        await method.handler(b"", requiring_leader())
     assert not handler.started
-    run(call_method(method, ""))
+    await call_method(method, "")
     assert handler.started == 1
 
 
 @pytest.mark.parametrize("kind", [Kind.SERVER_STREAM, Kind.BIDI])
-def test_a_stream_that_requires_a_leader_waits_for_one_and_is_checked_then(
+async def test_a_stream_that_requires_a_leader_waits_for_one_and_is_checked_then(
     kind: Kind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The checks run when the handler begins, because a starting member may not have applied its whole log before."""
-
-    async def scenario() -> None:
-        world, handler = World(await idle_replica()), Handler()
-        monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
-        method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
-        for learner in (False, True):
-            world.node.leader, world.replica.components.conf_changes.learner = 0, False
-            answer = asyncio.ensure_future(anext(method.handler(b"", requiring_leader())))
-            await asyncio.sleep(0)
-            assert not answer.done()
-            world.node.leader, world.replica.components.conf_changes.learner = 1, learner
-            world.replica.api.leadership.changed(1)
-            if learner:
-                with pytest.raises(errors.NotSupportedForLearner):
-                    await answer
-            else:
-                assert await answer == b""
-        assert handler.started == 1
-
-    run(scenario())
+    world, handler = World(await idle_replica()), Handler()
+    monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
+    method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
+    for learner in (False, True):
+        world.node.leader, world.replica.components.conf_changes.learner = 0, False
+        answer = asyncio.ensure_future(anext(method.handler(b"", requiring_leader())))
+        await asyncio.sleep(0)
+        assert not answer.done()
+        world.node.leader, world.replica.components.conf_changes.learner = 1, learner
+        world.replica.api.leadership.changed(1)
+        if learner:
+            with pytest.raises(errors.NotSupportedForLearner):
+                await answer
+        else:
+            assert await answer == b""
+    assert handler.started == 1
 
 
-def test_a_call_is_retried_after_users_or_roles_change() -> None:
-    world = World()
+async def test_a_call_is_retried_after_users_or_roles_change() -> None:
+    world = World(await idle_replica())
     world.auth.enable()
     seen: list[int] = []
 
@@ -218,12 +210,12 @@ def test_a_call_is_retried_after_users_or_roles_change() -> None:
         return b"done"
 
     method = with_call_checks(world.replica.api, RANGE, Method.unary(handler))
-    assert run(method.handler(b"", context("ann"))) == b"done"
+    assert await method.handler(b"", context("ann")) == b"done"
     assert seen == [seen[0], seen[0] + 1, seen[0] + 2]
 
 
-def test_a_token_with_an_old_auth_revision_is_refused() -> None:
-    world = World()
+async def test_a_token_with_an_old_auth_revision_is_refused() -> None:
+    world = World(await idle_replica())
     world.auth.enable()
     world.stale = world.auth.revision - 1
 
@@ -232,11 +224,11 @@ def test_a_token_with_an_old_auth_revision_is_refused() -> None:
         return b""
 
     with pytest.raises(errors.AuthOldRevision):
-        run(with_call_checks(world.replica.api, RANGE, Method.unary(handler)).handler(b"", context("ann")))
+        await with_call_checks(world.replica.api, RANGE, Method.unary(handler)).handler(b"", context("ann"))
 
 
-def test_closing_a_stream_closes_its_handler() -> None:
-    world = World()
+async def test_closing_a_stream_closes_its_handler() -> None:
+    world = World(await idle_replica())
     world.auth.enable()
     held: list[bool] = []
 
@@ -248,34 +240,27 @@ def test_closing_a_stream_closes_its_handler() -> None:
         finally:
             held.clear()
 
-    async def main() -> None:
-        method = with_call_checks(world.replica.api, "/v3lockpb.Lock/Lock", Method.server_stream(handler))
-        answers = method.handler(b"", context("ann"))
-        assert await anext(answers) == b"1"
-        assert held
-        await answers.aclose()
-        assert not held
-
-    run(main())
+    method = with_call_checks(world.replica.api, "/v3lockpb.Lock/Lock", Method.server_stream(handler))
+    answers = method.handler(b"", context("ann"))
+    assert await anext(answers) == b"1"
+    assert held
+    await answers.aclose()
+    assert not held
 
 
-def test_a_login_fails_if_users_change_before_it_is_applied() -> None:
+async def test_a_login_fails_if_users_change_before_it_is_applied() -> None:
     """The password may change before the log entry is applied."""
     tokens = SimpleTokens(300.0, lambda: 0.0)
-    world = World(run(idle_replica(tokens=tokens)))
+    world = World(await idle_replica(tokens=tokens))
     world.auth.enable()
-
-    async def main() -> None:
-        request = log_pb2.LogIn(name="ann", token_prefix="x", revision=world.auth.revision)
-        assert apply_login(world.auth, tokens, request, 7) == "x.7"
-        assert tokens.user("x.7") == "ann"
-        world.auth.user_change_password("ann", b"other")
-        assert tokens.user("x.7") is None
-        with pytest.raises(errors.AuthOldRevision):
-            apply_login(world.auth, tokens, request, 8)
-        world.auth.disable()
-        with pytest.raises(errors.AuthNotEnabled):
-            apply_login(world.auth, tokens, request, 9)
-        assert not len(tokens)
-
-    run(main())
+    request = log_pb2.LogIn(name="ann", token_prefix="x", revision=world.auth.revision)
+    assert apply_login(world.auth, tokens, request, 7) == "x.7"
+    assert tokens.user("x.7") == "ann"
+    world.auth.user_change_password("ann", b"other")
+    assert tokens.user("x.7") is None
+    with pytest.raises(errors.AuthOldRevision):
+        apply_login(world.auth, tokens, request, 8)
+    world.auth.disable()
+    with pytest.raises(errors.AuthNotEnabled):
+        apply_login(world.auth, tokens, request, 9)
+    assert not len(tokens)

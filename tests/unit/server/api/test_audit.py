@@ -77,41 +77,37 @@ def wrapped(path: str, method: Method, log: Log) -> Callable[..., Any]:
     ],
 )
 @pytest.mark.parametrize("kind", ["unary", "server stream", "bidi"])
-def test_the_status_of_every_call_is_recorded(kind: str, problem: BaseException | None, late: bool, code: str) -> None:
-    async def scenario() -> None:
-        log, call = Log(), Call(problem)
-        now = asyncio.get_running_loop().time()
-        call_context = context(now - 1 if late else now + 1000)
-        try:
-            if kind == "unary":
-                await wrapped(PUT, Method.unary(call.unary), log)(b"", call_context)
-            else:
-                make, path = (Method.bidi, WATCH) if kind == "bidi" else (Method.server_stream, RANGES)
-                assert [one async for one in wrapped(path, make(call.stream), log)(b"", call_context)] == [b"1", b"2"]
-        except BaseException as error:
-            assert error is problem
-        else:
-            assert problem is None
+async def test_the_status_of_every_call_is_recorded(
+    kind: str, problem: BaseException | None, late: bool, code: str
+) -> None:
+    log, call = Log(), Call(problem)
+    now = asyncio.get_running_loop().time()
+    call_context = context(now - 1 if late else now + 1000)
+    try:
         if kind == "unary":
-            assert log.fields("code") == [(code,)]
+            await wrapped(PUT, Method.unary(call.unary), log)(b"", call_context)
         else:
-            assert log.fields("stage", "code") == [("begin", None), ("end", code)]
-            assert call.closed == 1
+            make, path = (Method.bidi, WATCH) if kind == "bidi" else (Method.server_stream, RANGES)
+            assert [one async for one in wrapped(path, make(call.stream), log)(b"", call_context)] == [b"1", b"2"]
+    except BaseException as error:
+        assert error is problem
+    else:
+        assert problem is None
+    if kind == "unary":
+        assert log.fields("code") == [(code,)]
+    else:
+        assert log.fields("stage", "code") == [("begin", None), ("end", code)]
+        assert call.closed == 1
 
-    asyncio.run(scenario())
 
-
-def test_a_cancelled_stream_gets_a_final_line() -> None:
-    async def scenario() -> None:
-        log, call = Log(), Call()
-        answers = wrapped(RANGES, Method.server_stream(call.stream), log)(b"", context())
-        assert await anext(answers) == b"1"
-        with pytest.raises(asyncio.CancelledError):
-            await answers.athrow(asyncio.CancelledError())
-        assert call.closed == 1, "the handler is closed immediately, not when it is garbage-collected"
-        assert log.fields("stage", "code") == [("begin", None), ("end", "Canceled")]
-
-    asyncio.run(scenario())
+async def test_a_cancelled_stream_gets_a_final_line() -> None:
+    log, call = Log(), Call()
+    answers = wrapped(RANGES, Method.server_stream(call.stream), log)(b"", context())
+    assert await anext(answers) == b"1"
+    with pytest.raises(asyncio.CancelledError):
+        await answers.athrow(asyncio.CancelledError())
+    assert call.closed == 1, "the handler is closed immediately, not when it is garbage-collected"
+    assert log.fields("stage", "code") == [("begin", None), ("end", "Canceled")]
 
 
 def test_unsupported_kinds_of_methods_are_refused_at_start() -> None:
@@ -120,22 +116,19 @@ def test_unsupported_kinds_of_methods_are_refused_at_start() -> None:
 
 
 @pytest.mark.parametrize("kind", ["unary", "server stream", "bidi"])
-def test_calls_are_refused_while_the_audit_log_fails(kind: str) -> None:
-    async def scenario() -> None:
-        log, call = Log(), Call()
-        log.writable = False
-        if kind == "unary":
-            started = wrapped(PUT, Method.unary(call.unary), log)(b"", context())
-        else:
-            make, path = (Method.bidi, WATCH) if kind == "bidi" else (Method.server_stream, RANGES)
-            started = anext(wrapped(path, make(call.stream), log)(b"", context()))
-        with pytest.raises(StatusError) as refused:
-            await started
-        assert refused.value is AUDIT_LOG_FAILING
-        assert call.started == 0
-        assert not log.lines
-
-    asyncio.run(scenario())
+async def test_calls_are_refused_while_the_audit_log_fails(kind: str) -> None:
+    log, call = Log(), Call()
+    log.writable = False
+    if kind == "unary":
+        started = wrapped(PUT, Method.unary(call.unary), log)(b"", context())
+    else:
+        make, path = (Method.bidi, WATCH) if kind == "bidi" else (Method.server_stream, RANGES)
+        started = anext(wrapped(path, make(call.stream), log)(b"", context()))
+    with pytest.raises(StatusError) as refused:
+        await started
+    assert refused.value is AUDIT_LOG_FAILING
+    assert call.started == 0
+    assert not log.lines
 
 
 def request_callback(log: Log) -> Callable[[Any, Code], None]:

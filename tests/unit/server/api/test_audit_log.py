@@ -106,12 +106,11 @@ def test_a_partial_write_is_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert path.read_bytes() == b"one\ntwo\n"
 
 
-def test_calls_are_refused_and_no_line_is_lost_while_the_disk_is_full(
+async def test_calls_are_refused_and_no_line_is_lost_while_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(audit_log, "RETRY_SECONDS", 0.0)
-
-    async def scenario() -> None:
+    with caplog.at_level(logging.WARNING):
         path = tmp_path / "a"
         file, thread = RotatingFile(str(path), max_bytes=1000, backups=1), Thread()
         log = AuditLog(file, thread.run, clock=lambda: 0.0)
@@ -139,65 +138,51 @@ def test_calls_are_refused_and_no_line_is_lost_while_the_disk_is_full(
         file.close()
         written = [line.get("n", line.get("refused")) for line in lines(path)]
         assert written == [1, 2, 2, 3], "the second 2 is the number of refused calls"
-
-    with caplog.at_level(logging.WARNING):
-        asyncio.run(scenario())
     assert [record.message for record in caplog.records] == [
         "cannot write the audit log, refusing calls until it works again: [Errno 28] No space left on device",
         "the audit log works again; 2 calls were refused in the meantime",
     ]
 
 
-def test_lines_keep_their_order_across_a_failed_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lines_keep_their_order_across_a_failed_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit_log, "RETRY_SECONDS", 0.0)
-
-    async def scenario() -> None:
-        path = tmp_path / "a"
-        file, thread = RotatingFile(str(path), max_bytes=1000, backups=1), Thread()
-        log = AuditLog(file, thread.run, clock=lambda: 0.0)
-        log.add({"n": 1})
-        log.add({"n": 2})
-        _, done = thread.work.pop()
-        done(OSError(errno.ENOSPC, "No space left on device"))
-        while not thread.work:
-            await asyncio.sleep(0)
-        thread.step()
-        file.close()
-        assert [line["n"] for line in lines(path)] == [1, 2]
-
-    asyncio.run(scenario())
+    path = tmp_path / "a"
+    file, thread = RotatingFile(str(path), max_bytes=1000, backups=1), Thread()
+    log = AuditLog(file, thread.run, clock=lambda: 0.0)
+    log.add({"n": 1})
+    log.add({"n": 2})
+    _, done = thread.work.pop()
+    done(OSError(errno.ENOSPC, "No space left on device"))
+    while not thread.work:
+        await asyncio.sleep(0)
+    thread.step()
+    file.close()
+    assert [line["n"] for line in lines(path)] == [1, 2]
 
 
-def test_calls_are_refused_when_the_buffer_is_full(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        file, thread = RotatingFile(str(tmp_path / "a"), max_bytes=1 << 20, backups=1), Thread()
-        log = AuditLog(file, thread.run, max_waiting_bytes=1000, clock=lambda: 0.0)
-        admitted = 0
-        while log.admits():
-            log.add({"n": "x" * 100})
-            admitted += 1
-        assert admitted == 7
-        thread.step()
-        thread.step()
-        assert log.admits()
-        file.close()
-
-    asyncio.run(scenario())
+async def test_calls_are_refused_when_the_buffer_is_full(tmp_path: Path) -> None:
+    file, thread = RotatingFile(str(tmp_path / "a"), max_bytes=1 << 20, backups=1), Thread()
+    log = AuditLog(file, thread.run, max_waiting_bytes=1000, clock=lambda: 0.0)
+    admitted = 0
+    while log.admits():
+        log.add({"n": "x" * 100})
+        admitted += 1
+    assert admitted == 7
+    thread.step()
+    thread.step()
+    assert log.admits()
+    file.close()
 
 
-def test_lines_that_cannot_be_written_at_exit_go_to_the_log_of_the_member(
+async def test_lines_that_cannot_be_written_at_exit_go_to_the_log_of_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(audit_log, "AUDIT_CLOSE_SECONDS", 0.01)
-
-    async def scenario() -> None:
-        file, thread = RotatingFile(str(tmp_path / "a"), max_bytes=1000, backups=1), Thread()
-        log = AuditLog(file, thread.run, clock=lambda: 0.0)
-        log.add({"n": 1})
-        _, done = thread.work.pop()
-        done(OSError(errno.ENOSPC, "No space left on device"))
-        await log.close()
-        file.close()
-
-    asyncio.run(scenario())
+    file, thread = RotatingFile(str(tmp_path / "a"), max_bytes=1000, backups=1), Thread()
+    log = AuditLog(file, thread.run, clock=lambda: 0.0)
+    log.add({"n": 1})
+    _, done = thread.work.pop()
+    done(OSError(errno.ENOSPC, "No space left on device"))
+    await log.close()
+    file.close()
     assert 'missing from the audit log: {"ts":"1970-01-01T00:00:00.000000Z","n":1}' in caplog.text

@@ -7,11 +7,8 @@ from raftkv.transport.grpc import Context
 from tests.support.replica.idle import idle_replica
 
 
-def test_a_member_without_a_leader_does_not_answer_from_its_own_state() -> None:
-    async def scenario() -> None:
-        service = BackupService((await idle_replica()).api)
-        call = asyncio.create_task(service.timeline(b"", Context([], None, None)))
-        await asyncio.sleep(0)
-        assert call.cancel()
-
-    asyncio.run(scenario())
+async def test_a_member_without_a_leader_does_not_answer_from_its_own_state() -> None:
+    service = BackupService((await idle_replica()).api)
+    call = asyncio.create_task(service.timeline(b"", Context([], None, None)))
+    await asyncio.sleep(0)
+    assert call.cancel()

@@ -1,6 +1,5 @@
 """The calls that a member serves while it drains its clients."""
 
-import asyncio
 from unittest.mock import patch
 
 import pytest
@@ -34,7 +33,7 @@ def draining(cause: Outage | str = Outage.CUT_OFF) -> ClientDrain:
     return drain
 
 
-def refused_put(drain: ClientDrain, headers: dict[bytes, bytes], message: bytes = b"") -> tuple[str, float]:
+async def refused_put(drain: ClientDrain, headers: dict[bytes, bytes], message: bytes = b"") -> tuple[str, float]:
     """Return the error message of a put, and its delay (seconds)."""
 
     async def put() -> None:
@@ -42,7 +41,7 @@ def refused_put(drain: ClientDrain, headers: dict[bytes, bytes], message: bytes 
             await refusal()
 
     with patch("asyncio.timeout", side_effect=TimeoutError) as pause, pytest.raises(StatusError) as caught:
-        asyncio.run(put())
+        await put()
     return caught.value.message, sum(call.args[0] for call in pause.call_args_list)
 
 
@@ -62,17 +61,17 @@ def test_only_clients_that_resume_are_drained(cause: Outage | str) -> None:
 
 
 @pytest.mark.parametrize("members", [1, 3, 5])
-def test_the_attempts_of_the_go_client_last_for_minutes(members: int) -> None:
+async def test_the_attempts_of_the_go_client_last_for_minutes(members: int) -> None:
     drains = [draining() for _ in range(members)]
-    refusals = [refused_put(drains[attempt % members], GO) for attempt in range(100)]
+    refusals = [await refused_put(drains[attempt % members], GO) for attempt in range(100)]
     assert {text for text, _ in refusals} == {GO_RETRY_MESSAGE}
     assert sum(seconds for _, seconds in refusals) > 280
-    assert refused_put(drains[0], GO, b"another call") == (GO_RETRY_MESSAGE, 0)
+    assert await refused_put(drains[0], GO, b"another call") == (GO_RETRY_MESSAGE, 0)
 
 
-def test_a_call_that_requires_a_leader_and_keeps_returning_gets_no_leader() -> None:
+async def test_a_call_that_requires_a_leader_and_keeps_returning_gets_no_leader() -> None:
     drain = draining()
-    texts = [refused_put(drain, GO | {b"hasleader": b"true"})[0] for _ in range(MAX_RETURNS + 1)]
+    texts = [(await refused_put(drain, GO | {b"hasleader": b"true"}))[0] for _ in range(MAX_RETURNS + 1)]
     assert texts == [*[GO_RETRY_MESSAGE] * MAX_RETURNS, errors.NoLeader.TEXT]
 
 

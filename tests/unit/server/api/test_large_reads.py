@@ -1,7 +1,8 @@
 """Large reads share the event loop with each other, with small reads and with writes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -16,9 +17,10 @@ from raftkv.store.cooperative import LARGE, Task
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
-from tests.support import virtual
 from tests.support.replica.idle import leading_replica
 from tests.support.store_steps import apply_delete, apply_put
+
+pytestmark = pytest.mark.loop("virtual")
 
 KEYS = 6000
 ALL = pb.RangeRequest(key=b"k", range_end=b"l")
@@ -67,19 +69,14 @@ def joined(response: object) -> bytes:
     return b"".join(response)  # type: ignore[arg-type]
 
 
-def scenario(test: Callable[[World], Awaitable[None]]) -> Callable[[Path], None]:
-    def run(tmp_path: Path) -> None:
-        async def main() -> None:
-            replica = await leading_replica(tmp_path, filled(), read_budget=100, apply_budget=10)
-            await test(World(replica))
-            assert not replica.state.store._readers
-
-        virtual.run(main())
-
-    return run
+@pytest.fixture
+@asynccontextmanager
+async def world(tmp_path: Path) -> AsyncIterator[World]:
+    replica = await leading_replica(tmp_path, filled(), read_budget=100, apply_budget=10)
+    yield World(replica)
+    assert not replica.state.store._readers
 
 
-@scenario
 async def test_small_reads_do_not_wait_for_large_ones(world: World) -> None:
     large = [world.range(request) for request in [ALL, NEWEST] * 5]
     await asyncio.sleep(0)
@@ -91,7 +88,6 @@ async def test_small_reads_do_not_wait_for_large_ones(world: World) -> None:
     assert [len(response.kvs) for response in await asyncio.gather(*large)] == [KEYS, 1] * 5
 
 
-@scenario
 async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(world: World) -> None:
     store = world.replica.state.store
     revision, expected = store.revision, pb.RangeResponse.FromString(b"".join(store.range(ALL)))
@@ -106,14 +102,12 @@ async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(w
     assert store.counts.compacted == 2 * KEYS
 
 
-@scenario
 async def test_equal_ranges_share_a_read(world: World) -> None:
     responses = await asyncio.gather(*[world.range(ALL) for _ in range(10)])
     assert [response.count for response in responses] == [KEYS] * 10
     assert (world.replica.api.reader.shared.reads, world.replica.api.reader.shared.responses) == (1, 9)
 
 
-@scenario
 async def test_the_check_of_a_large_write_does_not_wait_for_reads(world: World) -> None:
     reads = [world.range(pb.RangeRequest(key=b"k", range_end=b"l", limit=500 + number)) for number in range(200)]
     write = world.txn(pb.TxnRequest(success=[put(b"a" * 1000)]))
@@ -125,7 +119,6 @@ async def test_the_check_of_a_large_write_does_not_wait_for_reads(world: World) 
     await asyncio.sleep(0.001)
 
 
-@scenario
 async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
     read = world.range(ALL)
     await asyncio.sleep(0)
@@ -137,7 +130,6 @@ async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
     assert [kv.value for kv in response.kvs] == [b"other"] * KEYS
 
 
-@scenario
 async def test_cancelled_reads_end(world: World) -> None:
     reads = [world.range(distinct(number)) for number in range(5)]
     while not world.replica.api.scheduler._waiting:
@@ -147,7 +139,6 @@ async def test_cancelled_reads_end(world: World) -> None:
     assert len((await reads[-1]).kvs) == KEYS
 
 
-@scenario
 async def test_reads_end_when_the_member_fails(world: World) -> None:
     read = world.range(ALL)
     await asyncio.sleep(0)
@@ -156,7 +147,6 @@ async def test_reads_end_when_the_member_fails(world: World) -> None:
         await read
 
 
-@scenario
 async def test_no_flush_begins_while_a_compare_pauses(world: World) -> None:
     """It would store writes of an entry that is applied again after a crash."""
     state, store = world.replica.state, world.replica.state.store
@@ -178,7 +168,6 @@ async def test_no_flush_begins_while_a_compare_pauses(world: World) -> None:
     ]
 
 
-@scenario
 async def test_the_ranges_of_a_write_do_not_delay_later_writes(world: World) -> None:
     listing = pb.RequestOp(request_range=ALL)
     call = world.txn(pb.TxnRequest(success=[listing, put(b"k-first"), listing, put(b"k-second")]))
@@ -190,7 +179,7 @@ async def test_the_ranges_of_a_write_do_not_delay_later_writes(world: World) -> 
     assert (len(before.response_range.kvs), len(between.response_range.kvs)) == (KEYS, KEYS + 1)
 
 
-def test_the_number_of_large_responses_in_progress_is_limited() -> None:
+async def test_the_number_of_large_responses_in_progress_is_limited() -> None:
     """They do not count as in-flight bytes yet."""
     collecting = most = 0
 
@@ -202,15 +191,11 @@ def test_the_number_of_large_responses_in_progress_is_limited() -> None:
         yield from [10] * 5
         collecting -= 1
 
-    async def main() -> None:
-        scheduler = ReadScheduler(10)
-        await asyncio.gather(*[scheduler.run(read) for _ in range(20)])
-
-    virtual.run(main())
+    scheduler = ReadScheduler(10)
+    await asyncio.gather(*[scheduler.run(read) for _ in range(20)])
     assert most == MAX_LARGE_READS
 
 
-@scenario
 async def test_the_compares_of_concurrent_writes_do_not_add_up_in_one_iteration(world: World) -> None:
     """Each compare decodes a value that may have a megabyte, and an entry may hold a thousand transactions."""
     request = pb.TxnRequest(compare=[pb.Compare(key=b"a")] * 60, success=[put(b"b")])
@@ -222,7 +207,6 @@ async def test_the_compares_of_concurrent_writes_do_not_add_up_in_one_iteration(
     assert all(call.result().succeeded for call in calls)
 
 
-@scenario
 async def test_the_filtered_gets_of_a_write_are_read_in_steps(world: World) -> None:
     """Unlike a plain get, each decodes its key and counts the changes that follow it."""
     get = pb.RequestOp(request_range=pb.RangeRequest(key=b"k000000", min_mod_revision=1))

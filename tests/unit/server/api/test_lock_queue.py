@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -38,6 +38,8 @@ from raftkv.transport.grpc import Context
 from tests.support.store_steps import apply_put
 
 BOUND_SECONDS = 90.0
+
+pytestmark = pytest.mark.deadline(BOUND_SECONDS)
 CONTEXT = Context([], None, None)
 A, B = 0xA, 0xB
 
@@ -119,26 +121,6 @@ class Member:
         return cast(ReplicaApi, self)
 
 
-def bounded(main: Coroutine[Any, Any, None]) -> None:
-    async def within() -> None:
-        async with asyncio.timeout(BOUND_SECONDS):
-            await main
-
-    asyncio.run(within())
-
-
-def scenario(test: Callable[[Member], Awaitable[None]]) -> Callable[[], None]:
-    def run() -> None:
-        async def main() -> None:
-            async with asyncio.timeout(BOUND_SECONDS):
-                await test(Member())
-
-        asyncio.run(main())
-
-    run.__name__, run.__doc__ = test.__name__, test.__doc__
-    return run
-
-
 async def begin(member: Member, call: AsyncIterator[bytes]) -> "asyncio.Task[bytes]":
     """Start a call and wait until it proposes something."""
 
@@ -168,9 +150,9 @@ async def two_participants(member: Member) -> tuple[v3lock_pb2.LockResponse, "as
     return held, second
 
 
-@scenario
-async def test_a_lock_is_not_granted_to_an_expired_lease(member: Member) -> None:
+async def test_a_lock_is_not_granted_to_an_expired_lease() -> None:
     """Both leases expire in the same batch, so when the waiting caller finds no older key, its own key is also gone."""
+    member = Member()
     _, second = await two_participants(member)
     for lease_id in (A, B):
         member.propose("lease_revoke", rpc_pb2.LeaseRevokeRequest(ID=lease_id).SerializeToString())
@@ -179,9 +161,9 @@ async def test_a_lock_is_not_granted_to_an_expired_lease(member: Member) -> None
         await second
 
 
-@scenario
-async def test_a_lock_response_has_the_revision_at_which_the_key_became_the_oldest(member: Member) -> None:
+async def test_a_lock_response_has_the_revision_at_which_the_key_became_the_oldest() -> None:
     """An older key may be deleted after the new one was created, but before the response. The simulation found this."""
+    member = Member()
     held, second = await two_participants(member)
     assert held.header.revision == member.store.revision
     member.propose("delete_range", rpc_pb2.DeleteRangeRequest(key=held.key).SerializeToString())
@@ -190,8 +172,9 @@ async def test_a_lock_response_has_the_revision_at_which_the_key_became_the_olde
 
 
 @pytest.mark.plain_python("replaces the replica")
-@scenario
-async def test_observe_continues_after_a_compaction(member: Member) -> None:
+async def test_observe_continues_after_a_compaction() -> None:
+    member = Member()
+
     def elect(value: bytes) -> rpc_pb2.PutRequest:
         return rpc_pb2.PutRequest(key=b"n/a", value=value)
 
@@ -216,8 +199,8 @@ async def test_observe_continues_after_a_compaction(member: Member) -> None:
     assert member.hub.count().streams == 0
 
 
-@scenario
-async def test_a_full_store_refuses_leases_locks_and_campaigns(member: Member) -> None:
+async def test_a_full_store_refuses_leases_locks_and_campaigns() -> None:
+    member = Member()
     await member.do("lease_grant", rpc_pb2.LeaseGrantRequest(ID=A, TTL=60))
     member.quota_bytes = 10
     key = v3election_pb2.LeaderKey(key=b"n/a", rev=1)
@@ -238,8 +221,8 @@ async def test_a_full_store_refuses_leases_locks_and_campaigns(member: Member) -
     assert await resigned
 
 
-@scenario
-async def test_requests_that_are_too_large_are_refused(member: Member) -> None:
+async def test_requests_that_are_too_large_are_refused() -> None:
+    member = Member()
     limits = RequestLimits(max_request_bytes=1000)
     large = bytes(1000)
     lock, election = LockService(member.replica(), limits), ElectionService(member.replica(), limits)
@@ -255,9 +238,9 @@ async def test_requests_that_are_too_large_are_refused(member: Member) -> None:
             await call
 
 
-@scenario
-async def test_a_leader_key_without_a_key_is_refused(member: Member) -> None:
+async def test_a_leader_key_without_a_key_is_refused() -> None:
     """The transaction is not validated again, so it would store an empty key, which can be neither read nor deleted."""
+    member = Member()
     election = ElectionService(member.replica(), RequestLimits())
     for leader in (v3election_pb2.LeaderKey(name=b"n", lease=A), v3election_pb2.LeaderKey(rev=5)):
         for call in (
@@ -268,9 +251,9 @@ async def test_a_leader_key_without_a_key_is_refused(member: Member) -> None:
                 await call
 
 
-@scenario
-async def test_a_long_queue_is_read_over_several_iterations(member: Member) -> None:
+async def test_a_long_queue_is_read_over_several_iterations() -> None:
     """The name of a lock may also be the prefix of many other keys."""
+    member = Member()
     for number in range(3 * READ_BUDGET):
         apply_put(member.store, rpc_pb2.PutRequest(key=b"n/%05d" % (number * 7919 % 99991)))
     counted = 0
@@ -289,9 +272,9 @@ async def test_a_long_queue_is_read_over_several_iterations(member: Member) -> N
     counting.cancel()
 
 
-@scenario
-async def test_a_key_created_again_during_the_search_comes_later(member: Member) -> None:
+async def test_a_key_created_again_during_the_search_comes_later() -> None:
     """Waiting for its deletion would be a deadlock."""
+    member = Member()
     _, second = await two_participants(member)
     member.commit()
     for number in range(3 * READ_BUDGET):
@@ -313,94 +296,83 @@ async def run_iterations() -> None:
 
 @pytest.mark.plain_python("replaces WatchHub.open")
 @pytest.mark.parametrize("kind", ["lock", "campaign"])
-def test_waiting_for_a_lock_works_when_watches_have_reached_their_limit(kind: str) -> None:
-    async def main() -> None:
-        member = Member(max_watch_bytes=1000)
-        locks, elections = (
-            LockService(member.replica(), RequestLimits()),
-            ElectionService(member.replica(), RequestLimits()),
-        )
+async def test_waiting_for_a_lock_works_when_watches_have_reached_their_limit(kind: str) -> None:
+    member = Member(max_watch_bytes=1000)
+    locks, elections = (
+        LockService(member.replica(), RequestLimits()),
+        ElectionService(member.replica(), RequestLimits()),
+    )
 
-        def call(lease_id: int) -> AsyncIterator[bytes]:
-            if kind == "lock":
-                return locks.lock(v3lock_pb2.LockRequest(name=b"n", lease=lease_id).SerializeToString(), CONTEXT)
-            request = v3election_pb2.CampaignRequest(name=b"n", lease=lease_id)
-            return elections.campaign(request.SerializeToString(), CONTEXT)
+    def call(lease_id: int) -> AsyncIterator[bytes]:
+        if kind == "lock":
+            return locks.lock(v3lock_pb2.LockRequest(name=b"n", lease=lease_id).SerializeToString(), CONTEXT)
+        request = v3election_pb2.CampaignRequest(name=b"n", lease=lease_id)
+        return elections.campaign(request.SerializeToString(), CONTEXT)
 
-        for lease_id in (A, B):
-            await member.do("lease_grant", rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=60))
-        first = await begin(member, call(A))
-        member.commit()
-        await first
-        member.use_up_watch_limit(most=1)
-        second = await begin(member, call(B))
-        member.commit()
-        await run_iterations()
-        assert not second.done()
-        await member.do("lease_revoke", rpc_pb2.LeaseRevokeRequest(ID=A))
-        assert await second
-
-    bounded(main())
+    for lease_id in (A, B):
+        await member.do("lease_grant", rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=60))
+    first = await begin(member, call(A))
+    member.commit()
+    await first
+    member.use_up_watch_limit(most=1)
+    second = await begin(member, call(B))
+    member.commit()
+    await run_iterations()
+    assert not second.done()
+    await member.do("lease_revoke", rpc_pb2.LeaseRevokeRequest(ID=A))
+    assert await second
 
 
 @pytest.mark.plain_python("replaces WatchHub.open")
-def test_observe_works_when_watches_have_reached_their_limit() -> None:
-    async def main() -> None:
-        member = Member(max_watch_bytes=1000)
-        service = ElectionService(member.replica(), RequestLimits())
-        member.use_up_watch_limit(most=4)
-        observed = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), CONTEXT)
+async def test_observe_works_when_watches_have_reached_their_limit() -> None:
+    member = Member(max_watch_bytes=1000)
+    service = ElectionService(member.replica(), RequestLimits())
+    member.use_up_watch_limit(most=4)
+    observed = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), CONTEXT)
 
-        async def next_value() -> bytes:
-            return v3election_pb2.LeaderResponse.FromString(await anext(observed)).kv.value
+    async def next_value() -> bytes:
+        return v3election_pb2.LeaderResponse.FromString(await anext(observed)).kv.value
 
-        for value in (b"one", b"two", b"three"):
-            value_read = asyncio.ensure_future(next_value())
-            await run_iterations()
-            assert not value_read.done()
-            await member.do("put", rpc_pb2.PutRequest(key=b"n/a", value=value))
-            assert await value_read == value
-
-    bounded(main())
+    for value in (b"one", b"two", b"three"):
+        value_read = asyncio.ensure_future(next_value())
+        await run_iterations()
+        assert not value_read.done()
+        await member.do("put", rpc_pb2.PutRequest(key=b"n/a", value=value))
+        assert await value_read == value
 
 
-def test_a_refused_watcher_is_an_error() -> None:
-    async def main() -> None:
-        member = Member()
-        refused = pytest.raises(StatusError, match="watcher range is empty")
-        with lock_queue.KeyEvents(member.replica(), b"b", b"a", after=0) as events, refused:
-            await events.next()
-        assert member.hub.count().streams == 0
-
-    bounded(main())
+async def test_a_refused_watcher_is_an_error() -> None:
+    member = Member()
+    refused = pytest.raises(StatusError, match="watcher range is empty")
+    with lock_queue.KeyEvents(member.replica(), b"b", b"a", after=0) as events, refused:
+        await events.next()
+    assert member.hub.count().streams == 0
 
 
 @pytest.mark.plain_python("replaces the search")
 @pytest.mark.parametrize("resignations", [0, 1, 2])
-def test_observers_share_a_search_whose_leader_resigns(monkeypatch: pytest.MonkeyPatch, resignations: int) -> None:
+async def test_observers_share_a_search_whose_leader_resigns(
+    monkeypatch: pytest.MonkeyPatch, resignations: int
+) -> None:
     oldest_key, searches = lock_queue.oldest_key, list[int]()
+    member = Member()
+    for number in range(3):
+        await member.do("put", rpc_pb2.PutRequest(key=b"n/%d" % number))
 
-    async def main() -> None:
-        member = Member()
-        for number in range(3):
-            await member.do("put", rpc_pb2.PutRequest(key=b"n/%d" % number))
+    async def slow_search(replica: ReplicaApi, prefix: bytes) -> object:
+        leader, revision = await oldest_key(replica, prefix)
+        searches.append(revision)
+        if leader is not None and len(searches) <= resignations:
+            await member.do("delete_range", rpc_pb2.DeleteRangeRequest(key=leader.key))
+        await run_iterations()
+        return leader, revision
 
-        async def slow_search(replica: ReplicaApi, prefix: bytes) -> object:
-            leader, revision = await oldest_key(replica, prefix)
-            searches.append(revision)
-            if leader is not None and len(searches) <= resignations:
-                await member.do("delete_range", rpc_pb2.DeleteRangeRequest(key=leader.key))
-            await run_iterations()
-            return leader, revision
+    async def observe() -> None:
+        began = member.store.revision
+        responses = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), CONTEXT)
+        assert v3election_pb2.LeaderResponse.FromString(await anext(responses)).header.revision >= began
 
-        async def observe() -> None:
-            began = member.store.revision
-            responses = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), CONTEXT)
-            assert v3election_pb2.LeaderResponse.FromString(await anext(responses)).header.revision >= began
-
-        monkeypatch.setattr(lock_queue, "oldest_key", slow_search)
-        service = ElectionService(member.replica(), RequestLimits())
-        await asyncio.gather(*(observe() for _ in range(20)))
-        assert len(searches) <= 2
-
-    bounded(main())
+    monkeypatch.setattr(lock_queue, "oldest_key", slow_search)
+    service = ElectionService(member.replica(), RequestLimits())
+    await asyncio.gather(*(observe() for _ in range(20)))
+    assert len(searches) <= 2

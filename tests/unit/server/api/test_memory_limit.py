@@ -1,7 +1,8 @@
 """With a memory limit, a write is refused before it is proposed or not at all."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -19,9 +20,10 @@ from raftkv.store.mvcc import Store
 from raftkv.system.budget import WAIT_SECONDS, MemoryBudget
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.responses import close_stream
-from tests.support import virtual
 from tests.support.replica.idle import idle_replica, leading_replica
 from tests.support.store_steps import apply_put
+
+pytestmark = pytest.mark.loop("virtual")
 
 VALUE = bytes(20_000)
 ALL: dict[str, Any] = {"key": b"k", "range_end": b"l"}
@@ -50,19 +52,17 @@ class World:
         return pb.TxnResponse.FromString(b"".join(chunks))
 
 
-def run(directory: Path, scenario: Callable[[World], Awaitable[None]]) -> None:
-    async def main() -> None:
-        store = Store(Backend())
-        for number in range(10):
-            apply_put(store, pb.PutRequest(key=b"k%d" % number, value=VALUE))
-        memory = MemoryBudget(130_000, 30_000, limited=True)
-        # This store cannot be flushed.
-        memory.window_bytes = 1 << 30
-        world = World(await leading_replica(directory, store, memory))
-        await scenario(world)
-        assert world.memory.client_bytes == 0
-
-    virtual.run(main())
+@asynccontextmanager
+async def limited_world(directory: Path) -> AsyncIterator[World]:
+    store = Store(Backend())
+    for number in range(10):
+        apply_put(store, pb.PutRequest(key=b"k%d" % number, value=VALUE))
+    memory = MemoryBudget(130_000, 30_000, limited=True)
+    # This store cannot be flushed.
+    memory.window_bytes = 1 << 30
+    world = World(await leading_replica(directory, store, memory))
+    yield world
+    assert world.memory.client_bytes == 0
 
 
 TOO_LARGE = {
@@ -87,71 +87,58 @@ FITTING = {
 
 
 @pytest.mark.parametrize("name", TOO_LARGE)
-def test_a_write_with_too_large_a_response_has_no_effect(tmp_path: Path, name: str) -> None:
-    async def scenario(world: World) -> None:
+async def test_a_write_with_too_large_a_response_has_no_effect(tmp_path: Path, name: str) -> None:
+    async with limited_world(tmp_path) as world:
         with pytest.raises(StatusError, match="has had no effect") as caught:
             await world.txn(TOO_LARGE[name])
         assert (caught.value.code, world.store.revision) == (Code.RESOURCE_EXHAUSTED, 11)
 
-    run(tmp_path, scenario)
-
 
 @pytest.mark.parametrize("name", FITTING)
-def test_a_write_that_returns_a_part_of_a_large_range_succeeds(tmp_path: Path, name: str) -> None:
-    async def scenario(world: World) -> None:
+async def test_a_write_that_returns_a_part_of_a_large_range_succeeds(tmp_path: Path, name: str) -> None:
+    async with limited_world(tmp_path) as world:
         assert (await world.txn(FITTING[name])).header.revision == 12
 
-    run(tmp_path, scenario)
 
-
-def test_a_write_waits_for_memory_before_it_is_proposed(tmp_path: Path) -> None:
-    async def scenario(world: World) -> None:
+async def test_a_write_waits_for_memory_before_it_is_proposed(tmp_path: Path) -> None:
+    async with limited_world(tmp_path) as world:
         world.memory.reserve(100_000)
         with pytest.raises(Overloaded):
             await world.txn(FITTING["a page"])
         assert world.store.revision == 11
         world.memory.release(100_000)
 
-    run(tmp_path, scenario)
 
-
-def test_large_writes_take_turns_on_a_full_member(tmp_path: Path) -> None:
-    async def scenario(world: World) -> None:
+async def test_large_writes_take_turns_on_a_full_member(tmp_path: Path) -> None:
+    async with limited_world(tmp_path) as world:
         world.memory.window_bytes = 30_000
         world.memory.reserve(130_000)
         await asyncio.gather(*[world.txn(pb.TxnRequest(success=[put(value=VALUE)])) for _ in range(5)])
         assert world.store.revision == 16
         world.memory.release(130_000)
 
-    run(tmp_path, scenario)
 
-
-def test_a_response_that_has_grown_since_its_check_is_sent(tmp_path: Path) -> None:
-    async def scenario(world: World) -> None:
+async def test_a_response_that_has_grown_since_its_check_is_sent(tmp_path: Path) -> None:
+    async with limited_world(tmp_path) as world:
         earlier = pb.TxnRequest(success=[put(b"m%d" % number, value=VALUE) for number in range(10)])
         later = pb.TxnRequest(success=[put(), get(key=b"m", range_end=b"n")])
         _, response = await asyncio.gather(world.txn(earlier), world.txn(later))
         assert len(response.responses[1].response_range.kvs) == 10
 
-    run(tmp_path, scenario)
 
-
-def test_a_cancelled_snapshot_makes_room_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
-        api = (await idle_replica()).api
-        api.memory.max_bytes = 1
-        service = MaintenanceService(api)
-        monkeypatch.setattr(service, "_catch_up", asyncio.Event().wait)
-        for _ in range(2):
-            first, second = [service.snapshot(b"", Context([], None, None)) for _ in range(2)]
-            waiting = asyncio.ensure_future(anext(first))
-            await asyncio.sleep(0)
-            started = asyncio.get_running_loop().time()
-            with pytest.raises(Overloaded, match="too many snapshots"):
-                await anext(second)
-            assert asyncio.get_running_loop().time() - started == pytest.approx(WAIT_SECONDS, abs=0.1)
-            assert waiting.cancel()
-            await asyncio.wait([waiting])
-            await close_stream(first)
-
-    virtual.run(scenario())
+async def test_a_cancelled_snapshot_makes_room_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    api = (await idle_replica()).api
+    api.memory.max_bytes = 1
+    service = MaintenanceService(api)
+    monkeypatch.setattr(service, "_catch_up", asyncio.Event().wait)
+    for _ in range(2):
+        first, second = [service.snapshot(b"", Context([], None, None)) for _ in range(2)]
+        waiting = asyncio.ensure_future(anext(first))
+        await asyncio.sleep(0)
+        started = asyncio.get_running_loop().time()
+        with pytest.raises(Overloaded, match="too many snapshots"):
+            await anext(second)
+        assert asyncio.get_running_loop().time() - started == pytest.approx(WAIT_SECONDS, abs=0.1)
+        assert waiting.cancel()
+        await asyncio.wait([waiting])
+        await close_stream(first)

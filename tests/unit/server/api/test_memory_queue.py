@@ -2,12 +2,13 @@
 
 import asyncio
 
+import pytest
+
 from raftkv.server.api.memory_queue import MemoryQueue
 from raftkv.system.budget import EVICT_SECONDS, MemoryBudget
-from tests.support.replica.alone import in_virtual_time
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_a_call_that_has_waited_takes_memory_from_clients_that_do_not_read() -> None:
     memory = MemoryBudget(1000, 100)
     memory.reserve(1000)

@@ -6,12 +6,13 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.server.api.watch import MEMORY_WAIT_SECONDS, WatchService
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.framing import PREFIX_BYTES
-from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import follower
 
 CREATE = pb.WatchCreateRequest(key=b"secret")
@@ -21,7 +22,7 @@ async def create_request() -> AsyncIterator[bytes]:
     yield pb.WatchRequest(create_request=CREATE).SerializeToString()
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         member.api.memory.max_bytes = 1
@@ -40,7 +41,7 @@ async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: P
             assert member.api.hub.count().watchers == 0
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_no_stream_is_ended_for_the_watchers_of_locks(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         memory = member.api.memory

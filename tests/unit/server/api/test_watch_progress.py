@@ -5,8 +5,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftkv.server.api.watch_progress import SLOTS, ProgressTimers
-from tests.support.replica.alone import in_virtual_time
 
 
 class Stream:
@@ -19,7 +20,7 @@ class Stream:
         self.times.append(asyncio.get_running_loop().time())
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_streams_keep_their_interval_and_share_timers(tmp_path: Path) -> None:
     timers = ProgressTimers(5.0)
     streams: list[Any] = []

@@ -1,6 +1,5 @@
 """A host name and its address stand for the same member, even if the name resolves late."""
 
-import asyncio
 import socket
 from typing import Any
 
@@ -38,16 +37,18 @@ def name_server(monkeypatch: pytest.MonkeyPatch) -> None:
         ("https://never:1", "http://127.0.0.1:1", False),
     ],
 )
-def test_the_advertised_url_may_have_the_address_of_the_listed_host(listed: str, advertised: str, same: bool) -> None:
+async def test_the_advertised_url_may_have_the_address_of_the_listed_host(
+    listed: str, advertised: str, same: bool
+) -> None:
     config = parse([f"--initial-cluster=default={listed}", f"--initial-advertise-peer-urls={advertised}"], {})
-    assert asyncio.run(with_listed_urls(config)).initial_advertise_peer_urls == (listed if same else advertised,)
+    assert (await with_listed_urls(config)).initial_advertise_peer_urls == (listed if same else advertised,)
 
 
-def test_a_new_member_takes_the_spelling_of_the_cluster() -> None:
+async def test_a_new_member_takes_the_spelling_of_the_cluster() -> None:
     given = ["http://10.0.0.1:1", "http://10.0.0.1:2", "http://six:1"]
     known = ["http://late:1", "http://late:2", "http://[fd00::1]:1"]
-    assert asyncio.run(counterparts(given, known, 60, look_up)) == dict(zip(given, known, strict=True))
+    assert await counterparts(given, known, 60, look_up) == dict(zip(given, known, strict=True))
 
 
-def test_a_name_that_never_resolves_is_given_up() -> None:
-    assert not asyncio.run(counterparts(["http://10.0.0.1:1"], ["http://never:1"], 0, look_up))
+async def test_a_name_that_never_resolves_is_given_up() -> None:
+    assert not await counterparts(["http://10.0.0.1:1"], ["http://never:1"], 0, look_up)

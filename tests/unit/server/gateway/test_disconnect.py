@@ -13,27 +13,26 @@ from tests.unit.server.gateway.service import Service
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
 @pytest.mark.parametrize("leave", [asyncio.StreamWriter.close, asyncio.StreamWriter.write_eof])
-def test_a_call_ends_when_its_client_disconnects(leave: Callable[[asyncio.StreamWriter], None], host: str) -> None:
-    async def main() -> None:
-        service, staying = Service(), Service()
-        served = []
-        try:
-            for one in (service, staying):
-                gateway, app = one.gateway()
-                served.append(HttpServer(Multiplexer(app, gateway), listen(host, 0), grace_seconds=1.0))
-                await served[-1].start()
-            writers = [await watch(host, server) for server in served]
-            leave(writers[0])
-            await asyncio.wait_for(service.ended.wait(), 90)
-            assert not staying.ended.is_set()
-            for writer in writers:
-                writer.close()
-            await asyncio.wait_for(staying.ended.wait(), 90)
-        finally:
-            for server in served:
-                await server.stop()
-
-    asyncio.run(main())
+async def test_a_call_ends_when_its_client_disconnects(
+    leave: Callable[[asyncio.StreamWriter], None], host: str
+) -> None:
+    service, staying = Service(), Service()
+    served = []
+    try:
+        for one in (service, staying):
+            gateway, app = one.gateway()
+            served.append(HttpServer(Multiplexer(app, gateway), listen(host, 0), grace_seconds=1.0))
+            await served[-1].start()
+        writers = [await watch(host, server) for server in served]
+        leave(writers[0])
+        await asyncio.wait_for(service.ended.wait(), 90)
+        assert not staying.ended.is_set()
+        for writer in writers:
+            writer.close()
+        await asyncio.wait_for(staying.ended.wait(), 90)
+    finally:
+        for server in served:
+            await server.stop()
 
 
 async def watch(host: str, server: HttpServer) -> asyncio.StreamWriter:

@@ -1,6 +1,5 @@
 """The fast conversion of watch responses equals the general one."""
 
-import asyncio
 import tracemalloc
 
 from hypothesis import given
@@ -35,16 +34,13 @@ def test_both_conversions_agree(response: rpc_pb2.WatchResponse) -> None:
     assert encode_watch_response(response) == expected
 
 
-def test_the_remembered_lines_are_bounded() -> None:
-    async def memory_after_many_responses() -> int:
+async def test_the_remembered_lines_are_bounded() -> None:
+    tracemalloc.start()
+    try:
         lines = WatchLines()
         event = kv_pb2.Event(kv=kv_pb2.KeyValue(value=bytes(100_000)))
         for number in range(100):
             await lines.convert(rpc_pb2.WatchResponse(watch_id=number, events=[event]).SerializeToString())
-        return tracemalloc.get_traced_memory()[0]
-
-    tracemalloc.start()
-    try:
-        assert asyncio.run(memory_after_many_responses()) < 1.25 * CACHE_BYTES
+        assert tracemalloc.get_traced_memory()[0] < 1.25 * CACHE_BYTES
     finally:
         tracemalloc.stop()

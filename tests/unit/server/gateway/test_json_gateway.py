@@ -3,7 +3,8 @@
 import asyncio
 import json
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -65,30 +66,27 @@ class Exchange:
 Ask = Callable[..., Exchange]
 
 
-def run(scenario: Callable[[Service, Ask, App], Awaitable[None]]) -> None:
-    """Run a scenario, and check that every exchange is finished at its end."""
+@asynccontextmanager
+async def gateway_of_service() -> AsyncIterator[tuple[Service, Ask, App]]:
+    """Yield a service, a function that calls its gateway, and its app. Every exchange must finish at the end."""
+    service = Service()
+    gateway, app = service.gateway()
+    exchanges: list[Exchange] = []
 
-    async def main() -> None:
-        service = Service()
-        gateway, app = service.gateway()
-        exchanges: list[Exchange] = []
+    def ask(path: str, body: bytes | None = b"", *, method: str = "POST", **headers: str) -> Exchange:
+        named = {name.replace("_", "-"): value for name, value in headers.items()}
+        exchange = Exchange(gateway, path, method, named)
+        exchanges.append(exchange)
+        if body is not None:
+            exchange.send(body)
+        return exchange
 
-        def ask(path: str, body: bytes | None = b"", *, method: str = "POST", **headers: str) -> Exchange:
-            named = {name.replace("_", "-"): value for name, value in headers.items()}
-            exchange = Exchange(gateway, path, method, named)
-            exchanges.append(exchange)
-            if body is not None:
-                exchange.send(body)
-            return exchange
-
-        await scenario(service, ask, app)
-        await asyncio.wait_for(asyncio.gather(*(exchange.task for exchange in exchanges)), 90)
-
-    asyncio.run(main())
+    yield service, ask, app
+    await asyncio.wait_for(asyncio.gather(*(exchange.task for exchange in exchanges)), 90)
 
 
-def test_a_unary_call_returns_json() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_a_unary_call_returns_json() -> None:
+    async with gateway_of_service() as (_, ask, _):
         exchange = ask("/v3/kv/range", b'{"key":"Zm9v"}')
         status, headers = await exchange.start()
         assert status == 200
@@ -99,17 +97,13 @@ def test_a_unary_call_returns_json() -> None:
         }
         assert (await exchange.event())["body"] == b'{"count":"3"}'
 
-    run(scenario)
 
-
-def test_a_body_may_arrive_in_several_parts() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_a_body_may_arrive_in_several_parts() -> None:
+    async with gateway_of_service() as (_, ask, _):
         exchange = ask("/v3/kv/range", None)
         exchange.send(b'{"key":"Z', more=True)
         exchange.send(b'm9v"}')
         assert await exchange.answer() == (200, b'{"count":"3"}')
-
-    run(scenario)
 
 
 STATUS = {1: 499, 2: 500, 3: 400, 4: 504, 5: 404, 6: 409, 7: 403, 8: 429, 9: 400, 10: 409, 11: 400, 12: 501, 13: 500}
@@ -117,18 +111,16 @@ STATUS |= {14: 503, 15: 500, 16: 401}
 
 
 @pytest.mark.parametrize("code", range(1, 17))
-def test_errors_have_their_http_status_and_exact_message(code: int) -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_errors_have_their_http_status_and_exact_message(code: int) -> None:
+    async with gateway_of_service() as (_, ask, _):
         status, body = await ask("/v3/kv/range", b'{"key":"cmVmdXNl","limit":%d}' % code).answer()
         assert status == STATUS[code]
         text = "100 % nö\\n"
         assert body == f'{{"code":{code},"message":"{text}","error":"{text}"}}'.encode()
 
-    run(scenario)
 
-
-def test_invalid_paths_methods_and_bodies_are_refused() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_invalid_paths_methods_and_bodies_are_refused() -> None:
+    async with gateway_of_service() as (_, ask, _):
         for path in ("/v3/nosuch", "/v3/kv/range/"):
             assert await ask(path).answer() == (404, b'{"code":5,"message":"Not Found","error":"Not Found"}')
         status, body = await ask("/v3/kv/range", method="GET").answer()
@@ -140,21 +132,17 @@ def test_invalid_paths_methods_and_bodies_are_refused() -> None:
         # etcd does not respond to this one.
         assert await ask("/v3/watch", b"{bad").answer() == (status, body)
 
-    run(scenario)
 
-
-def test_a_method_without_a_handler_is_unimplemented() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_a_method_without_a_handler_is_unimplemented() -> None:
+    async with gateway_of_service() as (_, ask, _):
         status, body = await ask("/v3/lease/grant", b"{}").answer()
         assert (status, json.loads(body)["code"]) == (501, 12)
         status, body = await ask("/v3/election/observe", b"{}").answer()
         assert (status, json.loads(body)["error"]["code"]) == (501, 12)
 
-    run(scenario)
 
-
-def test_the_request_limit_applies() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_the_request_limit_applies() -> None:
+    async with gateway_of_service() as (_, ask, _):
         status, body = await ask("/v3/kv/range", b'{"key":"' + b"YWFh" * 400 + b'"}').answer()
         assert status == 429
         assert json.loads(body)["message"] == f"grpc: received message larger than max (1203 vs. {LIMIT})"
@@ -164,11 +152,9 @@ def test_the_request_limit_applies() -> None:
         status, body = await exchange.answer()
         assert (status, json.loads(body)["code"]) == (429, 8)
 
-    run(scenario)
 
-
-def test_headers_become_metadata_except_those_of_grpc() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_headers_become_metadata_except_those_of_grpc() -> None:
+    async with gateway_of_service() as (service, ask, _):
         status, _ = await ask(
             "/v3/kv/range",
             b"{}",
@@ -189,21 +175,17 @@ def test_headers_become_metadata_except_those_of_grpc() -> None:
             "te": "trailers",
         }
 
-    run(scenario)
 
-
-def test_a_timeout_ends_the_call() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_a_timeout_ends_the_call() -> None:
+    async with gateway_of_service() as (_, ask, _):
         status, body = await ask("/v3/kv/range", b'{"key":"d2FpdA=="}', grpc_timeout="30m").answer()
         assert (status, json.loads(body)["message"]) == (504, "context deadline exceeded")
         status, body = await ask("/v3/kv/range", b"{}", grpc_timeout="1x").answer()
         assert (status, json.loads(body)["message"]) == (400, "invalid grpc-timeout: 1x")
 
-    run(scenario)
 
-
-def test_responses_are_streamed_while_requests_arrive() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_responses_are_streamed_while_requests_arrive() -> None:
+    async with gateway_of_service() as (_, ask, _):
         exchange = ask("/v3/watch", None)
         exchange.send(b'{"create_request":{"watch_id":1}} {"create_', more=True)
         assert (await exchange.start())[0] == 200
@@ -216,11 +198,9 @@ def test_responses_are_streamed_while_requests_arrive() -> None:
         }
         exchange.leave()
 
-    run(scenario)
 
-
-def test_a_stream_continues_after_its_last_request_until_the_client_disconnects() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_a_stream_continues_after_its_last_request_until_the_client_disconnects() -> None:
+    async with gateway_of_service() as (service, ask, _):
         exchange = ask("/v3/watch", b'{"create_request":{}}')
         await exchange.start()
         assert await exchange.line() == {"result": {"created": True}}
@@ -228,20 +208,16 @@ def test_a_stream_continues_after_its_last_request_until_the_client_disconnects(
         exchange.leave()
         await asyncio.wait_for(service.ended.wait(), 90)
 
-    run(scenario)
 
-
-def test_an_error_before_the_first_response_sets_the_http_status() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_an_error_before_the_first_response_sets_the_http_status() -> None:
+    async with gateway_of_service() as (_, ask, _):
         exchange = ask("/v3/watch", b'{"cancel_request":{}}')
         assert (await exchange.start())[0] == 400
         assert (await exchange.line())["error"]["code"] == 11
 
-    run(scenario)
 
-
-def test_requests_after_an_invalid_one_are_ignored() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_requests_after_an_invalid_one_are_ignored() -> None:
+    async with gateway_of_service() as (_, ask, _):
         status, body = await ask("/v3/lease/keepalive", b'{"ID":"7"} {"ID":8}{x').answer()
         assert (status, body) == (200, b'{"result":{"ID":"7"}}\n{"result":{"ID":"8"}}\n')
         exchange = ask("/v3/lease/keepalive", None)
@@ -251,10 +227,8 @@ def test_requests_after_an_invalid_one_are_ignored() -> None:
         assert await exchange.answer() == (200, b'{"result":{"ID":"7"}}\n')
         assert await ask("/v3/lease/keepalive", b"").answer() == (200, b"")
 
-    run(scenario)
 
-
-def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     threads: list[bool] = []
 
     def recording(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -267,8 +241,8 @@ def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.MonkeyPatc
     for module, name in ((app_module, "decode"), (app_module, "transcode"), (json_events, "encode_watch_response")):
         monkeypatch.setattr(module, name, recording(getattr(module, name)))
     monkeypatch.setattr(Service, "limit", 1 << 20)
+    async with gateway_of_service() as (_, ask, _):
 
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
         async def converted_in_threads(body: bytes) -> list[bool]:
             threads.clear()
             assert (await ask("/v3/kv/range", body).answer())[0] == 200
@@ -287,40 +261,32 @@ def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.MonkeyPatc
         assert threads == [True, False]
         exchange.leave()
 
-    run(scenario)
 
-
-def test_each_response_of_a_stream_is_one_line() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_each_response_of_a_stream_is_one_line() -> None:
+    async with gateway_of_service() as (_, ask, _):
         status, body = await ask("/v3/maintenance/snapshot").answer()
         assert (status, body) == (200, b'{"result":{"remaining_bytes":"1"}}\n{"result":{}}\n')
 
-    run(scenario)
 
-
-def test_stopping_the_server_ends_streams() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_stopping_the_server_ends_streams() -> None:
+    async with gateway_of_service() as (_, ask, app):
         exchange = ask("/v3/watch", b'{"create_request":{}}')
         await exchange.start()
         await exchange.line()
         app.stop_streams()
         assert (await exchange.line())["error"]["code"] == 14
 
-    run(scenario)
 
-
-def test_a_client_that_disconnects_early_leaves_no_call_running() -> None:
-    async def scenario(service: Service, ask: Ask, app: App) -> None:
+async def test_a_client_that_disconnects_early_leaves_no_call_running() -> None:
+    async with gateway_of_service() as (_, ask, _):
         for path in ("/v3/kv/range", "/v3/watch"):
             exchange = ask(path, None)
             exchange.send(b"{", more=True)
             exchange.leave()
 
-    run(scenario)
 
-
-def test_a_websocket_passes_its_token_on_and_ends_with_its_client() -> None:
-    asyncio.run(_serve_websockets())
+async def test_a_websocket_passes_its_token_on_and_ends_with_its_client() -> None:
+    await _serve_websockets()
 
 
 async def _serve_websockets() -> None:

@@ -20,7 +20,7 @@ def head(revision: int) -> bytes:
 
 
 @pytest.mark.parametrize("keys", [0, 20, 600])
-def test_a_shared_body_is_converted_once(keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_shared_body_is_converted_once(keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
     kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(500)) for number in range(keys)]
     encoded = rpc_pb2.RangeResponse(kvs=kvs, more=bool(keys), count=keys).SerializeToString()
     body, load, converted = SharedBody([encoded[:999], encoded[999:]]), ServerLoad(), []
@@ -47,20 +47,19 @@ def test_a_shared_body_is_converted_once(keys: int, monkeypatch: pytest.MonkeyPa
         assert int(dict(events[0]["headers"])[b"content-length"]) == len(expected)
         assert not events[-1]["more_body"]
 
-    async def scenario() -> None:
-        app = App({"/etcdserverpb.KV/Range": Method.unary(handler)}, load=load)
-        gateway = Gateway(app, max_receive_bytes=1000, load=load)
-        await asyncio.gather(*[post(gateway, revision) for revision in range(1, 5)])
-        await post(gateway, 5)
-
     monkeypatch.setattr(json_shared, "transcode", counted)
-    asyncio.run(scenario())
+    app = App({"/etcdserverpb.KV/Range": Method.unary(handler)}, load=load)
+    gateway = Gateway(app, max_receive_bytes=1000, load=load)
+    await asyncio.gather(*[post(gateway, revision) for revision in range(1, 5)])
+    await post(gateway, 5)
     assert converted.count(encoded) == (1 if keys else 0)
+    # The last call releases the body in the next iteration.
+    await asyncio.sleep(0)
     assert not load.memory.used_bytes
 
 
 @pytest.mark.parametrize("shared", [True, False])
-def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_flight(shared: bool) -> None:
+async def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_flight(shared: bool) -> None:
     kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(10_000)) for number in range(300)]
     encoded = rpc_pb2.RangeResponse(kvs=kvs, count=len(kvs)).SerializeToString()
     chunks = [encoded[at : at + 77_777] for at in range(0, len(encoded), 77_777)]
@@ -76,12 +75,9 @@ def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_flight(
         assert load.memory.used_bytes > len(encoded)
         events.append(event)
 
-    async def scenario() -> None:
-        app = App({"/etcdserverpb.KV/Range": Method.unary(handler)}, load=load)
-        scope = {"type": "http", "method": "POST", "path": "/v3/kv/range", "headers": []}
-        await Gateway(app, max_receive_bytes=1000, load=load)(scope, receive, send)
-
-    asyncio.run(scenario())
+    app = App({"/etcdserverpb.KV/Range": Method.unary(handler)}, load=load)
+    scope = {"type": "http", "method": "POST", "path": "/v3/kv/range", "headers": []}
+    await Gateway(app, max_receive_bytes=1000, load=load)(scope, receive, send)
     assert b"content-length" not in dict(events[0]["headers"])
     assert b"".join(event["body"] for event in events[1:]) == encode(
         rpc_pb2.RangeResponse.FromString(head(1) + encoded)
@@ -89,7 +85,7 @@ def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_flight(
     assert (events[-1]["more_body"], load.memory.used_bytes) == (False, 0)
 
 
-def test_a_large_event_waits_for_memory_instead_of_ending_its_watch() -> None:
+async def test_a_large_event_waits_for_memory_instead_of_ending_its_watch() -> None:
     response = rpc_pb2.WatchResponse(events=[kv_pb2.Event(kv=kv_pb2.KeyValue(key=b"k", value=bytes(100_000)))])
     load, body = ServerLoad(MemoryBudget(8 << 20, 1 << 20)), bytearray()
 
@@ -101,12 +97,9 @@ def test_a_large_event_waits_for_memory_instead_of_ending_its_watch() -> None:
     async def send(event: Any) -> None:
         body.extend(event.get("body", b""))
 
-    async def scenario() -> None:
-        received = asyncio.Queue[Any]()
-        received.put_nowait({"type": "http.request", "body": b"{}"})
-        app = App({"/etcdserverpb.Watch/Watch": Method.server_stream(handler)}, load=load)
-        scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
-        await Gateway(app, max_receive_bytes=1000, load=load)(scope, received.get, send)
-
-    asyncio.run(scenario())
+    received = asyncio.Queue[Any]()
+    received.put_nowait({"type": "http.request", "body": b"{}"})
+    app = App({"/etcdserverpb.Watch/Watch": Method.server_stream(handler)}, load=load)
+    scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
+    await Gateway(app, max_receive_bytes=1000, load=load)(scope, received.get, send)
     assert (body, load.memory.used_bytes) == (b'{"result":%b}\n' % encode(response), 0)

@@ -2,8 +2,9 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable
 from pathlib import Path
+
+import pytest
 
 from raftkv.server.config import Config
 from raftkv.server.member.listeners import Listeners
@@ -13,26 +14,21 @@ from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, tell_user
 
 
-def test_the_next_server_keeps_a_certificate_whose_files_cannot_be_read(
-    tmp_path: Path, run: Callable[[object], None]
-) -> None:
+@pytest.mark.loop("asyncio", "uvloop")
+async def test_the_next_server_keeps_a_certificate_whose_files_cannot_be_read(tmp_path: Path) -> None:
     """A member starts new servers for a repair, which may coincide with a renewal of its certificate."""
     authority = Authority(tmp_path)
     certificate, key = authority.issue("server")
     config = Config(listen_client_urls=("https://127.0.0.1:0",), cert_file=str(certificate), key_file=str(key))
-
-    async def scenario() -> None:
-        async with contextlib.AsyncExitStack() as closing, asyncio.timeout(WAIT_SECONDS):
-            listeners = Listeners(config, "listen-client-urls", "client", ConnectionBudget(MemoryBudget()), closing)
-            closing.push_async_callback(listeners.stop)
-            await listeners.serve(tell_user)
-            await listeners.stop()
-            key.unlink()
-            await listeners.serve(tell_user)
-            address = listeners.addresses[0].split(":")
-            reader, writer = await asyncio.open_connection(*address, ssl=trusting(authority.file))
-            writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-            assert (await reader.read()).startswith(b"HTTP/1.1 200")
-            writer.close()
-
-    run(scenario)
+    async with contextlib.AsyncExitStack() as closing, asyncio.timeout(WAIT_SECONDS):
+        listeners = Listeners(config, "listen-client-urls", "client", ConnectionBudget(MemoryBudget()), closing)
+        closing.push_async_callback(listeners.stop)
+        await listeners.serve(tell_user)
+        await listeners.stop()
+        key.unlink()
+        await listeners.serve(tell_user)
+        address = listeners.addresses[0].split(":")
+        reader, writer = await asyncio.open_connection(*address, ssl=trusting(authority.file))
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+        assert (await reader.read()).startswith(b"HTTP/1.1 200")
+        writer.close()

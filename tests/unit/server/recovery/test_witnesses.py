@@ -24,28 +24,22 @@ MEMBERS = [Member(ID=number, peerURLs=[f"http://m{number}:2380"], isLearner=numb
         pytest.param(Acquaintance(members=MEMBERS[:2], changed_at=3), id="lagging"),
     ],
 )
-def test_a_new_member_needs_a_majority_of_the_voters_that_it_was_introduced_to(answer: Acquaintance) -> None:
+async def test_a_new_member_needs_a_majority_of_the_voters_that_it_was_introduced_to(answer: Acquaintance) -> None:
     membership = Membership(Store(Backend()))
     membership.bootstrap(MEMBERS[:1], MEMBERS)
+    may_answer = {member.peerURLs[0]: asyncio.Event() for member in MEMBERS}
 
-    async def scenario() -> None:
-        may_answer = {member.peerURLs[0]: asyncio.Event() for member in MEMBERS}
+    async def call(url: str, *_: Any, **__: Any) -> bytes:
+        await may_answer[url].wait()
+        return answer.SerializeToString()
 
-        async def call(url: str, *_: Any, **__: Any) -> bytes:
-            await may_answer[url].wait()
-            return answer.SerializeToString()
-
-        search = asyncio.create_task(
-            Witnesses(
-                Identity(cluster_id=1, member_id=6, cluster_token="").authenticator(), membership, call, dict
-            ).find()
-        )
-        for member in MEMBERS[:3]:
-            assert not search.done()
-            may_answer[member.peerURLs[0]].set()
-            for _ in range(10):
-                await asyncio.sleep(0)
-        assert search.done()
-        search.result()
-
-    asyncio.run(scenario())
+    search = asyncio.create_task(
+        Witnesses(Identity(cluster_id=1, member_id=6, cluster_token="").authenticator(), membership, call, dict).find()
+    )
+    for member in MEMBERS[:3]:
+        assert not search.done()
+        may_answer[member.peerURLs[0]].set()
+        for _ in range(10):
+            await asyncio.sleep(0)
+    assert search.done()
+    search.result()

@@ -20,7 +20,6 @@ from raftkv.server.start.survey import Surveyor
 from raftkv.store.engine import StoreDamaged
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.client import PeerClient
-from tests.support import virtual
 
 AUTO, FORCE, RESTORE = "--auto-rejoin", "--force-new-cluster", "--restore-from=file:///archive"
 EXISTING, OTHER_TOKEN = "--initial-cluster-state=existing", "--initial-cluster-token=other"
@@ -92,7 +91,7 @@ def data(**changes: Any) -> Directory:
     return replace(Directory(identity=identity("a"), members=members("abc"), opens=True), **changes)
 
 
-def decided(
+async def decided(
     flags: Iterable[str],
     directory: Directory,
     *rounds: dict[str, Description],
@@ -113,17 +112,13 @@ def decided(
     async def look_up(host: str) -> list[str]:
         return [host]
 
-    async def run() -> Case:
-        nonlocal answers
-        announced = [(rounds[-1][one].identity.member_id, Announcement((url(one),), 9)) for one in callers]
-        surveyor, survey = Surveyor(config, directory, PeerClient(call), lambda: announced, look_up), None
-        await asyncio.sleep(seconds)
-        for by_host in rounds:
-            answers = {url(host): answer for host, answer in by_host.items()}
-            survey = await surveyor.ask()
-        return decide(config, directory, survey).case
-
-    return virtual.run(run())
+    announced = [(rounds[-1][one].identity.member_id, Announcement((url(one),), 9)) for one in callers]
+    surveyor, survey = Surveyor(config, directory, PeerClient(call), lambda: announced, look_up), None
+    await asyncio.sleep(seconds)
+    for by_host in rounds:
+        answers = {url(host): answer for host, answer in by_host.items()}
+        survey = await surveyor.ask()
+    return decide(config, directory, survey).case
 
 
 def row(case: Case, what: str, *arguments: Any, **options: Any) -> Any:
@@ -228,8 +223,9 @@ ROWS = [
 
 
 @pytest.mark.parametrize(("case", "arguments", "options"), ROWS)
-def test_the_decision(case: Case, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
-    assert decided(*arguments, **options) is case
+@pytest.mark.loop("virtual")
+async def test_the_decision(case: Case, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
+    assert await decided(*arguments, **options) is case
 
 
 def test_every_case_has_a_row() -> None:
@@ -238,8 +234,9 @@ def test_every_case_has_a_row() -> None:
 
 @pytest.mark.parametrize("flags", [[], [AUTO], [EXISTING], [AUTO, EXISTING]], ids=str)
 @pytest.mark.parametrize("ignored", [FORCE, RESTORE])
-def test_an_ignored_flag_changes_nothing(flags: list[str], ignored: str) -> None:
+@pytest.mark.loop("virtual")
+async def test_an_ignored_flag_changes_nothing(flags: list[str], ignored: str) -> None:
     situations = [(EMPTY, answers) for answers in (cluster("bc"), cluster("bc", "bc"), cluster("bc", "Abc"), ADDED)]
     situations += [(one, cluster("bc")) for one in (data(), data(lost=LOST), data(damage=DAMAGE), data(conflict=True))]
     for directory, answers in situations:
-        assert decided([*flags, ignored], directory, answers) is decided(flags, directory, answers)
+        assert await decided([*flags, ignored], directory, answers) is await decided(flags, directory, answers)

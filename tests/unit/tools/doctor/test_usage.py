@@ -1,6 +1,5 @@
 """The sums of `raftctl du`."""
 
-import asyncio
 import tracemalloc
 from typing import Any
 
@@ -88,13 +87,9 @@ class Store:
         return response
 
 
-def test_a_cluster_is_read_in_small_parts_at_one_revision() -> None:
+async def test_a_cluster_is_read_in_small_parts_at_one_revision() -> None:
     store, tally = Store(dict.fromkeys((b"k%03d" % number for number in range(150)), bytes(200_000))), Tally(b"k")
-
-    async def run() -> list[tuple[int, int]]:
-        return [progress async for progress in scan(store, tally)]
-
-    assert asyncio.run(run())[-1] == (150, 150)
+    assert [progress async for progress in scan(store, tally)][-1] == (150, 150)
     assert (tally.result().size, tally.revision) == (150 * 200_004, 7)
     assert set(store.revisions[1:]) == {7}
     assert store.largest <= BATCH_BYTES

@@ -20,29 +20,24 @@ def get(key: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("asgi", [False, True], ids=["direct", "asgi"])
-def test_a_cold_get_delays_no_other_call_and_reports_damage(tmp_path: Path, asgi: bool) -> None:
-    async def scenario() -> None:
-        async with asyncio.timeout(WAIT_SECONDS), follower(tmp_path) as member:
-            await member.apply(put(b"cold", b"on disk"), put(b"damaged", b"precious"))
-            await member.flush()
-            damage(member.directory, b"precious")
-            read = Method.unary(
-                lambda data, _: member.api.reader.read(rpc_pb2.RangeRequest.FromString(data), None, True)
-            )
-            app = App({RANGE: read}, max_receive_bytes=1000, max_send_bytes=1000)
-            async with hosted(through_asgi(app) if asgi else app) as address, connect(address) as wire:
-                member.reads.held = True
-                cold = await wire.open(RANGE, body=get(b"cold"), end=True)
-                assert (await wire.call(RANGE, get(b"missing"))).status[0] == Code.OK
-                assert len(member.reads.waiting) == 1
-                impatient = await wire.call(RANGE, get(b"cold"), [("grpc-timeout", "20m")])
-                assert impatient.status[0] == Code.DEADLINE_EXCEEDED
-                await member.apply(put(b"cold", b"later"))
-                member.reads.resume()
-                await wire.until(lambda: wire.answers[cold].ended)
-                response = rpc_pb2.RangeResponse.FromString(wire.answers[cold].messages[0])
-                assert (response.header.revision, response.kvs[0].value) == (3, b"on disk")
-                assert (await wire.call(RANGE, get(b"damaged"))).status[0] == Code.DATA_LOSS
-            assert (read.calls.handled[Code.OK], read.calls.handled[Code.DATA_LOSS]) == (2, 1)
-
-    asyncio.run(scenario())
+async def test_a_cold_get_delays_no_other_call_and_reports_damage(tmp_path: Path, asgi: bool) -> None:
+    async with asyncio.timeout(WAIT_SECONDS), follower(tmp_path) as member:
+        await member.apply(put(b"cold", b"on disk"), put(b"damaged", b"precious"))
+        await member.flush()
+        damage(member.directory, b"precious")
+        read = Method.unary(lambda data, _: member.api.reader.read(rpc_pb2.RangeRequest.FromString(data), None, True))
+        app = App({RANGE: read}, max_receive_bytes=1000, max_send_bytes=1000)
+        async with hosted(through_asgi(app) if asgi else app) as address, connect(address) as wire:
+            member.reads.held = True
+            cold = await wire.open(RANGE, body=get(b"cold"), end=True)
+            assert (await wire.call(RANGE, get(b"missing"))).status[0] == Code.OK
+            assert len(member.reads.waiting) == 1
+            impatient = await wire.call(RANGE, get(b"cold"), [("grpc-timeout", "20m")])
+            assert impatient.status[0] == Code.DEADLINE_EXCEEDED
+            await member.apply(put(b"cold", b"later"))
+            member.reads.resume()
+            await wire.until(lambda: wire.answers[cold].ended)
+            response = rpc_pb2.RangeResponse.FromString(wire.answers[cold].messages[0])
+            assert (response.header.revision, response.kvs[0].value) == (3, b"on disk")
+            assert (await wire.call(RANGE, get(b"damaged"))).status[0] == Code.DATA_LOSS
+        assert (read.calls.handled[Code.OK], read.calls.handled[Code.DATA_LOSS]) == (2, 1)

@@ -2,12 +2,15 @@
 
 import asyncio
 
+import pytest
+
 from raftkv.system.slices import SLICE_CALLS
 from raftkv.transport.grpc.cancellation import Deadlines, TaskCancelScope
 from tests.support import virtual
 
 
-def test_many_calls_with_one_deadline_end_over_several_iterations() -> None:
+@pytest.mark.loop("virtual")
+async def test_many_calls_with_one_deadline_end_over_several_iterations() -> None:
     deadlines = Deadlines()
 
     async def call() -> None:
@@ -15,14 +18,11 @@ def test_many_calls_with_one_deadline_end_over_several_iterations() -> None:
             deadlines.add(1.0, scope)
             await asyncio.Event().wait()
 
-    async def scenario() -> None:
-        calls = [asyncio.create_task(call()) for _ in range(6 * SLICE_CALLS)]
-        _, pending = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
-        errors = await asyncio.gather(*calls, return_exceptions=True)
-        assert pending
-        assert all("deadline exceeded" in str(error) for error in errors)
-
-    virtual.run(scenario())
+    calls = [asyncio.create_task(call()) for _ in range(6 * SLICE_CALLS)]
+    _, pending = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+    errors = await asyncio.gather(*calls, return_exceptions=True)
+    assert pending
+    assert all("deadline exceeded" in str(error) for error in errors)
 
 
 def test_an_abandoned_call_can_be_closed_after_its_loop() -> None:
@@ -35,5 +35,6 @@ def test_an_abandoned_call_can_be_closed_after_its_loop() -> None:
     async def begin() -> None:
         abandoned.send(None)
 
-    virtual.run(begin())
+    with asyncio.Runner(loop_factory=virtual.VirtualLoop) as runner:
+        runner.run(begin())
     abandoned.close()

@@ -11,7 +11,6 @@ from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc.inflight import CALL_BYTES, STREAM_BYTES, ByteReservation
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.account import Account, Ledger, Priority
-from tests.support.replica.alone import in_virtual_time
 
 RESERVE = 2 << 20
 
@@ -58,7 +57,7 @@ async def flood(priority: Priority) -> AsyncIterator[tuple[ServerLoad, Account]]
 
 
 @pytest.mark.parametrize("priority", [Priority.SMALL, Priority.URGENT], ids=["page", "renewal among deletions"])
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_another_connection_is_served(priority: Priority) -> None:
     async with flood(priority) as (load, flooding):
         account = Account(flooding.ledger)
@@ -67,7 +66,7 @@ async def test_another_connection_is_served(priority: Priority) -> None:
             await asyncio.sleep(0.33)
 
 
-@in_virtual_time
+@pytest.mark.loop("virtual")
 async def test_an_urgent_call_of_a_flooding_connection_waits_while_the_reserve_is_used_up() -> None:
     async with flood(Priority.SMALL) as (load, flooding):
         buffers = Account(flooding.ledger)

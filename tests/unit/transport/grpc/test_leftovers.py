@@ -67,7 +67,8 @@ def garbage() -> Iterator[list[object]]:
     ("name", "secure"),
     [*((name, False) for name in TALKS), ("a stream of calls", True), ("ended for what it sent", True)],
 )
-def test_connections_are_freed_without_the_garbage_collector(
+@pytest.mark.deadline(60)
+async def test_connections_are_freed_without_the_garbage_collector(
     name: str, secure: bool, garbage: list[object], tmp_path: Path
 ) -> None:
     app, said, hears = TALKS[name]
@@ -76,25 +77,21 @@ def test_connections_are_freed_without_the_garbage_collector(
         authority = Authority(tmp_path)
         certificate, key = authority.issue("server")
         tls, context = Tls(certificate=certificate, key=key), trusting(authority.file)
-
-    async def scenario() -> None:
-        server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=5.0, tls=tls)
-        await server.start()
-        reader, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
-        writer.write(said)
-        if hears:
-            await reader.read(1)
-            for _ in range(10):
-                await asyncio.sleep(0)
-        writer.transport.abort()
-        async with asyncio.timeout(30):
-            while server.load.connections:
-                await asyncio.sleep(0)
-        del reader, writer
-        gc.collect()
-        left = {kind.__name__ for kind in map(type, garbage) if kind.__module__.startswith("raftkv")}
-        garbage.clear()
-        await server.stop()
-        assert left == set()
-
-    asyncio.run(asyncio.wait_for(scenario(), 60))
+    server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=5.0, tls=tls)
+    await server.start()
+    reader, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
+    writer.write(said)
+    if hears:
+        await reader.read(1)
+        for _ in range(10):
+            await asyncio.sleep(0)
+    writer.transport.abort()
+    async with asyncio.timeout(30):
+        while server.load.connections:
+            await asyncio.sleep(0)
+    del reader, writer
+    gc.collect()
+    left = {kind.__name__ for kind in map(type, garbage) if kind.__module__.startswith("raftkv")}
+    garbage.clear()
+    await server.stop()
+    assert left == set()

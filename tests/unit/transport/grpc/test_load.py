@@ -6,7 +6,7 @@ import contextlib
 import gzip
 import random
 import tracemalloc
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 from h2.settings import SettingCodes
@@ -20,7 +20,6 @@ from raftkv.transport.grpc.inflight import BODY_SECONDS, STREAM_BYTES, check_res
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.http import HttpServer, ServerLoad, listen
 from raftkv.transport.http.account import Ledger
-from tests.support import virtual
 from tests.support.waiting import until
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import Answer, Wire, connect, message
@@ -115,247 +114,209 @@ async def at_once(wire: Wire, path: str, body: bytes, *extra: tuple[str, str]) -
     return await wire.end_of(await wire.open(path, [*extra], body=body, end=True))
 
 
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(asyncio.wait_for(scenario(), 60))
-
-
 @pytest.mark.parametrize("size", [50_000, 500_000])
-def test_the_response_to_a_write_is_sent_above_the_limit(size: int) -> None:
-    async def scenario() -> None:
-        async with serving(100_000, INITIAL_WINDOW_SIZE=20_000) as (world, wire):
-            body = message(b"%d" % size)
-            read, write = [await wire.open(LATER, extra, body=body, end=True) for extra in ([], [("writes", "1")])]
-            await until(lambda: world.running == 2)
-            world.load.memory.reserve(100_000 + RESERVE)
-            world.all.set_result(None)
-            assert (await wire.end_of(read)).status == NO_ROOM
-            assert (await wire.end_of(write)).messages == [b"x" * size]
-            world.load.memory.release(100_000 + RESERVE)
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_the_response_to_a_write_is_sent_above_the_limit(size: int) -> None:
+    async with serving(100_000, INITIAL_WINDOW_SIZE=20_000) as (world, wire):
+        body = message(b"%d" % size)
+        read, write = [await wire.open(LATER, extra, body=body, end=True) for extra in ([], [("writes", "1")])]
+        await until(lambda: world.running == 2)
+        world.load.memory.reserve(100_000 + RESERVE)
+        world.all.set_result(None)
+        assert (await wire.end_of(read)).status == NO_ROOM
+        assert (await wire.end_of(write)).messages == [b"x" * size]
+        world.load.memory.release(100_000 + RESERVE)
 
 
-def test_responses_that_cannot_wait_at_the_limit_end_with_a_status_instead_of_a_reset() -> None:
-    async def scenario() -> None:
-        async with serving(100_000, INITIAL_WINDOW_SIZE=0) as (world, wire):
-            streams = [await wire.open(LATER, body=message(b"50000"), end=True) for _ in range(30)]
-            await until(lambda: world.running == len(streams))
-            world.all.set_result(None)
-            await wire.until(lambda: any(answer.ended for answer in wire.answers.values()))
-            assert {answer.status for answer in wire.answers.values() if answer.ended} == {NO_ROOM}
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_responses_that_cannot_wait_at_the_limit_end_with_a_status_instead_of_a_reset() -> None:
+    async with serving(100_000, INITIAL_WINDOW_SIZE=0) as (world, wire):
+        streams = [await wire.open(LATER, body=message(b"50000"), end=True) for _ in range(30)]
+        await until(lambda: world.running == len(streams))
+        world.all.set_result(None)
+        await wire.until(lambda: any(answer.ended for answer in wire.answers.values()))
+        assert {answer.status for answer in wire.answers.values() if answer.ended} == {NO_ROOM}
 
 
-def test_streams_and_large_requests_wait_for_memory_while_small_calls_use_the_reserve() -> None:
-    async def scenario() -> None:
-        async with serving(1 << 20) as (world, wire):
-            world.load.memory.reserve(1 << 20)
-            world.release.set()
-            stream, large = await wire.open(TOTAL, body=message(b"123"), end=True), await wire.open(SLOW)
-            await wire.data(large, message(bytes(100_000)), end=True)
-            await until(lambda: world.ledger.waiting.calls == 2)
-            assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
-            assert (await wire.call(TRUSTED, message(b"12345"))).messages == [b"5"]
-            world.load.memory.release(1 << 20)
-            assert (await wire.end_of(stream)).messages == [b"3"]
-            assert (await wire.end_of(large)).messages == [b"done"]
-            assert not world.load.refused_calls
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_streams_and_large_requests_wait_for_memory_while_small_calls_use_the_reserve() -> None:
+    async with serving(1 << 20) as (world, wire):
+        world.load.memory.reserve(1 << 20)
+        world.release.set()
+        stream, large = await wire.open(TOTAL, body=message(b"123"), end=True), await wire.open(SLOW)
+        await wire.data(large, message(bytes(100_000)), end=True)
+        await until(lambda: world.ledger.waiting.calls == 2)
+        assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
+        assert (await wire.call(TRUSTED, message(b"12345"))).messages == [b"5"]
+        world.load.memory.release(1 << 20)
+        assert (await wire.end_of(stream)).messages == [b"3"]
+        assert (await wire.end_of(large)).messages == [b"done"]
+        assert not world.load.refused_calls
 
 
-def test_urgent_calls_are_served_after_all_others_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.deadline(60)
+async def test_urgent_calls_are_served_after_all_others_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv.transport.grpc.inflight.WAIT_SECONDS", 0.01)
-
-    async def scenario() -> None:
-        async with serving(100_000) as (world, wire):
-            await wire.ping()
-            calls = [await wire.open(SLOW, body=message(bytes(10_000)), end=True) for _ in range(100)]
-            assert (await wire.end_of(calls[-1])).status == TOO_MUCH
-            await until(lambda: world.running + world.load.refused_calls == len(calls))
-            assert (await at_once(wire, URGENT, message(bytes(10_000)))).status == (0, "")
-
-    run(scenario)
+    async with serving(100_000) as (world, wire):
+        await wire.ping()
+        calls = [await wire.open(SLOW, body=message(bytes(10_000)), end=True) for _ in range(100)]
+        assert (await wire.end_of(calls[-1])).status == TOO_MUCH
+        await until(lambda: world.running + world.load.refused_calls == len(calls))
+        assert (await at_once(wire, URGENT, message(bytes(10_000)))).status == (0, "")
 
 
-def test_calls_that_never_end_leave_the_reserve_to_others(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.deadline(60)
+async def test_calls_that_never_end_leave_the_reserve_to_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv.transport.grpc.inflight.WAIT_SECONDS", 0.01)
-
-    async def scenario() -> None:
-        async with serving(100_000) as (world, wire):
-            calls = [await wire.open(FIRST, body=message(b""), end=True) for _ in range(100)]
-            await until(lambda: world.running + world.load.refused_calls == len(calls))
-            assert world.running
-            assert (await at_once(wire, BLOB, message(b"500000"))).status == (0, "")
-
-    run(scenario)
+    async with serving(100_000) as (world, wire):
+        calls = [await wire.open(FIRST, body=message(b""), end=True) for _ in range(100)]
+        await until(lambda: world.running + world.load.refused_calls == len(calls))
+        assert world.running
+        assert (await at_once(wire, BLOB, message(b"500000"))).status == (0, "")
 
 
-def test_the_streams_of_one_connection_get_half_of_the_budget() -> None:
-    async def scenario() -> None:
-        async with serving(4 << 20) as (world, wire):
-            streams = [await wire.open(TOTAL) for _ in range(200)]
-            assert (await wire.end_of(streams[-1])).status == TOO_MUCH
-            assert world.load.memory.used_bytes == pytest.approx(2 << 20, abs=STREAM_BYTES)
-            assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_the_streams_of_one_connection_get_half_of_the_budget() -> None:
+    async with serving(4 << 20) as (world, wire):
+        streams = [await wire.open(TOTAL) for _ in range(200)]
+        assert (await wire.end_of(streams[-1])).status == TOO_MUCH
+        assert world.load.memory.used_bytes == pytest.approx(2 << 20, abs=STREAM_BYTES)
+        assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
 
 
 @pytest.mark.parametrize("path", [SLOW, TOTAL])
-def test_an_incomplete_request_counts_as_in_flight(path: str) -> None:
-    async def scenario() -> None:
-        async with serving(1 << 20) as (world, wire):
-            half = await wire.open(path)
-            await wire.data(half, message(bytes(300_000))[:200_000])
-            await until(lambda: world.load.memory.used_bytes > 200_000 and not world.ledger.buffered_bytes)
-            await wire.reset(half)
-            await until(lambda: world.load.memory.used_bytes < 30_000)
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_an_incomplete_request_counts_as_in_flight(path: str) -> None:
+    async with serving(1 << 20) as (world, wire):
+        half = await wire.open(path)
+        await wire.data(half, message(bytes(300_000))[:200_000])
+        await until(lambda: world.load.memory.used_bytes > 200_000 and not world.ledger.buffered_bytes)
+        await wire.reset(half)
+        await until(lambda: world.load.memory.used_bytes < 30_000)
 
 
-def test_waiting_requests_of_a_complete_stream_count_as_in_flight() -> None:
-    async def scenario() -> None:
-        async with serving(1 << 20) as (world, wire):
-            plain = [await wire.open(FIRST, body=message(b"x" * 1500) * 10, end=True) for _ in range(2)]
-            await until(lambda: world.running == 2)
-            assert world.load.memory.used_bytes > 2 * 9 * 1500 + 3 * STREAM_BYTES
-            body = b"".join(message(gzip.compress(bytes(30_000)), 1) for _ in range(10))
-            small = await wire.open(FIRST, [("grpc-encoding", "gzip")], body=body, end=True)
-            await until(lambda: world.load.memory.used_bytes >= 2 * 9 * 1500 + 9 * 30_000)
-            world.release.set()
-            for stream in (*plain, small):
-                assert (await wire.end_of(stream)).messages == [b"done"]
-            assert world.load.memory.used_bytes < 30_000
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_waiting_requests_of_a_complete_stream_count_as_in_flight() -> None:
+    async with serving(1 << 20) as (world, wire):
+        plain = [await wire.open(FIRST, body=message(b"x" * 1500) * 10, end=True) for _ in range(2)]
+        await until(lambda: world.running == 2)
+        assert world.load.memory.used_bytes > 2 * 9 * 1500 + 3 * STREAM_BYTES
+        body = b"".join(message(gzip.compress(bytes(30_000)), 1) for _ in range(10))
+        small = await wire.open(FIRST, [("grpc-encoding", "gzip")], body=body, end=True)
+        await until(lambda: world.load.memory.used_bytes >= 2 * 9 * 1500 + 9 * 30_000)
+        world.release.set()
+        for stream in (*plain, small):
+            assert (await wire.end_of(stream)).messages == [b"done"]
+        assert world.load.memory.used_bytes < 30_000
 
 
-def test_a_busy_stream_does_not_time_out() -> None:
+@pytest.mark.loop("virtual")
+async def test_a_busy_stream_does_not_time_out() -> None:
     """Every read may end inside a message, even for hours."""
+    body = message(b"x" * 10)
+    events = [body[:7], *[body[7:] + body[:7]] * 100, body[7:]]
 
-    async def scenario() -> None:
-        body = message(b"x" * 10)
-        events = [body[:7], *[body[7:] + body[:7]] * 100, body[7:]]
+    async def receive() -> dict[str, object]:
+        await asyncio.sleep(BODY_SECONDS * 0.9)
+        if not events:
+            return {"type": "http.disconnect"}
+        return {"type": "http.request", "body": events.pop(0), "more_body": bool(events)}
 
-        async def receive() -> dict[str, object]:
-            await asyncio.sleep(BODY_SECONDS * 0.9)
-            if not events:
-                return {"type": "http.disconnect"}
-            return {"type": "http.request", "body": events.pop(0), "more_body": bool(events)}
-
-        requests = Requests(receive, Deframer(b"", 100), lambda error: None, MethodCounters())
-        reader = asyncio.create_task(requests.read())
-        assert [one async for one in requests] == [b"x" * 10] * 101
-        await reader
-
-    virtual.run(scenario())
+    requests = Requests(receive, Deframer(b"", 100), lambda error: None, MethodCounters())
+    reader = asyncio.create_task(requests.read())
+    assert [one async for one in requests] == [b"x" * 10] * 101
+    await reader
 
 
-def test_an_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.deadline(60)
+async def test_an_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """This includes a request that never starts, and a message of a stream. A stream may be idle between two
     messages."""
     monkeypatch.setattr("raftkv.transport.grpc.inflight.BODY_SECONDS", 0.2)
-
-    async def scenario() -> None:
-        async with serving(1 << 20) as (_, wire):
-            idle = await wire.open("/test.Service/Total")
-            await wire.data(idle, message(b"12345"))
-            for path, begun in ((SLOW, b""), (SLOW, message(b"1234")[:-1]), ("/test.Service/Total", message(b"1")[:3])):
-                slow = await wire.open(path)
-                await wire.data(slow, begun)
-                code, text = (await wire.end_of(slow)).status
-                assert (code, "was not complete" in text) == (Code.DEADLINE_EXCEEDED, True)
-            await wire.data(idle, message(b"678"), end=True)
-            assert (await wire.end_of(idle)).messages == [b"8"]
-
-    run(scenario)
+    async with serving(1 << 20) as (_, wire):
+        idle = await wire.open("/test.Service/Total")
+        await wire.data(idle, message(b"12345"))
+        for path, begun in ((SLOW, b""), (SLOW, message(b"1234")[:-1]), ("/test.Service/Total", message(b"1")[:3])):
+            slow = await wire.open(path)
+            await wire.data(slow, begun)
+            code, text = (await wire.end_of(slow)).status
+            assert (code, "was not complete" in text) == (Code.DEADLINE_EXCEEDED, True)
+        await wire.data(idle, message(b"678"), end=True)
+        assert (await wire.end_of(idle)).messages == [b"8"]
 
 
-def test_unread_large_responses_are_limited_and_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
-        async with serving(2 << 20, INITIAL_WINDOW_SIZE=0) as (world, wire):
-            taken = [await wire.open(BLOB) for _ in range(4)]
-            for stream in taken[:2]:
-                await wire.data(stream, message(b"1000000"), end=True)
-            await until(lambda: world.load.memory.used_bytes > 1_900_000)
-            await wire.data(taken[2], message(b"1000000"), end=True)
-            assert (await wire.end_of(taken[2])).status == NO_ROOM
-            wire.h2.increment_flow_control_window(2_000_000, taken[0])
-            wire.h2.increment_flow_control_window(2_000_000)
-            await wire.flush()
-            assert len((await wire.end_of(taken[0])).messages[0]) == 1_000_000
-            monkeypatch.setattr(responses, "READ_SECONDS", 0.2)
-            await wire.data(taken[3], message(b"1000000"), end=True)
-            assert (await wire.end_of(taken[3])).reset is not None
-            # Only the last chunk of this response has to wait.
-            assert (await at_once(wire, BLOB, message(b"300000"))).reset is not None
-            await wire.reset(taken[1])
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_unread_large_responses_are_limited_and_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serving(2 << 20, INITIAL_WINDOW_SIZE=0) as (world, wire):
+        taken = [await wire.open(BLOB) for _ in range(4)]
+        for stream in taken[:2]:
+            await wire.data(stream, message(b"1000000"), end=True)
+        await until(lambda: world.load.memory.used_bytes > 1_900_000)
+        await wire.data(taken[2], message(b"1000000"), end=True)
+        assert (await wire.end_of(taken[2])).status == NO_ROOM
+        wire.h2.increment_flow_control_window(2_000_000, taken[0])
+        wire.h2.increment_flow_control_window(2_000_000)
+        await wire.flush()
+        assert len((await wire.end_of(taken[0])).messages[0]) == 1_000_000
+        monkeypatch.setattr(responses, "READ_SECONDS", 0.2)
+        await wire.data(taken[3], message(b"1000000"), end=True)
+        assert (await wire.end_of(taken[3])).reset is not None
+        # Only the last chunk of this response has to wait.
+        assert (await at_once(wire, BLOB, message(b"300000"))).reset is not None
+        await wire.reset(taken[1])
 
 
-def test_responses_that_become_ready_together_are_limited_together() -> None:
+@pytest.mark.deadline(60)
+async def test_responses_that_become_ready_together_are_limited_together() -> None:
     """One round of heartbeats may confirm several reads, which are answered in the same iteration. Each must count."""
-
-    async def scenario() -> None:
-        async with serving(2 << 20, INITIAL_WINDOW_SIZE=0) as (world, wire):
-            streams = [await wire.open(LATER) for _ in range(20)]
-            for stream in streams:
-                await wire.data(stream, message(b"1000000"), end=True)
-            await until(lambda: world.running == len(streams))
-            world.all.set_result(None)
-            await wire.until(lambda: sum(wire.answers[stream].ended for stream in streams) >= 16)
-            assert world.most <= 3 << 20
-            for stream in streams:
-                if not wire.answers[stream].ended:
-                    await wire.reset(stream)
-
-    run(scenario)
+    async with serving(2 << 20, INITIAL_WINDOW_SIZE=0) as (world, wire):
+        streams = [await wire.open(LATER) for _ in range(20)]
+        for stream in streams:
+            await wire.data(stream, message(b"1000000"), end=True)
+        await until(lambda: world.running == len(streams))
+        world.all.set_result(None)
+        await wire.until(lambda: sum(wire.answers[stream].ended for stream in streams) >= 16)
+        assert world.most <= 3 << 20
+        for stream in streams:
+            if not wire.answers[stream].ended:
+                await wire.reset(stream)
 
 
-def test_a_large_response_is_not_copied_for_a_slow_client() -> None:
+@pytest.mark.deadline(60)
+async def test_a_large_response_is_not_copied_for_a_slow_client() -> None:
     """The chunks of the response exist anyway. All of them count, and are released when the client disconnects."""
-
-    async def scenario() -> None:
-        async with serving(1 << 30, INITIAL_WINDOW_SIZE=100_000) as (world, wire):
-            tracemalloc.start()
-            try:
-                stream = await wire.open(MANY)
-                await wire.data(stream, message(b"500"), end=True)
-                await until(lambda: world.load.memory.used_bytes > 50_000_000)
-                await wire.until(lambda: len(wire.answers[stream].body) > 60_000)
-                _, peak = tracemalloc.get_traced_memory()
-            finally:
-                tracemalloc.stop()
-            assert peak < 5_000_000, "only some chunks are copied"
-            await wire.reset(stream)
-            await until(lambda: world.load.memory.used_bytes < 30_000)
-
-    run(scenario)
+    async with serving(1 << 30, INITIAL_WINDOW_SIZE=100_000) as (world, wire):
+        tracemalloc.start()
+        try:
+            stream = await wire.open(MANY)
+            await wire.data(stream, message(b"500"), end=True)
+            await until(lambda: world.load.memory.used_bytes > 50_000_000)
+            await wire.until(lambda: len(wire.answers[stream].body) > 60_000)
+            _, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert peak < 5_000_000, "only some chunks are copied"
+        await wire.reset(stream)
+        await until(lambda: world.load.memory.used_bytes < 30_000)
 
 
 @pytest.mark.parametrize("window", [1, 3000, 65_535, 1 << 20])
-def test_a_large_response_arrives_intact_with_any_window(window: int) -> None:
-    async def scenario() -> None:
-        async with serving(1 << 30, INITIAL_WINDOW_SIZE=window) as (_, wire):
-            wire.acknowledge = False
-            stream = await wire.open(MANY)
-            await wire.data(stream, message(b"10"), end=True)
-            answer = wire.answers[stream]
-            await wire.until(lambda: len(answer.body) >= min(window, 65_535))
-            rng = random.Random(window)
-            while not answer.ended:
-                step = rng.choice((1, 5000, 70_000, 300_000))
-                wire.h2.increment_flow_control_window(step)
-                wire.h2.increment_flow_control_window(step, stream)
-                await wire.flush()
-                await wire.ping()
-            assert answer.messages == [SOMETHING * 1000]
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_a_large_response_arrives_intact_with_any_window(window: int) -> None:
+    async with serving(1 << 30, INITIAL_WINDOW_SIZE=window) as (_, wire):
+        wire.acknowledge = False
+        stream = await wire.open(MANY)
+        await wire.data(stream, message(b"10"), end=True)
+        answer = wire.answers[stream]
+        await wire.until(lambda: len(answer.body) >= min(window, 65_535))
+        rng = random.Random(window)
+        while not answer.ended:
+            step = rng.choice((1, 5000, 70_000, 300_000))
+            wire.h2.increment_flow_control_window(step)
+            wire.h2.increment_flow_control_window(step, stream)
+            await wire.flush()
+            await wire.ping()
+        assert answer.messages == [SOMETHING * 1000]
 
 
 def test_a_response_may_have_any_size_while_little_is_in_flight() -> None:

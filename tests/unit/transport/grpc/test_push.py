@@ -37,25 +37,23 @@ async def told(requests: AsyncIterator[bytes], context: Context) -> AsyncIterato
 
 
 @pytest.mark.parametrize("window", [frames.MAX_WINDOW, 300_000])
-def test_pushed_messages_do_not_interrupt_a_large_message(window: int) -> None:
-    async def scenario() -> None:
-        client = Client(
-            App({"/test.Service/Told": Method.bidi(told)}),
-            settings=[(frames.INITIAL_WINDOW_SIZE, window)],
-        )
-        client.send(frames.number_frame(frames.WINDOW_UPDATE, 0, frames.MAX_WINDOW - frames.DEFAULT_WINDOW))
-        client.send(client.headers(1, HEADERS, end=False))
-        deframer, messages = Deframer(b"", len(LARGE)), list[bytes]()
-        while b"end" not in messages:
-            await run_iterations(1)
-            data = b"".join(one.payload for one in client.received() if one.kind == frames.DATA)
-            messages += deframer.feed(data)
-            if data and window < frames.MAX_WINDOW:
-                client.send(frames.number_frame(frames.WINDOW_UPDATE, 1, len(data)))
-        assert messages.count(LARGE) == messages.count(b"end") == 1
-        assert SMALL in messages
-        assert set(messages) == {LARGE, SMALL, b"end"}
-        client.connection.abort()
-        await run_iterations()
-
-    asyncio.run(asyncio.wait_for(scenario(), 60))
+@pytest.mark.deadline(60)
+async def test_pushed_messages_do_not_interrupt_a_large_message(window: int) -> None:
+    client = Client(
+        App({"/test.Service/Told": Method.bidi(told)}),
+        settings=[(frames.INITIAL_WINDOW_SIZE, window)],
+    )
+    client.send(frames.number_frame(frames.WINDOW_UPDATE, 0, frames.MAX_WINDOW - frames.DEFAULT_WINDOW))
+    client.send(client.headers(1, HEADERS, end=False))
+    deframer, messages = Deframer(b"", len(LARGE)), list[bytes]()
+    while b"end" not in messages:
+        await run_iterations(1)
+        data = b"".join(one.payload for one in client.received() if one.kind == frames.DATA)
+        messages += deframer.feed(data)
+        if data and window < frames.MAX_WINDOW:
+            client.send(frames.number_frame(frames.WINDOW_UPDATE, 1, len(data)))
+    assert messages.count(LARGE) == messages.count(b"end") == 1
+    assert SMALL in messages
+    assert set(messages) == {LARGE, SMALL, b"end"}
+    client.connection.abort()
+    await run_iterations()

@@ -1,6 +1,5 @@
 """A body that many responses share is neither copied nor counted for each of them."""
 
-import asyncio
 import random
 import tracemalloc
 
@@ -39,41 +38,35 @@ def waiting_clients(count: int, body: SharedBody, load: ServerLoad) -> list[Clie
 
 
 @pytest.mark.parametrize("size", [100, 100_000, 2 * DIRECT_SHARED_BYTES])
-def test_each_client_receives_its_own_head_and_the_whole_body(size: int) -> None:
-    async def scenario() -> None:
-        data, load = random.Random(1).randbytes(size), ServerLoad()
-        body = SharedBody([data[at : at + 70_000] for at in range(0, size, 70_000)])
-        leaving, *clients = waiting_clients(3, body, load)
-        await run_iterations()
-        leaving.transport.abort()
-        for number, client in enumerate(clients, 1):
-            client.send(*(frames.number_frame(frames.WINDOW_UPDATE, stream, 1 << 30) for stream in (0, 1)))
-            for _ in range(5):
-                await run_iterations()
-            received = [one for one in client.received() if one.stream]
-            assert b"".join(one.payload for one in received[1:-1]) == frame(b"%d" % number + data, 1 << 30)
-            assert client.decoder.decode(received[-1].payload) == [("grpc-status", "0")]
-        assert (load.memory.used_bytes, load.holds(body)) == (0, False)
-
-    asyncio.run(scenario())
+async def test_each_client_receives_its_own_head_and_the_whole_body(size: int) -> None:
+    data, load = random.Random(1).randbytes(size), ServerLoad()
+    body = SharedBody([data[at : at + 70_000] for at in range(0, size, 70_000)])
+    leaving, *clients = waiting_clients(3, body, load)
+    await run_iterations()
+    leaving.transport.abort()
+    for number, client in enumerate(clients, 1):
+        client.send(*(frames.number_frame(frames.WINDOW_UPDATE, stream, 1 << 30) for stream in (0, 1)))
+        for _ in range(5):
+            await run_iterations()
+        received = [one for one in client.received() if one.stream]
+        assert b"".join(one.payload for one in received[1:-1]) == frame(b"%d" % number + data, 1 << 30)
+        assert client.decoder.decode(received[-1].payload) == [("grpc-status", "0")]
+    assert (load.memory.used_bytes, load.holds(body)) == (0, False)
 
 
 @pytest.mark.parametrize("chunks", [10, 20], ids=["queued at once", "sent by a task"])
-def test_slow_clients_hold_one_body(chunks: int) -> None:
-    async def scenario() -> None:
-        body, load = SharedBody([bytes(100_000)] * chunks), ServerLoad(MemoryBudget(chunks * 200_000))
-        tracemalloc.start()
-        try:
-            clients = waiting_clients(50, body, load)
-            await run_iterations()
-            assert tracemalloc.get_traced_memory()[1] < 3 * body.bytes
-        finally:
-            tracemalloc.stop()
-        assert body.bytes + 50 * UNREAD_STREAM_BYTES <= load.memory.used_bytes < 1.5 * body.bytes
-        assert not load.refused_calls
-        for client in clients:
-            client.transport.abort()
-            await run_iterations()
-        assert not load.memory.used_bytes
-
-    asyncio.run(scenario())
+async def test_slow_clients_hold_one_body(chunks: int) -> None:
+    body, load = SharedBody([bytes(100_000)] * chunks), ServerLoad(MemoryBudget(chunks * 200_000))
+    tracemalloc.start()
+    try:
+        clients = waiting_clients(50, body, load)
+        await run_iterations()
+        assert tracemalloc.get_traced_memory()[1] < 3 * body.bytes
+    finally:
+        tracemalloc.stop()
+    assert body.bytes + 50 * UNREAD_STREAM_BYTES <= load.memory.used_bytes < 1.5 * body.bytes
+    assert not load.refused_calls
+    for client in clients:
+        client.transport.abort()
+        await run_iterations()
+    assert not load.memory.used_bytes

@@ -216,10 +216,6 @@ async def all_processed(client: Client) -> None:
 Event = MutableMapping[str, Any]
 
 
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(asyncio.wait_for(scenario(), 90))
-
-
 async def silent(scope: Scope, receive: Receive, send: Send) -> None:
     return
 

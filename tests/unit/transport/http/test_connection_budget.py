@@ -2,12 +2,15 @@
 
 import asyncio
 
+import pytest
+
 from raftkv.server.config.memory import memory_budget
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.http.account import Account, Priority, Role
 from raftkv.transport.http.connection_budget import MAX_GRACE_SECONDS, STALLED_SECONDS, ConnectionBudget
 from raftkv.transport.http.handshakes import TLS_BYTES
-from tests.support import virtual
+
+pytestmark = pytest.mark.loop("virtual")
 
 MIB = 1 << 20
 
@@ -22,158 +25,125 @@ def connect(budget: ConnectionBudget, role: Role = Role.STRANGER, port: str = "p
     return account
 
 
-def test_a_flood_replaces_only_its_own_connections() -> None:
-    async def scenario() -> None:
-        budget = new_budget()
-        others = [connect(budget, Role.CLIENT), connect(budget, port="other"), connect(budget, host="other")]
-        flood = [connect(budget) for _ in range(200)]
-        assert not any(one.closed for one in others)
-        assert [one.closed for one in flood] == [True] * 103 + [False] * 97
-        assert (budget.may_accept("port"), budget.may_accept("other")) == (False, True)
-        await asyncio.sleep(MAX_GRACE_SECONDS)
-        assert budget.may_accept("port")
-
-    virtual.run(scenario())
+async def test_a_flood_replaces_only_its_own_connections() -> None:
+    budget = new_budget()
+    others = [connect(budget, Role.CLIENT), connect(budget, port="other"), connect(budget, host="other")]
+    flood = [connect(budget) for _ in range(200)]
+    assert not any(one.closed for one in others)
+    assert [one.closed for one in flood] == [True] * 103 + [False] * 97
+    assert (budget.may_accept("port"), budget.may_accept("other")) == (False, True)
+    await asyncio.sleep(MAX_GRACE_SECONDS)
+    assert budget.may_accept("port")
 
 
-def test_clients_leave_places_to_members_and_probes() -> None:
-    async def scenario() -> None:
-        budget = new_budget()
-        clients = [connect(budget, Role.CLIENT) for _ in range(100)]
-        assert [one.role for one in clients] == [Role.CLIENT] * 75 + [Role.STRANGER] * 25
-        assert connect(budget, Role.MEMBER).role is Role.MEMBER
-        assert [one for one in clients if one.closed] == [clients[75]]
-
-    virtual.run(scenario())
+async def test_clients_leave_places_to_members_and_probes() -> None:
+    budget = new_budget()
+    clients = [connect(budget, Role.CLIENT) for _ in range(100)]
+    assert [one.role for one in clients] == [Role.CLIENT] * 75 + [Role.STRANGER] * 25
+    assert connect(budget, Role.MEMBER).role is Role.MEMBER
+    assert [one for one in clients if one.closed] == [clients[75]]
 
 
-def test_strangers_are_capped_alone_and_together() -> None:
-    async def scenario() -> None:
-        budget = new_budget()
-        probe, greedy, *crowd = [connect(budget) for _ in range(7)]
-        assert not greedy.has_room(12 * MIB, Priority.URGENT)
-        greedy.set_input(12 * MIB)
-        assert greedy.closed
-        greedy.close()
-        for one in crowd:
-            one.set_socket(5 * MIB)
-        assert (probe.closed, sum(one.closed for one in crowd)) == (False, 3)
-        for one in (probe, *crowd):
+async def test_strangers_are_capped_alone_and_together() -> None:
+    budget = new_budget()
+    probe, greedy, *crowd = [connect(budget) for _ in range(7)]
+    assert not greedy.has_room(12 * MIB, Priority.URGENT)
+    greedy.set_input(12 * MIB)
+    assert greedy.closed
+    greedy.close()
+    for one in crowd:
+        one.set_socket(5 * MIB)
+    assert (probe.closed, sum(one.closed for one in crowd)) == (False, 3)
+    for one in (probe, *crowd):
+        one.close()
+    assert budget.ledger.strangers_bytes == budget.ledger.memory.used_bytes == 0
+
+
+async def test_an_idle_fleet_with_tls_fits_among_the_strangers() -> None:
+    budget = ConnectionBudget(memory_budget(0), 100_000)
+    fleet = []
+    for _ in range(10_000):
+        fleet.append(connect(budget))
+        fleet[-1].count_fixed(TLS_BYTES)
+    assert not budget.evictions
+    budget.promote(fleet[0], Role.CLIENT)
+    for one in fleet:
+        one.close()
+    assert budget.ledger.strangers_fixed_bytes == 0
+
+
+async def test_waiting_calls_evict_only_clients_that_read_nothing() -> None:
+    budget = new_budget()
+    stalled, slow, member = (connect(budget, role) for role in (Role.CLIENT, Role.CLIENT, Role.MEMBER))
+    for one in (stalled, slow, member):
+        one.count_output(32 * MIB)
+    waiting = connect(budget, Role.CLIENT)
+    waiting.set_input(MIB)
+    for _ in range(2):
+        assert not stalled.closed
+        await asyncio.sleep(STALLED_SECONDS + 1)
+        slow.count_output(-1)
+        budget.ledger.memory.evict(96 * MIB)
+    assert (stalled.closed, slow.closed, member.closed, waiting.closed) == (True, False, False, False)
+
+
+async def test_buffers_beyond_the_reserve_evict_the_largest_at_once() -> None:
+    budget = new_budget()
+    large, small = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
+    large.set_socket(110 * MIB)
+    assert not large.closed
+    small.set_socket(3 * MIB)
+    assert (large.closed, small.closed) == (True, False)
+
+
+async def test_unfinished_input_cannot_keep_the_reserve() -> None:
+    budget = new_budget()
+    hoarding = connect(budget, Role.CLIENT)
+    hoarding.set_input(110 * MIB)
+    for _ in range(2):
+        await asyncio.sleep(STALLED_SECONDS + 1)
+        budget.ledger.memory.evict(1)
+    assert hoarding.closed
+
+
+async def test_buffers_are_evicted_if_the_process_is_larger_than_its_count() -> None:
+    fits = True
+    client = connect(ConnectionBudget(MemoryBudget(96 * MIB, 16 * MIB, fits=lambda size: fits)), Role.CLIENT)
+    client.count_write(10 * MIB, MIB)
+    assert (client.closed, client.buffered_bytes) == (False, 10 * MIB)
+    fits = False
+    client.count_output(MIB)
+    assert client.closed
+
+
+async def test_idle_connections_give_way_to_a_growing_index() -> None:
+    memory = MemoryBudget(8 * MIB, MIB, limited=True)
+    budget = ConnectionBudget(memory, 1000)
+    *idle, renewing = [connect(budget, Role.CLIENT) for _ in range(500)]
+    renewing.count(16 << 10)
+    renewing.mark_lasting(16 << 10, Priority.URGENT)
+    memory.add_own(4 * MIB)
+    for one in idle:
+        if one.closed:
             one.close()
-        assert budget.ledger.strangers_bytes == budget.ledger.memory.used_bytes == 0
-
-    virtual.run(scenario())
+    assert (renewing.closed, memory.free_bytes) == (False, -MIB // 2)
 
 
-def test_an_idle_fleet_with_tls_fits_among_the_strangers() -> None:
-    async def scenario() -> None:
-        budget = ConnectionBudget(memory_budget(0), 100_000)
-        fleet = []
-        for _ in range(10_000):
-            fleet.append(connect(budget))
-            fleet[-1].count_fixed(TLS_BYTES)
-        assert not budget.evictions
-        budget.promote(fleet[0], Role.CLIENT)
-        for one in fleet:
-            one.close()
-        assert budget.ledger.strangers_fixed_bytes == 0
-
-    virtual.run(scenario())
+async def test_the_small_calls_of_a_busy_connection_leave_room_for_those_of_others() -> None:
+    budget = new_budget()
+    busy, other = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
+    budget.ledger.memory.reserve(96 * MIB)
+    while busy.has_room(4096, Priority.SMALL):
+        busy.count(4096)
+    assert other.has_room(4096, Priority.SMALL)
 
 
-def test_waiting_calls_evict_only_clients_that_read_nothing() -> None:
-    async def scenario() -> None:
-        budget = new_budget()
-        stalled, slow, member = (connect(budget, role) for role in (Role.CLIENT, Role.CLIENT, Role.MEMBER))
-        for one in (stalled, slow, member):
-            one.count_output(32 * MIB)
-        waiting = connect(budget, Role.CLIENT)
-        waiting.set_input(MIB)
-        for _ in range(2):
-            assert not stalled.closed
-            await asyncio.sleep(STALLED_SECONDS + 1)
-            slow.count_output(-1)
-            budget.ledger.memory.evict(96 * MIB)
-        assert (stalled.closed, slow.closed, member.closed, waiting.closed) == (True, False, False, False)
-
-    virtual.run(scenario())
-
-
-def test_buffers_beyond_the_reserve_evict_the_largest_at_once() -> None:
-    async def scenario() -> None:
-        budget = new_budget()
-        large, small = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
-        large.set_socket(110 * MIB)
-        assert not large.closed
-        small.set_socket(3 * MIB)
-        assert (large.closed, small.closed) == (True, False)
-
-    virtual.run(scenario())
-
-
-def test_unfinished_input_cannot_keep_the_reserve() -> None:
-    async def scenario() -> None:
-        budget = new_budget()
-        hoarding = connect(budget, Role.CLIENT)
-        hoarding.set_input(110 * MIB)
-        for _ in range(2):
-            await asyncio.sleep(STALLED_SECONDS + 1)
-            budget.ledger.memory.evict(1)
-        assert hoarding.closed
-
-    virtual.run(scenario())
-
-
-def test_buffers_are_evicted_if_the_process_is_larger_than_its_count() -> None:
-    async def scenario() -> None:
-        fits = True
-        client = connect(ConnectionBudget(MemoryBudget(96 * MIB, 16 * MIB, fits=lambda size: fits)), Role.CLIENT)
-        client.count_write(10 * MIB, MIB)
-        assert (client.closed, client.buffered_bytes) == (False, 10 * MIB)
-        fits = False
-        client.count_output(MIB)
-        assert client.closed
-
-    virtual.run(scenario())
-
-
-def test_idle_connections_give_way_to_a_growing_index() -> None:
-    async def scenario() -> None:
-        memory = MemoryBudget(8 * MIB, MIB, limited=True)
-        budget = ConnectionBudget(memory, 1000)
-        *idle, renewing = [connect(budget, Role.CLIENT) for _ in range(500)]
-        renewing.count(16 << 10)
-        renewing.mark_lasting(16 << 10, Priority.URGENT)
-        memory.add_own(4 * MIB)
-        for one in idle:
-            if one.closed:
-                one.close()
-        assert (renewing.closed, memory.free_bytes) == (False, -MIB // 2)
-
-    virtual.run(scenario())
-
-
-def test_the_small_calls_of_a_busy_connection_leave_room_for_those_of_others() -> None:
-    async def scenario() -> None:
-        budget = new_budget()
-        busy, other = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
-        budget.ledger.memory.reserve(96 * MIB)
-        while busy.has_room(4096, Priority.SMALL):
-            busy.count(4096)
-        assert other.has_room(4096, Priority.SMALL)
-
-    virtual.run(scenario())
-
-
-def test_many_watch_streams_are_evicted_before_a_few_renewal_streams() -> None:
-    async def scenario() -> None:
-        memory = MemoryBudget(8 * MIB, MIB, limited=True)
-        budget = ConnectionBudget(memory, 1000)
-        watching, renewing = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
-        for account, size, priority in ((watching, 4 * MIB, Priority.BULK), (renewing, 64 << 10, Priority.URGENT)):
-            account.count(size)
-            account.mark_lasting(size, priority)
-        memory.add_own(6 * MIB)
-        assert (watching.closed, renewing.closed) == (True, False)
-
-    virtual.run(scenario())
+async def test_many_watch_streams_are_evicted_before_a_few_renewal_streams() -> None:
+    memory = MemoryBudget(8 * MIB, MIB, limited=True)
+    budget = ConnectionBudget(memory, 1000)
+    watching, renewing = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
+    for account, size, priority in ((watching, 4 * MIB, Priority.BULK), (renewing, 64 << 10, Priority.URGENT)):
+        account.count(size)
+        account.mark_lasting(size, priority)
+    memory.add_own(6 * MIB)
+    assert (watching.closed, renewing.closed) == (True, False)

@@ -5,7 +5,6 @@ import contextlib
 import itertools
 import logging
 import socket
-from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -17,192 +16,157 @@ from raftkv.transport.http.server import ACCEPT_SECONDS
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
 
+pytestmark = pytest.mark.deadline(60)
+
 FRAMES, LATER_FRAMES = (int(work * FRAMES_PER_WORK) for work in (connection.ITERATION_WORK, BATCH_WORK))
 PING = frames.frame(frames.PING, 0, 0, bytes(8))
-
-
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(asyncio.wait_for(scenario(), 60))
 
 
 def answered(client: Client) -> int:
     return sum(frame.kind == frames.PING for frame in client.received())
 
 
-def test_floods_share_one_batch_and_take_turns() -> None:
-    async def scenario() -> None:
-        load = ServerLoad()
-        floods = [Client(App(), load=load) for _ in range(3)]
-        for flood in floods:
-            flood.send(PING * (FRAMES + 7 * LATER_FRAMES))
-            assert answered(flood) == FRAMES
+async def test_floods_share_one_batch_and_take_turns() -> None:
+    load = ServerLoad()
+    floods = [Client(App(), load=load) for _ in range(3)]
+    for flood in floods:
+        flood.send(PING * (FRAMES + 7 * LATER_FRAMES))
+        assert answered(flood) == FRAMES
+    await run_iterations(2)
+    assert [answered(flood) for flood in floods] == [FRAMES] * 3, "the batch is as large as the work for new data"
+    parts = []
+    for _ in range(60):
+        await run_iterations(1)
+        parts.append([number for number, flood in enumerate(floods) if answered(flood)])
+    assert [part for part in parts if part] == [[number] for number in range(3)] * 3
+    assert all(not (now and after) for now, after in itertools.pairwise(parts)), "every second iteration is free"
+
+
+async def test_a_flood_does_not_delay_other_connections() -> None:
+    load = ServerLoad()
+    app = App()
+    floods = [Client(App(), load=load) for _ in range(50)]
+    other = Client(app, load=load)
+    for flood in floods:
+        flood.send(PING * (FRAMES + 8 * LATER_FRAMES))
+    while not load.scheduler.pacer.has_room():
+        await run_iterations(1)
+    for number in range(20):
+        other.send(PING, other.headers(2 * number + 1, GET))
+        assert answered(other) == 1, "in the iteration that receives it"
         await run_iterations(2)
-        assert [answered(flood) for flood in floods] == [FRAMES] * 3, "the batch is as large as the work for new data"
-        parts = []
-        for _ in range(60):
-            await run_iterations(1)
-            parts.append([number for number, flood in enumerate(floods) if answered(flood)])
-        assert [part for part in parts if part] == [[number] for number in range(3)] * 3
-        assert all(not (now and after) for now, after in itertools.pairwise(parts)), "every second iteration is free"
-
-    run(scenario)
+        assert len(app.requests) == number + 1
+    assert load.scheduler._scheduled
 
 
-def test_a_flood_does_not_delay_other_connections() -> None:
-    async def scenario() -> None:
-        load = ServerLoad()
-        app = App()
-        floods = [Client(App(), load=load) for _ in range(50)]
-        other = Client(app, load=load)
-        for flood in floods:
-            flood.send(PING * (FRAMES + 8 * LATER_FRAMES))
-        while not load.scheduler.pacer.has_room():
-            await run_iterations(1)
-        for number in range(20):
-            other.send(PING, other.headers(2 * number + 1, GET))
-            assert answered(other) == 1, "in the iteration that receives it"
-            await run_iterations(2)
-            assert len(app.requests) == number + 1
-        assert load.scheduler._scheduled
-
-    run(scenario)
-
-
-def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> None:
-    async def scenario() -> None:
-        app = App()
-        client = Client(app)
-        client.send(PING * 100_000)
-        assert answered(client) == FRAMES
+async def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> None:
+    app = App()
+    client = Client(app)
+    client.send(PING * 100_000)
+    assert answered(client) == FRAMES
+    await run_iterations(2)
+    assert answered(client) == FRAMES, "the first batch is as large as the first iteration"
+    for _ in range(20):
         await run_iterations(2)
-        assert answered(client) == FRAMES, "the first batch is as large as the first iteration"
-        for _ in range(20):
-            await run_iterations(2)
-            assert answered(client) == LATER_FRAMES
-        client = Client(app)
-        client.send(*[client.headers(stream, GET) for stream in range(1, 999, 2)])
-        for count in range(1, 10):
-            await run_iterations(1)
-            assert len(app.requests) <= 2 * connection.ITERATION_WORK + BATCH_WORK * max(count - 2, 0)
-            await run_iterations(1)
-
-    run(scenario)
+        assert answered(client) == LATER_FRAMES
+    client = Client(app)
+    client.send(*[client.headers(stream, GET) for stream in range(1, 999, 2)])
+    for count in range(1, 10):
+        await run_iterations(1)
+        assert len(app.requests) <= 2 * connection.ITERATION_WORK + BATCH_WORK * max(count - 2, 0)
+        await run_iterations(1)
 
 
-def test_connections_within_their_budgets_share_a_limit() -> None:
-    async def scenario() -> None:
-        app, load = App(), ServerLoad()
-        clients = [Client(app, load=load) for _ in range(100)]
-        for first in (1, 41):
-            for client in clients:
-                client.send(*[client.headers(stream, GET) for stream in range(first, first + 40, 2)])
-        while (before := len(app.requests)) < 100 * 40:
-            await run_iterations(1)
-            assert len(app.requests) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
-
-    run(scenario)
+async def test_connections_within_their_budgets_share_a_limit() -> None:
+    app, load = App(), ServerLoad()
+    clients = [Client(app, load=load) for _ in range(100)]
+    for first in (1, 41):
+        for client in clients:
+            client.send(*[client.headers(stream, GET) for stream in range(first, first + 40, 2)])
+    while (before := len(app.requests)) < 100 * 40:
+        await run_iterations(1)
+        assert len(app.requests) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
 
 
-def test_earlier_work_does_not_add_up_to_a_huge_batch() -> None:
-    async def scenario() -> None:
-        load = ServerLoad()
-        flood = Client(App(), load=load)
-        flood.send(PING * 100_000)
-        load.scheduler.worked(1_000_000)
-        await run_iterations(2)
-        assert answered(flood) == FRAMES + MAX_BATCH_WORK * FRAMES_PER_WORK
-
-    run(scenario)
+async def test_earlier_work_does_not_add_up_to_a_huge_batch() -> None:
+    load = ServerLoad()
+    flood = Client(App(), load=load)
+    flood.send(PING * 100_000)
+    load.scheduler.worked(1_000_000)
+    await run_iterations(2)
+    assert answered(flood) == FRAMES + MAX_BATCH_WORK * FRAMES_PER_WORK
 
 
-def test_a_large_settings_frame_counts_by_its_size() -> None:
-    async def scenario() -> None:
-        client = Client(App())
-        large = frames.settings([(frames.INITIAL_WINDOW_SIZE, 1)] * (frames.FRAME_BYTES // frames.SETTING.size))
-        client.received()
-        client.send(large * 16)
-        acknowledged = sum(frame.kind == frames.SETTINGS for frame in client.received())
-        assert acknowledged <= 1 + connection.ITERATION_WORK * 1024 // frames.FRAME_BYTES
-        await all_processed(client)
-        assert acknowledged + sum(frame.kind == frames.SETTINGS for frame in client.received()) == 16
-
-    run(scenario)
+async def test_a_large_settings_frame_counts_by_its_size() -> None:
+    client = Client(App())
+    large = frames.settings([(frames.INITIAL_WINDOW_SIZE, 1)] * (frames.FRAME_BYTES // frames.SETTING.size))
+    client.received()
+    client.send(large * 16)
+    acknowledged = sum(frame.kind == frames.SETTINGS for frame in client.received())
+    assert acknowledged <= 1 + connection.ITERATION_WORK * 1024 // frames.FRAME_BYTES
+    await all_processed(client)
+    assert acknowledged + sum(frame.kind == frames.SETTINGS for frame in client.received()) == 16
 
 
-def test_the_first_read_of_a_connection_has_a_small_budget() -> None:
+async def test_the_first_read_of_a_connection_has_a_small_budget() -> None:
     """A client that opens a new connection for each flood has no advantage over one that keeps its connection."""
-
-    async def scenario() -> None:
-        app = App()
-        async with serving(app) as server, connect(server) as wild:
-            await send_all(wild, HANDSHAKE + requests(1000, GET))
-            async with asyncio.timeout(WAIT_SECONDS):
-                while not app.requests:
-                    await run_iterations(1)
-            assert len(app.requests) <= connection.FIRST_READ_WORK
-            async with asyncio.timeout(WAIT_SECONDS):
-                while len(app.requests) < 1000:
-                    await run_iterations(1)
-
-    run(scenario)
+    app = App()
+    async with serving(app) as server, connect(server) as wild:
+        await send_all(wild, HANDSHAKE + requests(1000, GET))
+        async with asyncio.timeout(WAIT_SECONDS):
+            while not app.requests:
+                await run_iterations(1)
+        assert len(app.requests) <= connection.FIRST_READ_WORK
+        async with asyncio.timeout(WAIT_SECONDS):
+            while len(app.requests) < 1000:
+                await run_iterations(1)
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_INFO"), reason="only Linux tells")
 @pytest.mark.parametrize("reset", [False, True])
-def test_requests_of_a_disconnected_client_do_not_start(reset: bool) -> None:
+async def test_requests_of_a_disconnected_client_do_not_start(reset: bool) -> None:
     """The end of the connection follows data that is not read yet. Thousands of such connections were once served to
     the end."""
-
-    async def scenario() -> None:
-        app = App(plain(b"x" * 1000))
-        async with serving(app) as server:
-            for _ in range(20):
-                with socket.create_connection(server.address.split(":")) as wild:
-                    wild.sendall(HANDSHAKE + requests(2000, GET))
-                    if reset:
-                        wild.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
-            async with asyncio.timeout(WAIT_SECONDS):
-                await run_iterations(200)
-                while server._connections:
-                    await asyncio.sleep(0)
-            assert len(app.requests) <= 20 * connection.FIRST_READ_WORK
-            assert server.load.connections == 0
-
-    run(scenario)
+    app = App(plain(b"x" * 1000))
+    async with serving(app) as server:
+        for _ in range(20):
+            with socket.create_connection(server.address.split(":")) as wild:
+                wild.sendall(HANDSHAKE + requests(2000, GET))
+                if reset:
+                    wild.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
+        async with asyncio.timeout(WAIT_SECONDS):
+            await run_iterations(200)
+            while server._connections:
+                await asyncio.sleep(0)
+        assert len(app.requests) <= 20 * connection.FIRST_READ_WORK
+        assert server.load.connections == 0
 
 
-def test_a_listener_that_uses_up_the_pacer_does_not_starve_another(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_listener_that_uses_up_the_pacer_does_not_starve_another(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv.transport.http.server.ACCEPT_SECONDS", MAX_SLICE_SECONDS)
+    load = ServerLoad()
+    servers = [HttpServer(App(), listen("127.0.0.1", 0), load=load) for _ in range(2)]
+    async with contextlib.AsyncExitStack() as stack:
+        for server in servers:
+            stack.push_async_callback(server.stop)
+        for server in servers * 3:
+            await stack.enter_async_context(connect(server))
+        for server in servers:
+            await server.start()
+        while not load.connections:
+            await run_iterations(1)
+        assert load.connections == len(servers)
 
-    async def scenario() -> None:
-        load = ServerLoad()
-        servers = [HttpServer(App(), listen("127.0.0.1", 0), load=load) for _ in range(2)]
-        async with contextlib.AsyncExitStack() as stack:
-            for server in servers:
-                stack.push_async_callback(server.stop)
-            for server in servers * 3:
-                await stack.enter_async_context(connect(server))
-            for server in servers:
-                await server.start()
-            while not load.connections:
+
+async def test_few_connections_are_accepted_per_iteration() -> None:
+    async with serving(App()) as server, contextlib.AsyncExitStack() as stack:
+        before = 0
+        dials = [stack.enter_context(socket.create_connection(server.address.split(":"))) for _ in range(50)]
+        async with asyncio.timeout(WAIT_SECONDS):
+            while before < len(dials):
                 await run_iterations(1)
-            assert load.connections == len(servers)
-
-    run(scenario)
-
-
-def test_few_connections_are_accepted_per_iteration() -> None:
-    async def scenario() -> None:
-        async with serving(App()) as server, contextlib.AsyncExitStack() as stack:
-            before = 0
-            dials = [stack.enter_context(socket.create_connection(server.address.split(":"))) for _ in range(50)]
-            async with asyncio.timeout(WAIT_SECONDS):
-                while before < len(dials):
-                    await run_iterations(1)
-                    assert server.load.connections <= before + MAX_SLICE_SECONDS / ACCEPT_SECONDS
-                    before = server.load.connections
-
-    run(scenario)
+                assert server.load.connections <= before + MAX_SLICE_SECONDS / ACCEPT_SECONDS
+                before = server.load.connections
 
 
 @pytest.mark.parametrize("name", ["asyncio", "uvloop"])

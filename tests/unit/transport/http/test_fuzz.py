@@ -1,6 +1,5 @@
 """Random and mutated input: a connection responds or closes. It never raises or hangs, and it keeps little data."""
 
-import asyncio
 import random
 
 import pytest
@@ -39,22 +38,24 @@ QUICK = settings(max_examples=150, deadline=None, suppress_health_check=list(Hea
 
 @QUICK
 @given(st.lists(FRAMES, max_size=30))
-def test_random_frames(said: list[bytes]) -> None:
-    asyncio.run(asyncio.wait_for(converse(said), 90))
+@pytest.mark.deadline(90)
+async def test_random_frames(said: list[bytes]) -> None:
+    await converse(said)
 
 
 @QUICK
 @given(st.lists(FRAMES, max_size=12), st.randoms(use_true_random=False))
-def test_random_frames_split_anywhere(said: list[bytes], rng: random.Random) -> None:
+@pytest.mark.deadline(90)
+async def test_random_frames_split_anywhere(said: list[bytes], rng: random.Random) -> None:
     data, chunks = b"".join(said), []
     while data:
         cut = rng.choice([1, 2, 9, 10, 1000])
         chunks.append(data[:cut])
         data = data[cut:]
-    asyncio.run(asyncio.wait_for(converse(chunks), 90))
+    await converse(chunks)
 
 
-def test_a_conversation_split_at_any_byte_has_the_same_responses() -> None:
+async def test_a_conversation_split_at_any_byte_has_the_same_responses() -> None:
     async def answers(cut: int | None) -> list[tuple[int, int, bytes]]:
         client = Client(App(mixed))
         data = conversation(client)
@@ -74,14 +75,11 @@ def test_a_conversation_split_at_any_byte_has_the_same_responses() -> None:
                 sizes[frame.stream] = sizes.get(frame.stream, b"") + frame.payload
         return sorted(blocks) + [(stream, 0, data) for stream, data in sorted(sizes.items())]
 
-    async def scenario() -> None:
-        bytewise = await answers(None)
-        length = len(conversation(Client(App(mixed))))
-        for cut in range(1, length):
-            found = await answers(cut)
-            assert [part[:2] for part in found] == [part[:2] for part in bytewise], cut
-
-    asyncio.run(scenario())
+    bytewise = await answers(None)
+    length = len(conversation(Client(App(mixed))))
+    for cut in range(1, length):
+        found = await answers(cut)
+        assert [part[:2] for part in found] == [part[:2] for part in bytewise], cut
 
 
 def mutated(data: bytes, rng: random.Random) -> bytes:
@@ -104,32 +102,26 @@ def mutated(data: bytes, rng: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_mutated_conversations(seed: int) -> None:
-    async def scenario() -> None:
-        rng = random.Random(seed)
-        data = conversation(Client(App()))
-        for _ in range(300):
-            await converse([mutated(data, rng)])
-
-    asyncio.run(scenario())
+async def test_mutated_conversations(seed: int) -> None:
+    rng = random.Random(seed)
+    data = conversation(Client(App()))
+    for _ in range(300):
+        await converse([mutated(data, rng)])
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_mutated_http1_requests(seed: int) -> None:
-    async def scenario() -> None:
-        rng = random.Random(seed)
-        for _ in range(300):
-            app = App(mixed)
-            client = http1_client.Client(app)
-            data = mutated(REQUESTS, rng)
-            while data and not client.transport.ended:
-                cut = rng.choice([1, 10, 1000])
-                client.connection.data_received(data[:cut])
-                data = data[cut:]
-                await run_iterations(rng.randrange(3))
-            await run_iterations(10)
-            client.transport.abort()
-            await run_iterations(10)
-            assert (client.forgotten, app.ended) == (1, len(app.requests))
-
-    asyncio.run(scenario())
+async def test_mutated_http1_requests(seed: int) -> None:
+    rng = random.Random(seed)
+    for _ in range(300):
+        app = App(mixed)
+        client = http1_client.Client(app)
+        data = mutated(REQUESTS, rng)
+        while data and not client.transport.ended:
+            cut = rng.choice([1, 10, 1000])
+            client.connection.data_received(data[:cut])
+            data = data[cut:]
+            await run_iterations(rng.randrange(3))
+        await run_iterations(10)
+        client.transport.abort()
+        await run_iterations(10)
+        assert (client.forgotten, app.ended) == (1, len(app.requests))

@@ -7,14 +7,17 @@ from collections import deque
 from pathlib import Path
 from unittest.mock import Mock
 
+import pytest
+
 from raftkv.transport.http import Tls
 from raftkv.transport.http.account import Account
 from raftkv.transport.http.handshakes import MAX_WAITING_BYTES, Handshake, Handshakes
 from raftkv.transport.http.pacer import Job
 from raftkv.transport.http.tls import ListenerTls
-from tests.support import virtual
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.memory import Transport
+
+pytestmark = pytest.mark.loop("virtual")
 
 TIMEOUT_SECONDS = 10.0
 
@@ -52,48 +55,39 @@ class Dial(asyncio.Protocol):
         self.jobs.popleft()()
 
 
-def test_waiting_for_the_server_does_not_count_even_if_a_flight_arrives_in_parts(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        dial = Dial(tmp_path)
-        for _ in range(2):
-            flight = dial.next_flight()
-            dial.send(flight[:10])
-            dial.send(flight[10:])
-            await asyncio.sleep(2 * TIMEOUT_SECONDS)
-            dial.step()
-        assert dial.connected
-
-    virtual.run(scenario())
-
-
-def test_a_client_that_always_has_a_byte_waiting_is_dropped(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        dial = Dial(tmp_path)
-        dial.send(dial.next_flight())
+async def test_waiting_for_the_server_does_not_count_even_if_a_flight_arrives_in_parts(tmp_path: Path) -> None:
+    dial = Dial(tmp_path)
+    for _ in range(2):
+        flight = dial.next_flight()
+        dial.send(flight[:10])
+        dial.send(flight[10:])
+        await asyncio.sleep(2 * TIMEOUT_SECONDS)
         dial.step()
-        for byte in dial.next_flight()[:3]:
-            assert not dial.socket.closing
-            dial.send(bytes([byte]))
-            await asyncio.sleep(0.4 * TIMEOUT_SECONDS)
-            dial.step()
-        assert dial.socket.closing
-
-    virtual.run(scenario())
+    assert dial.connected
 
 
-def test_the_data_that_waits_for_a_step_is_limited(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        new, started = Dial(tmp_path), Dial(tmp_path)
-        new.send(new.next_flight() + bytes(MAX_WAITING_BYTES))
-        assert new.socket.closing
-        started.send(started.next_flight())
-        started.step()
-        finished = started.next_flight()
-        started.client.write(bytes(MAX_WAITING_BYTES))
-        started.send(finished + started.outgoing.read())
-        assert not started.socket.reading
-        started.step()
-        assert started.connected
-        assert started.socket.reading
+async def test_a_client_that_always_has_a_byte_waiting_is_dropped(tmp_path: Path) -> None:
+    dial = Dial(tmp_path)
+    dial.send(dial.next_flight())
+    dial.step()
+    for byte in dial.next_flight()[:3]:
+        assert not dial.socket.closing
+        dial.send(bytes([byte]))
+        await asyncio.sleep(0.4 * TIMEOUT_SECONDS)
+        dial.step()
+    assert dial.socket.closing
 
-    virtual.run(scenario())
+
+async def test_the_data_that_waits_for_a_step_is_limited(tmp_path: Path) -> None:
+    new, started = Dial(tmp_path), Dial(tmp_path)
+    new.send(new.next_flight() + bytes(MAX_WAITING_BYTES))
+    assert new.socket.closing
+    started.send(started.next_flight())
+    started.step()
+    finished = started.next_flight()
+    started.client.write(bytes(MAX_WAITING_BYTES))
+    started.send(finished + started.outgoing.read())
+    assert not started.socket.reading
+    started.step()
+    assert started.connected
+    assert started.socket.reading

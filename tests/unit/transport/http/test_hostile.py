@@ -10,7 +10,7 @@ import socket
 import ssl
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -47,79 +47,56 @@ def bounded(megabytes: int) -> Iterator[None]:
     assert resident_bytes() - before < megabytes << 20
 
 
-@pytest.fixture(autouse=True, params=["asyncio", "uvloop"])
-def loop(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Use both event loops: members run on uvloop if it is installed, and its transports behave differently."""
-    factory = asyncio.new_event_loop
-    if request.param == "uvloop":
-        factory = pytest.importorskip("uvloop").new_event_loop
-    monkeypatch.setattr(sys.modules[__name__], "new_loop", factory)
-
-
-new_loop = asyncio.new_event_loop
-
-
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(asyncio.wait_for(scenario(), 100))
-
-
-pytestmark = pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="reads memory from /proc")
+pytestmark = [
+    pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="reads memory from /proc"),
+    pytest.mark.loop("asyncio", "uvloop"),
+    pytest.mark.deadline(100),
+]
 
 
 @pytest.mark.parametrize("name", FLOODS)
-def test_a_flood_does_not_affect_others(name: str) -> None:
-    async def scenario() -> None:
-        app = App()
-        async with serving(app) as server:
-            with bounded(48):
-                async with connect(server) as wild:
-                    flood = asyncio.create_task(send_all(wild, HANDSHAKE + FLOODS[name]))
-                    for _ in range(20):
-                        assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
-                    # The server may stop reading for good. A pause of the machine merely shortens the flood.
-                    with contextlib.suppress(TimeoutError):
-                        await asyncio.wait_for(flood, 1.0)
+async def test_a_flood_does_not_affect_others(name: str) -> None:
+    app = App()
+    async with serving(app) as server:
+        with bounded(48):
+            async with connect(server) as wild:
+                flood = asyncio.create_task(send_all(wild, HANDSHAKE + FLOODS[name]))
+                for _ in range(20):
                     assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
-            assert app.ended >= 21
+                # The server may stop reading for good. A pause of the machine merely shortens the flood.
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(flood, 1.0)
+                assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
+        assert app.ended >= 21
 
-    run(scenario)
 
-
-def test_many_streams_with_closed_windows() -> None:
-    async def scenario() -> None:
-        app = App(plain(b"x" * 1000))
-        async with serving(app) as server, connect(server) as wild:
-            with bounded(64):
-                closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
-                reading = asyncio.create_task(read_to_end(wild))
-                await send_all(wild, closed + requests(10_000, GET))
-                async with asyncio.timeout(WAIT_SECONDS):
-                    while len(app.requests) < 10_000:
-                        assert (await get(server)).startswith(b"HTTP/1.1 200")
-            [connection] = [c for c in server._connections if hasattr(c, "_streams")]
-            wild.shutdown(socket.SHUT_WR)
-            await reading
-            assert not connection._streams
-
-    run(scenario)
+async def test_many_streams_with_closed_windows() -> None:
+    app = App(plain(b"x" * 1000))
+    async with serving(app) as server, connect(server) as wild:
+        with bounded(64):
+            closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
+            reading = asyncio.create_task(read_to_end(wild))
+            await send_all(wild, closed + requests(10_000, GET))
+            async with asyncio.timeout(WAIT_SECONDS):
+                while len(app.requests) < 10_000:
+                    assert (await get(server)).startswith(b"HTTP/1.1 200")
+        [connection] = [c for c in server._connections if hasattr(c, "_streams")]
+        wild.shutdown(socket.SHUT_WR)
+        await reading
+        assert not connection._streams
 
 
 @pytest.mark.parametrize("first", [b"", b"PRI * HT", b"\r\n"])
-def test_ghsa_6vch_q96h_7gc3_a_silent_connection_is_closed(first: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_ghsa_6vch_q96h_7gc3_a_silent_connection_is_closed(first: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 0.2)
     monkeypatch.setattr("raftkv.transport.http.http1.HEAD_SECONDS", 0.2)
-
-    async def scenario() -> None:
-        async with serving(App()) as server, connect(server) as silent:
-            await send_all(silent, first)
-            async with asyncio.timeout(WAIT_SECONDS):
-                await read_to_end(silent)
-                silent.close()
-                while server._connections:
-                    await asyncio.sleep(0)
-
-    run(scenario)
+    async with serving(App()) as server, connect(server) as silent:
+        await send_all(silent, first)
+        async with asyncio.timeout(WAIT_SECONDS):
+            await read_to_end(silent)
+            silent.close()
+            while server._connections:
+                await asyncio.sleep(0)
 
 
 @pytest.fixture(scope="module")
@@ -150,40 +127,33 @@ async def half_open(server: HttpServer, stack: contextlib.AsyncExitStack, count:
     return halves
 
 
-def test_ghsa_6vch_q96h_7gc3_an_incomplete_handshake_is_closed(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
-        async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
-            with monkeypatch.context() as patch:
-                patch.setattr(module, "FIRST_BYTES_SECONDS", 0.2)
-                await asyncio.gather(*[read_to_end(half) for half in await half_open(server, stack, 50)])
-            await counted(server.load, 0)
-            assert (await ask_securely(server, secure(tls))).endswith(b"ok\r\n0\r\n\r\n")
-
-    run(scenario)
+async def test_ghsa_6vch_q96h_7gc3_an_incomplete_handshake_is_closed(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
+        with monkeypatch.context() as patch:
+            patch.setattr(module, "FIRST_BYTES_SECONDS", 0.2)
+            await asyncio.gather(*[read_to_end(half) for half in await half_open(server, stack, 50)])
+        await counted(server.load, 0)
+        assert (await ask_securely(server, secure(tls))).endswith(b"ok\r\n0\r\n\r\n")
 
 
-def test_ghsa_6vch_q96h_7gc3_a_thousand_incomplete_handshakes_delay_no_other(
+async def test_ghsa_6vch_q96h_7gc3_a_thousand_incomplete_handshakes_delay_no_other(
     tls: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They never time out here, so a request that waited for them would not complete. Memory use is limited."""
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
     monkeypatch.setattr(handshakes, "SILENT_SECONDS", 3600.0)
     monkeypatch.setattr(handshakes, "MAX_HANDSHAKES", 20)
-
-    async def scenario() -> None:
-        context = secure(tls)
-        async with serving(App(), tls) as server:
-            assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
-            async with contextlib.AsyncExitStack() as stack:
-                with bounded(20):
-                    await half_open(server, stack, 1000)
-                    for _ in range(5):
-                        assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
-                assert server.load.connections >= 1000
-            await counted(server.load, 0)
-            assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
-
-    run(scenario)
+    context = secure(tls)
+    async with serving(App(), tls) as server:
+        assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
+        async with contextlib.AsyncExitStack() as stack:
+            with bounded(20):
+                await half_open(server, stack, 1000)
+                for _ in range(5):
+                    assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
+            assert server.load.connections >= 1000
+        await counted(server.load, 0)
+        assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
 
 
 async def counted_at_least(load: ServerLoad, connections: int) -> None:
@@ -205,90 +175,76 @@ def client_hello(context: ssl.SSLContext) -> bytes:
     return outgoing.read()
 
 
-def test_clients_that_fall_silent_in_their_slots_cannot_keep_others_out(
+async def test_clients_that_fall_silent_in_their_slots_cannot_keep_others_out(
     tls: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
     monkeypatch.setattr(handshakes, "MAX_HANDSHAKES", 5)
     monkeypatch.setattr(handshakes, "SILENT_SECONDS", 0.1)
-
-    async def scenario() -> None:
-        context = secure(tls)
-        async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
-            for _ in range(15):
-                await send_all(await stack.enter_async_context(connect(server)), client_hello(context))
-            await counted(server.load, 5)
-            assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
-
-    run(scenario)
+    context = secure(tls)
+    async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
+        for _ in range(15):
+            await send_all(await stack.enter_async_context(connect(server)), client_hello(context))
+        await counted(server.load, 5)
+        assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
 
 
-def test_real_clients_wait_and_never_displace_each_other(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_real_clients_wait_and_never_displace_each_other(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
     monkeypatch.setattr(handshakes, "SILENT_SECONDS", 3600.0)
     monkeypatch.setattr(handshakes, "MAX_HANDSHAKES", 2)
-
-    async def scenario() -> None:
-        context = secure(tls)
-        async with serving(App(), tls) as server:
-            for answer in await asyncio.gather(*[ask_securely(server, context) for _ in range(50)]):
-                assert answer.endswith(b"ok\r\n0\r\n\r\n")
-
-    run(scenario)
+    context = secure(tls)
+    async with serving(App(), tls) as server:
+        for answer in await asyncio.gather(*[ask_securely(server, context) for _ in range(50)]):
+            assert answer.endswith(b"ok\r\n0\r\n\r\n")
 
 
-def test_handshakes_that_arrive_together_are_spread_over_iterations(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_handshakes_that_arrive_together_are_spread_over_iterations(
+    tls: Tls, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
     # Every step uses up a slice, on any machine.
     monkeypatch.setattr(handshakes, "time", SimpleNamespace(perf_counter=itertools.count().__next__))
-
-    async def scenario() -> None:
-        hello = client_hello(secure(tls))
-        async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
-            dials = [await stack.enter_async_context(connect(server)) for _ in range(30)]
-            await counted(server.load, len(dials))
-            for dial in dials:
-                dial.send(hello)
-            answered = 0
-            while answered < len(dials):
-                await asyncio.sleep(0)
-                before, answered = answered, len(select.select(dials, [], [], 0)[0])
-                assert answered - before <= 3
-
-    run(scenario)
+    hello = client_hello(secure(tls))
+    async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
+        dials = [await stack.enter_async_context(connect(server)) for _ in range(30)]
+        await counted(server.load, len(dials))
+        for dial in dials:
+            dial.send(hello)
+        answered = 0
+        while answered < len(dials):
+            await asyncio.sleep(0)
+            before, answered = answered, len(select.select(dials, [], [], 0)[0])
+            assert answered - before <= 3
 
 
-def test_handshakes_count_as_connections(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_handshakes_count_as_connections(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise, they would use up the file descriptors that the member needs itself."""
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
-
-    async def scenario() -> None:
-        context, load = secure(tls), ServerLoad()
-        server = HttpServer(
-            App(wait),
-            listen("127.0.0.1", 0),
-            grace_seconds=1.0,
-            tls=tls,
-            load=load,
-            budget=ConnectionBudget(load.memory, 3),
-        )
-        await server.start()
-        address = server.address.split(":")
-        async with connect(server) as oldest, connect(server):
-            await counted(load, 2)
-            talks = [await asyncio.open_connection(*address, ssl=context) for _ in range(3)]
-            async with asyncio.timeout(WAIT_SECONDS):
-                await read_to_end(oldest)
-            await counted(load, 3)
-            for _, writer in talks:
-                writer.close()
-            await counted(load, 0)
-        await server.stop()
-
-    run(scenario)
+    context, load = secure(tls), ServerLoad()
+    server = HttpServer(
+        App(wait),
+        listen("127.0.0.1", 0),
+        grace_seconds=1.0,
+        tls=tls,
+        load=load,
+        budget=ConnectionBudget(load.memory, 3),
+    )
+    await server.start()
+    address = server.address.split(":")
+    async with connect(server) as oldest, connect(server):
+        await counted(load, 2)
+        talks = [await asyncio.open_connection(*address, ssl=context) for _ in range(3)]
+        async with asyncio.timeout(WAIT_SECONDS):
+            await read_to_end(oldest)
+        await counted(load, 3)
+        for _, writer in talks:
+            writer.close()
+        await counted(load, 0)
+    await server.stop()
 
 
-def test_a_server_without_file_descriptors_accepts_again_later(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_server_without_file_descriptors_accepts_again_later(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
     problems = [OSError(24, "too many"), OSError(24, "too many"), ConnectionAbortedError()]
 
@@ -298,17 +254,14 @@ def test_a_server_without_file_descriptors_accepts_again_later(tls: Tls, monkeyp
                 raise problems.pop()
             return super().accept()
 
-    async def scenario() -> None:
-        plain = listen("127.0.0.1", 0)
-        listener = Listener(fileno=plain.detach())
-        listener.setblocking(False)
-        server = HttpServer(App(), listener, grace_seconds=1.0, tls=tls)
-        await server.start()
-        assert (await ask_securely(server, secure(tls))).endswith(b"ok\r\n0\r\n\r\n")
-        await server.stop()
-        assert not problems
-
-    run(scenario)
+    plain = listen("127.0.0.1", 0)
+    listener = Listener(fileno=plain.detach())
+    listener.setblocking(False)
+    server = HttpServer(App(), listener, grace_seconds=1.0, tls=tls)
+    await server.start()
+    assert (await ask_securely(server, secure(tls))).endswith(b"ok\r\n0\r\n\r\n")
+    await server.stop()
+    assert not problems
 
 
 ATTACKER = """
@@ -352,7 +305,7 @@ def tuned() -> Iterator[None]:
 @pytest.mark.soak
 @pytest.mark.usefixtures("tuned")
 @pytest.mark.parametrize("name", ATTACKS)
-def test_an_attack_at_most_triples_the_latency_of_others(name: str, tls: Tls) -> None:
+async def test_an_attack_at_most_triples_the_latency_of_others(name: str, tls: Tls) -> None:
     """The attacker is a separate process; the server runs in this one.
 
     Latency is measured during the attack, and before and after it, so that other work on the machine affects both
@@ -394,58 +347,47 @@ def test_an_attack_at_most_triples_the_latency_of_others(name: str, tls: Tls) ->
         found.append(now / before)
 
     for _ in range(3):
-        run(scenario)
+        await scenario()
     assert sorted(found)[1] <= 3
 
 
-def test_a_thousand_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_thousand_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     # The first connection is silent until the last one is open, which takes long on a busy machine.
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", WAIT_SECONDS)
-
-    async def scenario() -> None:
-        app = App(wait)
-        async with serving(app) as server, contextlib.AsyncExitStack() as stack:
-            with bounded(100):
-                dials = [await stack.enter_async_context(connect(server)) for _ in range(1000)]
-                for dial in dials:
-                    await send_all(dial, HANDSHAKE + requests(1, GET))
-                async with asyncio.timeout(WAIT_SECONDS):
-                    while len(app.requests) < 1000:
-                        await asyncio.sleep(0)
-                app.answer = plain(b"ok")
-                assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
-        assert app.ended == 1001
-
-    run(scenario)
-
-
-def test_a_stopping_server_does_not_wait_for_a_client_that_never_reads() -> None:
-    async def scenario() -> None:
-        app = App(plain(b"x" * (1 << 20)))
-        server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=0.5)
-        await server.start()
-        async with connect(server) as deaf:
-            large = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 1 << 30)])
-            await send_all(deaf, large + frames.number_frame(frames.WINDOW_UPDATE, 0, 1 << 30) + requests(20, GET))
+    app = App(wait)
+    async with serving(app) as server, contextlib.AsyncExitStack() as stack:
+        with bounded(100):
+            dials = [await stack.enter_async_context(connect(server)) for _ in range(1000)]
+            for dial in dials:
+                await send_all(dial, HANDSHAKE + requests(1, GET))
             async with asyncio.timeout(WAIT_SECONDS):
-                while len(app.requests) < 20:
+                while len(app.requests) < 1000:
                     await asyncio.sleep(0)
-                await server.stop()
-            await counted(server.load, 0)
-            assert app.ended == 20
-
-    run(scenario)
+            app.answer = plain(b"ok")
+            assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
+    assert app.ended == 1001
 
 
-def test_a_client_that_is_still_sending_receives_the_last_frames() -> None:
+async def test_a_stopping_server_does_not_wait_for_a_client_that_never_reads() -> None:
+    app = App(plain(b"x" * (1 << 20)))
+    server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=0.5)
+    await server.start()
+    async with connect(server) as deaf:
+        large = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 1 << 30)])
+        await send_all(deaf, large + frames.number_frame(frames.WINDOW_UPDATE, 0, 1 << 30) + requests(20, GET))
+        async with asyncio.timeout(WAIT_SECONDS):
+            while len(app.requests) < 20:
+                await asyncio.sleep(0)
+            await server.stop()
+        await counted(server.load, 0)
+        assert app.ended == 20
+
+
+async def test_a_client_that_is_still_sending_receives_the_last_frames() -> None:
     """Closing a socket with something unread in it would overtake them with a reset."""
-
-    async def scenario() -> None:
-        async with serving(App()) as server, connect(server) as talking:
-            await send_all(talking, HANDSHAKE + frames.frame(frames.PING, 0, 1, bytes(8)) + bytes(1 << 20))
-            assert b"unexpected frame of type 6" in await read_to_end(talking)
-        async with serving(App()) as server, connect(server) as talking:
-            await send_all(talking, b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10000000\r\n\r\n" + bytes(1 << 20))
-            assert b"ok\r\n" in await read_to_end(talking)
-
-    run(scenario)
+    async with serving(App()) as server, connect(server) as talking:
+        await send_all(talking, HANDSHAKE + frames.frame(frames.PING, 0, 1, bytes(8)) + bytes(1 << 20))
+        assert b"unexpected frame of type 6" in await read_to_end(talking)
+    async with serving(App()) as server, connect(server) as talking:
+        await send_all(talking, b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10000000\r\n\r\n" + bytes(1 << 20))
+        assert b"ok\r\n" in await read_to_end(talking)

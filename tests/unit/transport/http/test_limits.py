@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -16,7 +15,6 @@ from raftkv.transport.http.http1 import Http1
 from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES
 from raftkv.transport.http.limits import BATCH_WORK
 from raftkv.transport.http.requests import MAX_CACHE_BYTES
-from tests.support import virtual
 from tests.unit.transport.http.memory import GET, App, Client, Transport, all_processed, plain, run_iterations, wait
 from tests.unit.transport.http.sockets import (
     HANDSHAKE,
@@ -33,10 +31,6 @@ CALM = frames.ErrorCode.ENHANCE_YOUR_CALM
 UNREAD = unread_responses.UNREAD_STREAM_BYTES
 
 
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(asyncio.wait_for(scenario(), 60))
-
-
 HALF_FRAME = frames.FRAME_HEADER.pack(0, 100, frames.PING, 0, 0) + b"half"
 HALF_HEADERS = frames.frame(frames.HEADERS, 0, 1, b"\x82")
 
@@ -50,51 +44,45 @@ HALF_HEADERS = frames.frame(frames.HEADERS, 0, 1, b"\x82")
     ],
     ids=["frame", "headers", "preface"],
 )
-def test_an_incomplete_frame_times_out(begun: bytes, more: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.deadline(60)
+async def test_an_incomplete_frame_times_out(begun: bytes, more: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """This happens however slowly more data arrives. A connection that is idle between frames stays open."""
     monkeypatch.setattr(http_limits, "FRAME_SECONDS", 0.3)
-
-    async def scenario() -> None:
-        async with serving(App()) as server, connect(server) as slow, connect(server) as idle:
-            await send_all(idle, HANDSHAKE)
-            await send_all(slow, begun if begun == frames.PREFACE[:20] else HANDSHAKE + begun)
-            reading = asyncio.create_task(read_to_end(slow))
-            async with asyncio.timeout(WAIT_SECONDS):
-                while not reading.done():
-                    if more:
-                        await send_all(slow, more)
-                    await asyncio.sleep(0.02)
-            assert b"not completed in time" in reading.result()
-            assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
-            idling = asyncio.create_task(read_to_end(idle))
-            await send_all(idle, requests(1, GET))
-            await asyncio.sleep(0)
-            assert not idling.done()
-            idle.shutdown(socket.SHUT_WR)
-            assert b"not completed in time" not in await idling
-
-    run(scenario)
+    async with serving(App()) as server, connect(server) as slow, connect(server) as idle:
+        await send_all(idle, HANDSHAKE)
+        await send_all(slow, begun if begun == frames.PREFACE[:20] else HANDSHAKE + begun)
+        reading = asyncio.create_task(read_to_end(slow))
+        async with asyncio.timeout(WAIT_SECONDS):
+            while not reading.done():
+                if more:
+                    await send_all(slow, more)
+                await asyncio.sleep(0.02)
+        assert b"not completed in time" in reading.result()
+        assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
+        idling = asyncio.create_task(read_to_end(idle))
+        await send_all(idle, requests(1, GET))
+        await asyncio.sleep(0)
+        assert not idling.done()
+        idle.shutdown(socket.SHUT_WR)
+        assert b"not completed in time" not in await idling
 
 
-def test_a_busy_connection_does_not_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.deadline(60)
+async def test_a_busy_connection_does_not_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each read of a busy connection may end inside a frame."""
-
-    async def scenario() -> None:
-        client = Client(App())
-        watched = client.connection
-        data = frames.frame(frames.PING, 0, 0, bytes(8)) * 3
-        client.send(data[:25])
-        for _ in range(5):
-            assert watched._frame_timer is not None
-            watched._frame_timer.cancel()
-            client.send(data[25:], data[:25])
-            watched._check_frame()
-            assert not client.transport.ended
+    client = Client(App())
+    watched = client.connection
+    data = frames.frame(frames.PING, 0, 0, bytes(8)) * 3
+    client.send(data[:25])
+    for _ in range(5):
+        assert watched._frame_timer is not None
         watched._frame_timer.cancel()
+        client.send(data[25:], data[:25])
         watched._check_frame()
-        assert client.goaway() == (0, CALM)
-
-    run(scenario)
+        assert not client.transport.ended
+    watched._frame_timer.cancel()
+    watched._check_frame()
+    assert client.goaway() == (0, CALM)
 
 
 def held(client: Client) -> int:
@@ -102,140 +90,124 @@ def held(client: Client) -> int:
     return client.connection.load.memory.used_bytes - client.connection.account.fixed_bytes
 
 
-def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
-        load = ServerLoad()
-        client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
-        client.send(client.headers(1, GET), client.headers(3, GET))
-        await run_iterations()
-        assert held(client) == 2 * (1000 + UNREAD)
+@pytest.mark.deadline(60)
+async def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    load = ServerLoad()
+    client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
+    client.send(client.headers(1, GET), client.headers(3, GET))
+    await run_iterations()
+    assert held(client) == 2 * (1000 + UNREAD)
+    client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
+    client.connection._unread._check_progress()
+    await run_iterations()
+    assert client.resets() == [(1, frames.ErrorCode.CANCEL)]
+    assert held(client) == 990 + UNREAD
+    for _ in range(5):
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
         client.connection._unread._check_progress()
-        await run_iterations()
-        assert client.resets() == [(1, frames.ErrorCode.CANCEL)]
-        assert held(client) == 990 + UNREAD
-        for _ in range(5):
-            client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
-            client.connection._unread._check_progress()
-        await run_iterations()
-        assert client.resets() == []
-        client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 1000))
-        assert held(client) == 0
-        assert not client.connection._streams
+    await run_iterations()
+    assert client.resets() == []
+    client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 1000))
+    assert held(client) == 0
+    assert not client.connection._streams
+    client.connection._unread._check_progress()
+    assert client.connection._unread._timer is None
+
+
+@pytest.mark.deadline(60)
+async def test_a_response_is_not_reset_by_the_timer_of_an_earlier_one() -> None:
+    client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=ServerLoad())
+    client.send(client.headers(1, GET), client.headers(3, GET))
+    await run_iterations()
+    for stream in (1, 3):
         client.connection._unread._check_progress()
-        assert client.connection._unread._timer is None
-
-    run(scenario)
-
-
-def test_a_response_is_not_reset_by_the_timer_of_an_earlier_one() -> None:
-    async def scenario() -> None:
-        client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=ServerLoad())
-        client.send(client.headers(1, GET), client.headers(3, GET))
         await run_iterations()
-        for stream in (1, 3):
-            client.connection._unread._check_progress()
-            await run_iterations()
-            assert client.resets() == [(stream, frames.ErrorCode.CANCEL)]
-
-    run(scenario)
+        assert client.resets() == [(stream, frames.ErrorCode.CANCEL)]
 
 
-def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.deadline(60)
+async def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_limits, "STALLED_RESPONSE_SECONDS", 0.2)
-
-    async def scenario() -> None:
-        load = ServerLoad()
-        server = HttpServer(App(plain(b"x" * 1000)), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load)
-        await server.start()
-        async with connect(server) as wild:
-            closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
-            await send_all(wild, closed + requests(1000, GET))
-            async with asyncio.timeout(WAIT_SECONDS):
-                while server.budget.ledger.buffered_bytes < 1000:
-                    await asyncio.sleep(0)
-                while server.budget.ledger.buffered_bytes:
-                    await asyncio.sleep(0.01)
-            assert (await get(server)).startswith(b"HTTP/1.1 200")
-        await server.stop()
-        assert load.connections == 0
-
-    run(scenario)
+    load = ServerLoad()
+    server = HttpServer(App(plain(b"x" * 1000)), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load)
+    await server.start()
+    async with connect(server) as wild:
+        closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
+        await send_all(wild, closed + requests(1000, GET))
+        async with asyncio.timeout(WAIT_SECONDS):
+            while server.budget.ledger.buffered_bytes < 1000:
+                await asyncio.sleep(0)
+            while server.budget.ledger.buffered_bytes:
+                await asyncio.sleep(0.01)
+        assert (await get(server)).startswith(b"HTTP/1.1 200")
+    await server.stop()
+    assert load.connections == 0
 
 
-def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
-    async def scenario() -> None:
-        load = ServerLoad()
-        client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
-        client.send(client.headers(1, GET), client.headers(3, GET))
-        await run_iterations()
-        client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
-        assert held(client) == 1000 + UNREAD
-        client.connection.connection_lost(None)
-        assert load.memory.used_bytes == 0
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
+    load = ServerLoad()
+    client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
+    client.send(client.headers(1, GET), client.headers(3, GET))
+    await run_iterations()
+    client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
+    assert held(client) == 1000 + UNREAD
+    client.connection.connection_lost(None)
+    assert load.memory.used_bytes == 0
 
 
 @pytest.mark.parametrize("name", ["x", "grpc-timeout"])
-def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
-    async def scenario() -> None:
-        load, large = ServerLoad(MemoryBudget(150_000)), [*GET, (name, "1" * 10_000)]
-        client = Client(App(wait), load=load)
-        for stream, headers in ((1, large), (3, large), (5, large), (7, GET)):
-            client.send(client.headers(stream, headers))
-            await all_processed(client)
-        await run_iterations()
-        assert client.resets() == [(5, frames.ErrorCode.REFUSED_STREAM)]
-        assert 60_000 < held(client) < 63_000
-        assert load.refused_calls == 1
-        client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
-        assert 30_000 < held(client) < 32_000
-        client.connection.connection_lost(None)
-        assert load.memory.used_bytes == 0
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
+    load, large = ServerLoad(MemoryBudget(150_000)), [*GET, (name, "1" * 10_000)]
+    client = Client(App(wait), load=load)
+    for stream, headers in ((1, large), (3, large), (5, large), (7, GET)):
+        client.send(client.headers(stream, headers))
+        await all_processed(client)
+    await run_iterations()
+    assert client.resets() == [(5, frames.ErrorCode.REFUSED_STREAM)]
+    assert 60_000 < held(client) < 63_000
+    assert load.refused_calls == 1
+    client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
+    assert 30_000 < held(client) < 32_000
+    client.connection.connection_lost(None)
+    assert load.memory.used_bytes == 0
 
 
 @pytest.mark.parametrize(
     "small", [frames.settings([]), frames.frame(frames.PRIORITY, 0, 1, bytes(5)), frames.frame(99, 0, 0)]
 )
-def test_floods_of_small_frames_are_deferred(small: bytes) -> None:
+@pytest.mark.deadline(60)
+async def test_floods_of_small_frames_are_deferred(small: bytes) -> None:
     """One read may contain tens of thousands of them, which once took 0.1 s in a single iteration."""
-
-    async def scenario() -> None:
-        client = Client(App())
-        await run_iterations()
-        client.received()
-        client.send(small * int((connection.ITERATION_WORK + 6 * BATCH_WORK) * FRAMES_PER_WORK), ping())
-        for _ in range(3):
-            assert not client.transport.reading
-            assert not [frame for frame in client.received() if frame.kind == frames.PING]
-            await run_iterations(2)
-        await all_processed(client)
-        assert client.transport.reading
-        assert client.received()[-1].kind == frames.PING
-
-    run(scenario)
+    client = Client(App())
+    await run_iterations()
+    client.received()
+    client.send(small * int((connection.ITERATION_WORK + 6 * BATCH_WORK) * FRAMES_PER_WORK), ping())
+    for _ in range(3):
+        assert not client.transport.reading
+        assert not [frame for frame in client.received() if frame.kind == frames.PING]
+        await run_iterations(2)
+    await all_processed(client)
+    assert client.transport.reading
+    assert client.received()[-1].kind == frames.PING
 
 
 @pytest.mark.parametrize("chunks", [MAX_BLOCK_FRAMES, MAX_BLOCK_FRAMES + 1])
-def test_a_header_block_has_a_limited_number_of_frames(chunks: int) -> None:
-    async def scenario() -> None:
-        client = Client(App())
-        block = client.encoder.encode([*GET, ("x", "y" * 1000)])
-        first, rest = block[: 1 - chunks], block[1 - chunks :]
-        client.send(frames.frame(frames.HEADERS, frames.END_STREAM, 1, first))
-        for number in range(chunks - 1):
-            last = frames.END_HEADERS if number == chunks - 2 else 0
-            client.send(frames.frame(frames.CONTINUATION, last, 1, rest[number : number + 1]))
-        await run_iterations()
-        if chunks > MAX_BLOCK_FRAMES:
-            assert client.goaway() == (0, CALM)
-        else:
-            assert client.status(1) == "200"
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_a_header_block_has_a_limited_number_of_frames(chunks: int) -> None:
+    client = Client(App())
+    block = client.encoder.encode([*GET, ("x", "y" * 1000)])
+    first, rest = block[: 1 - chunks], block[1 - chunks :]
+    client.send(frames.frame(frames.HEADERS, frames.END_STREAM, 1, first))
+    for number in range(chunks - 1):
+        last = frames.END_HEADERS if number == chunks - 2 else 0
+        client.send(frames.frame(frames.CONTINUATION, last, 1, rest[number : number + 1]))
+    await run_iterations()
+    if chunks > MAX_BLOCK_FRAMES:
+        assert client.goaway() == (0, CALM)
+    else:
+        assert client.status(1) == "200"
 
 
 # Pings
@@ -245,60 +217,52 @@ def ping() -> bytes:
     return frames.frame(frames.PING, 0, 0, bytes(8))
 
 
-def test_too_frequent_pings_close_the_connection_if_there_is_a_limit() -> None:
-    async def scenario() -> None:
-        client = Client(App(), ping_seconds=5.0)
-        client.send(ping() * 3)
-        assert client.goaway() is None
-        client.send(ping())
-        assert client.goaway() == (0, CALM)
-        patient = Client(App())
-        patient.send(ping() * 1000)
-        assert patient.goaway() is None
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_too_frequent_pings_close_the_connection_if_there_is_a_limit() -> None:
+    client = Client(App(), ping_seconds=5.0)
+    client.send(ping() * 3)
+    assert client.goaway() is None
+    client.send(ping())
+    assert client.goaway() == (0, CALM)
+    patient = Client(App())
+    patient.send(ping() * 1000)
+    assert patient.goaway() is None
 
 
-def test_pings_between_requests_are_allowed() -> None:
+@pytest.mark.deadline(60)
+async def test_pings_between_requests_are_allowed() -> None:
     """Clients send a ping for each part of a response to measure the bandwidth."""
-
-    async def scenario() -> None:
-        client = Client(App(), ping_seconds=5.0)
-        for stream in range(1, 101, 2):
-            client.send(client.headers(stream, GET), ping())
-            await run_iterations()
-            client.send(ping())
-        assert client.goaway() is None
-
-    run(scenario)
+    client = Client(App(), ping_seconds=5.0)
+    for stream in range(1, 101, 2):
+        client.send(client.headers(stream, GET), ping())
+        await run_iterations()
+        client.send(ping())
+    assert client.goaway() is None
 
 
 def window(stream: int, size: int) -> bytes:
     return frames.number_frame(frames.WINDOW_UPDATE, stream, size)
 
 
-def test_pings_after_data_are_allowed() -> None:
+@pytest.mark.deadline(60)
+async def test_pings_after_data_are_allowed() -> None:
     """A watch sends an event occasionally, and the client answers each with a WINDOW_UPDATE and a ping."""
+    events: asyncio.Queue[bytes] = asyncio.Queue()
 
-    async def scenario() -> None:
-        events: asyncio.Queue[bytes] = asyncio.Queue()
+    async def watch(scope: Scope, receive: Receive, send: Send) -> None:
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        while True:
+            await send({"type": "http.response.body", "body": await events.get(), "more_body": True})
 
-        async def watch(scope: Scope, receive: Receive, send: Send) -> None:
-            await send({"type": "http.response.start", "status": 200, "headers": []})
-            while True:
-                await send({"type": "http.response.body", "body": await events.get(), "more_body": True})
-
-        client = Client(App(watch), ping_seconds=5.0)
-        client.send(client.headers(1, GET), ping())
-        for _ in range(50):
-            events.put_nowait(bytes(100))
-            await run_iterations()
-            client.send(window(0, 100), window(1, 100), ping())
-        assert client.goaway() is None
-        client.send(*[window(0, 1) + window(1, 1) + ping()] * 3)
-        assert client.goaway() == (1, CALM), "WINDOW_UPDATE frames do not count as activity"
-
-    run(scenario)
+    client = Client(App(watch), ping_seconds=5.0)
+    client.send(client.headers(1, GET), ping())
+    for _ in range(50):
+        events.put_nowait(bytes(100))
+        await run_iterations()
+        client.send(window(0, 100), window(1, 100), ping())
+    assert client.goaway() is None
+    client.send(*[window(0, 1) + window(1, 1) + ping()] * 3)
+    assert client.goaway() == (1, CALM), "WINDOW_UPDATE frames do not count as activity"
 
 
 WATCHES = {
@@ -312,89 +276,76 @@ WATCHES = {
 
 
 @pytest.mark.parametrize("name", WATCHES)
-def test_the_keepalives_of_real_clients_are_allowed_for_a_day(name: str) -> None:
+@pytest.mark.loop("virtual")
+async def test_the_keepalives_of_real_clients_are_allowed_for_a_day(name: str) -> None:
     seconds, streaming = WATCHES[name]
-
-    async def scenario() -> None:
-        client = Client(App(wait), ping_seconds=Config().grpc_keepalive_min_time_seconds)
-        if streaming:
-            client.send(client.headers(1, GET, end=False))
-        for _ in range(int(86_400 / seconds)):
-            client.send(ping())
-            assert [frame.kind for frame in client.received() if frame.kind != frames.SETTINGS][-1:] == [frames.PING]
-            await asyncio.sleep(seconds)
-        if streaming:
-            client.connection.abort()
-
-    virtual.run(scenario())
+    client = Client(App(wait), ping_seconds=Config().grpc_keepalive_min_time_seconds)
+    if streaming:
+        client.send(client.headers(1, GET, end=False))
+    for _ in range(int(86_400 / seconds)):
+        client.send(ping())
+        assert [frame.kind for frame in client.received() if frame.kind != frames.SETTINGS][-1:] == [frames.PING]
+        await asyncio.sleep(seconds)
+    if streaming:
+        client.connection.abort()
 
 
 @pytest.mark.parametrize("streaming", [True, False])
-def test_pings_every_second_close_the_connection(streaming: bool) -> None:
-    async def scenario() -> None:
-        client = Client(App(wait), ping_seconds=Config().grpc_keepalive_min_time_seconds)
-        if streaming:
-            client.send(client.headers(1, GET, end=False))
-        told = []
-        for _ in range(4):
-            client.send(ping())
-            told.append(client.goaway())
-            await asyncio.sleep(1.0)
-        assert told == [None, None, None, (int(streaming), CALM)]
-
-    virtual.run(scenario())
+@pytest.mark.loop("virtual")
+async def test_pings_every_second_close_the_connection(streaming: bool) -> None:
+    client = Client(App(wait), ping_seconds=Config().grpc_keepalive_min_time_seconds)
+    if streaming:
+        client.send(client.headers(1, GET, end=False))
+    told = []
+    for _ in range(4):
+        client.send(ping())
+        told.append(client.goaway())
+        await asyncio.sleep(1.0)
+    assert told == [None, None, None, (int(streaming), CALM)]
 
 
-def test_pings_may_be_slightly_early() -> None:
-    async def scenario() -> None:
-        watch = http_limits.PingLimiter(5.0)
-        assert not any(watch.too_many(5.0 * number, (0, 0)) for number in range(100))
-        # The client's clock is fast, and the network adds jitter.
-        assert not any(watch.too_many(2000 + 4.6 * number, (0, 0)) for number in range(100))
-        early = [watch.too_many(4000 + 4.4 * number, (0, 0)) for number in range(5)]
-        assert early == [False, False, False, True, True]
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_pings_may_be_slightly_early() -> None:
+    watch = http_limits.PingLimiter(5.0)
+    assert not any(watch.too_many(5.0 * number, (0, 0)) for number in range(100))
+    # The client's clock is fast, and the network adds jitter.
+    assert not any(watch.too_many(2000 + 4.6 * number, (0, 0)) for number in range(100))
+    early = [watch.too_many(4000 + 4.4 * number, (0, 0)) for number in range(5)]
+    assert early == [False, False, False, True, True]
 
 
-def test_a_ping_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
-        server = HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=1.0, ping_seconds=5.0)
-        await server.start()
-        async with connect(server) as wild:
-            reading = asyncio.create_task(read_to_end(wild))
-            await send_all(wild, HANDSHAKE + ping() * 100_000)
-            async with asyncio.timeout(WAIT_SECONDS):
-                assert b"too_many_pings" in await reading
-            assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
-        await server.stop()
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_a_ping_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=1.0, ping_seconds=5.0)
+    await server.start()
+    async with connect(server) as wild:
+        reading = asyncio.create_task(read_to_end(wild))
+        await send_all(wild, HANDSHAKE + ping() * 100_000)
+        async with asyncio.timeout(WAIT_SECONDS):
+            assert b"too_many_pings" in await reading
+        assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
+    await server.stop()
 
 
-def test_a_pipelined_request_waits_until_the_socket_has_taken_the_previous_response() -> None:
-    async def scenario() -> None:
-        transport, account = Transport(), Account()
-        transport.stuck = True
-        transport.protocol = Http1(App(plain(bytes(300_000))), transport, lambda _: None, lambda _: None, "", account)
-        transport.protocol.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 2)
-        await run_iterations()
-        assert transport.written.count(b"200 OK") == 1
-        assert account.buffered_bytes > 300_000
-        transport.read()
-        await run_iterations()
-        assert (transport.written.count(b"200 OK"), account.total_bytes) == (2, 0)
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_a_pipelined_request_waits_until_the_socket_has_taken_the_previous_response() -> None:
+    transport, account = Transport(), Account()
+    transport.stuck = True
+    transport.protocol = Http1(App(plain(bytes(300_000))), transport, lambda _: None, lambda _: None, "", account)
+    transport.protocol.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 2)
+    await run_iterations()
+    assert transport.written.count(b"200 OK") == 1
+    assert account.buffered_bytes > 300_000
+    transport.read()
+    await run_iterations()
+    assert (transport.written.count(b"200 OK"), account.total_bytes) == (2, 0)
 
 
-def test_the_cache_of_headers_is_limited_by_their_decoded_size() -> None:
-    async def scenario() -> None:
-        client = Client(App())
-        for number in range(100):
-            client.send(client.headers(2 * number + 1, GET + [("x", "y")] * number))
-            await all_processed(client)
-        cached = client.connection._header_reader._cache.values()
-        assert 0 < sum(one.header_bytes for one in cached) < client.connection.account.fixed_bytes <= MAX_CACHE_BYTES
-
-    run(scenario)
+@pytest.mark.deadline(60)
+async def test_the_cache_of_headers_is_limited_by_their_decoded_size() -> None:
+    client = Client(App())
+    for number in range(100):
+        client.send(client.headers(2 * number + 1, GET + [("x", "y")] * number))
+        await all_processed(client)
+    cached = client.connection._header_reader._cache.values()
+    assert 0 < sum(one.header_bytes for one in cached) < client.connection.account.fixed_bytes <= MAX_CACHE_BYTES

@@ -14,7 +14,9 @@ from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.connection import MAX_PACED_BYTES
 from raftkv.transport.http.limits import WORK_SECONDS
 from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, STREAM_SECONDS, Pacer
-from tests.unit.transport.http.memory import GET, POST, App, Client, run, run_iterations, wait
+from tests.unit.transport.http.memory import GET, POST, App, Client, run_iterations, wait
+
+pytestmark = pytest.mark.deadline(90)
 
 PER_ITERATION = MAX_SLICE_SECONDS / STREAM_SECONDS + 1
 CLIENTS = 100
@@ -28,81 +30,69 @@ def crowd(app: App, load: ServerLoad) -> list[Client]:
     return clients
 
 
-def test_streams_start_and_end_in_slices() -> None:
-    async def scenario() -> None:
-        app = App(wait)
-        clients = crowd(app, ServerLoad())
-        while (before := len(app.requests)) < CLIENTS:
-            await run_iterations(1)
-            assert len(app.requests) - before <= PER_ITERATION
-        for client in clients:
-            client.transport.abort()
-        while (before := app.ended) < CLIENTS:
-            await run_iterations(1)
-            assert app.ended - before <= PER_ITERATION
-        await run_iterations()
-        assert all(client.forgotten == 1 for client in clients)
-
-    run(scenario)
-
-
-def test_the_streams_of_one_lost_connection_end_in_slices() -> None:
-    async def scenario() -> None:
-        app = GrpcApp({"/s/Plain": (method := Method.client_stream(read_forever))})
-        client, streams = Client(app), 3 * SLICE_CALLS
-        client.send(*[client.headers(2 * number + 1, call("/s/Plain"), end=False) for number in range(streams)])
-        while method.calls.started < streams:
-            await run_iterations(1)
+async def test_streams_start_and_end_in_slices() -> None:
+    app = App(wait)
+    clients = crowd(app, ServerLoad())
+    while (before := len(app.requests)) < CLIENTS:
+        await run_iterations(1)
+        assert len(app.requests) - before <= PER_ITERATION
+    for client in clients:
         client.transport.abort()
-        while (before := method.calls.handled[Code.CANCELED]) < streams:
-            await run_iterations(1)
-            assert method.calls.handled[Code.CANCELED] - before <= SLICE_CALLS
-        await run_iterations()
-        assert client.forgotten == 1
-
-    run(scenario)
+    while (before := app.ended) < CLIENTS:
+        await run_iterations(1)
+        assert app.ended - before <= PER_ITERATION
+    await run_iterations()
+    assert all(client.forgotten == 1 for client in clients)
 
 
-def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
+async def test_the_streams_of_one_lost_connection_end_in_slices() -> None:
+    app = GrpcApp({"/s/Plain": (method := Method.client_stream(read_forever))})
+    client, streams = Client(app), 3 * SLICE_CALLS
+    client.send(*[client.headers(2 * number + 1, call("/s/Plain"), end=False) for number in range(streams)])
+    while method.calls.started < streams:
+        await run_iterations(1)
+    client.transport.abort()
+    while (before := method.calls.handled[Code.CANCELED]) < streams:
+        await run_iterations(1)
+        assert method.calls.handled[Code.CANCELED] - before <= SLICE_CALLS
+    await run_iterations()
+    assert client.forgotten == 1
+
+
+async def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
     handled = []
 
     async def handle(requests: Requests, context: Context) -> bytes:
         while True:
             handled.append(await anext(requests))
 
-    async def scenario() -> None:
-        load, method = ServerLoad(), Method.client_stream(handle)
-        app = GrpcApp({"/s/Plain": method}, load=load)
-        clients = [Client(app, load=load) for _ in range(CLIENTS)]
-        for client in clients:
-            client.send(client.headers(1, call("/s/Plain"), end=False))
-        while method.calls.started < CLIENTS:
-            await run_iterations(1)
-        for client in clients:
-            client.send(frames.frame(frames.DATA, 0, 1, bytes(5) * 50))
-        while (before := len(handled)) < 50 * CLIENTS:
-            await run_iterations(1)
-            assert len(handled) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
-
-    run(scenario)
-
-
-def test_complete_requests_overtake_waiting_streams() -> None:
-    async def scenario() -> None:
-        load = ServerLoad()
-        app = App(wait)
-        clients = crowd(app, load)
-        whole, split = Client(App(), load=load), Client(App(), load=load)
-        whole.send(whole.headers(1, GET))
-        split.send(split.headers(1, POST, end=False))
-        split.send(frames.frame(frames.DATA, frames.END_STREAM, 1))
+    load, method = ServerLoad(), Method.client_stream(handle)
+    app = GrpcApp({"/s/Plain": method}, load=load)
+    clients = [Client(app, load=load) for _ in range(CLIENTS)]
+    for client in clients:
+        client.send(client.headers(1, call("/s/Plain"), end=False))
+    while method.calls.started < CLIENTS:
         await run_iterations(1)
-        assert whole.status(1) == split.status(1) == "200"
-        assert len(app.requests) < len(clients)
-        while len(app.requests) < CLIENTS:
-            await run_iterations(1)
+    for client in clients:
+        client.send(frames.frame(frames.DATA, 0, 1, bytes(5) * 50))
+    while (before := len(handled)) < 50 * CLIENTS:
+        await run_iterations(1)
+        assert len(handled) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
 
-    run(scenario)
+
+async def test_complete_requests_overtake_waiting_streams() -> None:
+    load = ServerLoad()
+    app = App(wait)
+    clients = crowd(app, load)
+    whole, split = Client(App(), load=load), Client(App(), load=load)
+    whole.send(whole.headers(1, GET))
+    split.send(split.headers(1, POST, end=False))
+    split.send(frames.frame(frames.DATA, frames.END_STREAM, 1))
+    await run_iterations(1)
+    assert whole.status(1) == split.status(1) == "200"
+    assert len(app.requests) < len(clients)
+    while len(app.requests) < CLIENTS:
+        await run_iterations(1)
 
 
 def call(path: str) -> list[tuple[str, str]]:
@@ -116,74 +106,62 @@ async def read_forever(requests: Requests, context: Context) -> bytes:
 
 
 @pytest.mark.parametrize("second", ["urgent", "large"])
-def test_an_urgent_or_large_request_overtakes_waiting_streams_and_keeps_its_order(second: str) -> None:
-    async def scenario() -> None:
-        load, app = ServerLoad(urgent_paths=frozenset({"/urgent"})), App(wait)
-        crowd(App(wait), load)
-        client = Client(app, load=load)
-        client.send(client.headers(1, call("/first"), end=False))
-        client.send(client.headers(3, call(f"/{second}"), end=False))
-        if second == "large":
-            client.send(frames.frame(frames.DATA, 0, 3, bytes(MAX_PACED_BYTES + 1)))
+async def test_an_urgent_or_large_request_overtakes_waiting_streams_and_keeps_its_order(second: str) -> None:
+    load, app = ServerLoad(urgent_paths=frozenset({"/urgent"})), App(wait)
+    crowd(App(wait), load)
+    client = Client(app, load=load)
+    client.send(client.headers(1, call("/first"), end=False))
+    client.send(client.headers(3, call(f"/{second}"), end=False))
+    if second == "large":
+        client.send(frames.frame(frames.DATA, 0, 3, bytes(MAX_PACED_BYTES + 1)))
+    await run_iterations(1)
+    assert [scope["path"] for scope in app.requests] == ["/first", f"/{second}"]
+    while load.stream_pacer.has_jobs():
         await run_iterations(1)
-        assert [scope["path"] for scope in app.requests] == ["/first", f"/{second}"]
-        while load.stream_pacer.has_jobs():
-            await run_iterations(1)
-        assert len(app.requests) == 2
-
-    run(scenario)
+    assert len(app.requests) == 2
 
 
-def test_a_drain_ends_urgent_streams_without_waiting_for_the_others() -> None:
-    async def scenario() -> None:
-        load = ServerLoad(urgent_paths=frozenset({"/s/Urgent"}))
-        methods = {path: Method.client_stream(read_forever) for path in ("/s/Plain", "/s/Urgent")}
-        app = GrpcApp(methods, load=load)
+async def test_a_drain_ends_urgent_streams_without_waiting_for_the_others() -> None:
+    load = ServerLoad(urgent_paths=frozenset({"/s/Urgent"}))
+    methods = {path: Method.client_stream(read_forever) for path in ("/s/Plain", "/s/Urgent")}
+    app = GrpcApp(methods, load=load)
+    client = Client(app, load=load)
+    client.send(client.headers(1, call("/s/Plain"), end=False), client.headers(3, call("/s/Urgent"), end=False))
+    await run_iterations()
+    for _ in range(20):
+        load.stream_pacer.run(lambda: MAX_SLICE_SECONDS)
+    app.end_streams(lambda *_: True, errors.LeaderChanged)
+    await run_iterations()
+    assert client.resets() == [(3, 0)]
+    await run_iterations(25)
+    assert client.resets() == [(1, 0)]
+
+
+async def test_a_partial_message_at_the_limit_ends_only_its_stream() -> None:
+    load = ServerLoad(MemoryBudget(1000))
+    client = Client(GrpcApp({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
+    client.send(client.headers(1, call("/s/Plain"), end=False))
+    await run_iterations()
+    load.memory.reserve(1 << 20)
+    client.send(frames.frame(frames.DATA, 0, 1, b"\0" + (4000).to_bytes(4, "big") + bytes(3000)))
+    await run_iterations()
+    assert client.resets() == [(1, 0)]
+    assert load.memory.used_bytes == 1 << 20
+
+
+async def test_complete_requests_wait_for_the_pacer_if_their_path_is_paced() -> None:
+    app, load = App(), ServerLoad(paced_paths=frozenset({"/"}))
+    for _ in range(CLIENTS):
         client = Client(app, load=load)
-        client.send(client.headers(1, call("/s/Plain"), end=False), client.headers(3, call("/s/Urgent"), end=False))
-        await run_iterations()
-        for _ in range(20):
-            load.stream_pacer.run(lambda: MAX_SLICE_SECONDS)
-        app.end_streams(lambda *_: True, errors.LeaderChanged)
-        await run_iterations()
-        assert client.resets() == [(3, 0)]
-        await run_iterations(25)
-        assert client.resets() == [(1, 0)]
-
-    run(scenario)
-
-
-def test_a_partial_message_at_the_limit_ends_only_its_stream() -> None:
-    async def scenario() -> None:
-        load = ServerLoad(MemoryBudget(1000))
-        client = Client(GrpcApp({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
-        client.send(client.headers(1, call("/s/Plain"), end=False))
-        await run_iterations()
-        load.memory.reserve(1 << 20)
-        client.send(frames.frame(frames.DATA, 0, 1, b"\0" + (4000).to_bytes(4, "big") + bytes(3000)))
-        await run_iterations()
-        assert client.resets() == [(1, 0)]
-        assert load.memory.used_bytes == 1 << 20
-
-    run(scenario)
-
-
-def test_complete_requests_wait_for_the_pacer_if_their_path_is_paced() -> None:
-    async def scenario() -> None:
-        app, load = App(), ServerLoad(paced_paths=frozenset({"/"}))
-        for _ in range(CLIENTS):
-            client = Client(app, load=load)
-            client.send(client.headers(1, GET))
+        client.send(client.headers(1, GET))
+    await run_iterations(1)
+    assert len(app.requests) < CLIENTS
+    while len(app.requests) < CLIENTS:
         await run_iterations(1)
-        assert len(app.requests) < CLIENTS
-        while len(app.requests) < CLIENTS:
-            await run_iterations(1)
-
-    run(scenario)
 
 
 @pytest.mark.parametrize(("other_seconds", "slice_seconds"), [(0.0, MIN_SLICE_SECONDS), (0.1, MAX_SLICE_SECONDS)])
-def test_only_other_work_keeps_the_slices_large(
+async def test_only_other_work_keeps_the_slices_large(
     other_seconds: float, slice_seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a long iteration, the jobs of all pacers of a port must not keep the following ones long."""
@@ -195,30 +173,23 @@ def test_only_other_work_keeps_the_slices_large(
         cpu_seconds += job_seconds
         return job_seconds
 
-    async def scenario() -> None:
-        nonlocal cpu_seconds
-        load = ServerLoad()
-        pacers = load.connection_pacer, load.stream_pacer, load.urgent_pacer
-        for pacer in pacers * 2000:
-            pacer.run(job)
-        cpu_seconds += 1.0
-        for _ in range(30):
-            cpu_seconds += other_seconds
-            before = cpu_seconds
-            await run_iterations(1)
-        assert (cpu_seconds - before) / len(pacers) == pytest.approx(slice_seconds, abs=job_seconds)
-
-    run(scenario)
+    load = ServerLoad()
+    pacers = load.connection_pacer, load.stream_pacer, load.urgent_pacer
+    for pacer in pacers * 2000:
+        pacer.run(job)
+    cpu_seconds += 1.0
+    for _ in range(30):
+        cpu_seconds += other_seconds
+        before = cpu_seconds
+        await run_iterations(1)
+    assert (cpu_seconds - before) / len(pacers) == pytest.approx(slice_seconds, abs=job_seconds)
 
 
-def test_a_failing_job_does_not_strand_the_others() -> None:
-    async def scenario() -> None:
-        pacer, done, errors = Pacer(), asyncio.Event(), []
-        asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context["exception"]))
-        pacer.spend(1.0)
-        pacer.run(lambda: 1 / 0)
-        pacer.run(lambda: done.set() or 0.0)
-        await done.wait()
-        assert len(errors) == 1
-
-    run(scenario)
+async def test_a_failing_job_does_not_strand_the_others() -> None:
+    pacer, done, errors = Pacer(), asyncio.Event(), []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context["exception"]))
+    pacer.spend(1.0)
+    pacer.run(lambda: 1 / 0)
+    pacer.run(lambda: done.set() or 0.0)
+    await done.wait()
+    assert len(errors) == 1

@@ -14,6 +14,8 @@ from raftkv.transport.peer.connection import Dialer, UnaryConnection
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, ask, serving
 
+pytestmark = pytest.mark.loop("asyncio", "uvloop")
+
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
@@ -48,52 +50,40 @@ def world(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("serial", [0, 2], ids=["random serials", "equal serials"])
-def test_the_whole_chain_is_checked_against_every_list(world, run, serial):
+async def test_the_whole_chain_is_checked_against_every_list(world, serial):
     (_, ann), (bobs, bob) = world.client(world.east, "ann", serial), world.client(world.west, "bob", serial)
-
-    async def scenario():
-        async with serving(world.tls) as server:
-            world.publish(world.root.revoke(), world.east.revoke(), world.west.revoke(bobs))
-            assert [await ask(server, one) for one in (ann, bob)] == ["ann", "refused"]
-            world.publish(world.west.revoke(), world.root.revoke(world.east.file))
-            assert [await ask(server, one) for one in (ann, bob)] == ["refused", "bob"]
-
-    run(scenario)
+    async with serving(world.tls) as server:
+        world.publish(world.root.revoke(), world.east.revoke(), world.west.revoke(bobs))
+        assert [await ask(server, one) for one in (ann, bob)] == ["ann", "refused"]
+        world.publish(world.west.revoke(), world.root.revoke(world.east.file))
+        assert [await ask(server, one) for one in (ann, bob)] == ["refused", "bob"]
 
 
-def test_a_revoked_ca_is_refused_although_the_client_does_not_present_it(world, run):
+async def test_a_revoked_ca_is_refused_although_the_client_does_not_present_it(world):
     ann = trusting(world.root.file)
     ann.load_cert_chain(*world.east.issue("ann"))
-
-    async def scenario():
-        async with serving(replace(world.tls, client_ca=world.east.file)) as server:
-            assert await ask(server, ann) == "ann"
-            world.publish(world.root.revoke(world.east.file))
-            assert await ask(server, ann) == "refused"
-
-    run(scenario)
+    async with serving(replace(world.tls, client_ca=world.east.file)) as server:
+        assert await ask(server, ann) == "ann"
+        world.publish(world.root.revoke(world.east.file))
+        assert await ask(server, ann) == "refused"
 
 
 @pytest.mark.parametrize("kept_bytes", [None, 0, -100], ids=["missing", "empty", "cut in the second list"])
-def test_an_unreadable_list_keeps_the_last_good_one(world, run, caplog, kept_bytes):
+async def test_an_unreadable_list_keeps_the_last_good_one(world, caplog, kept_bytes):
     (_, ann), (bobs, bob) = world.client(world.east, "ann"), world.client(world.west, "bob")
     world.publish(world.root.revoke(), world.west.revoke(bobs))
-
-    async def scenario():
-        async with serving(world.tls) as server:
-            if kept_bytes is None:
-                world.lists.unlink()
-            else:
-                world.lists.write_bytes(world.lists.read_bytes()[:kept_bytes])
-            assert [await ask(server, one) for one in (ann, bob)] == ["ann", "refused"]
-            assert caplog.text.count("still using the previous list") == 1
-            world.publish(world.root.revoke())
-            assert await ask(server, bob) == "bob"
-
-    run(scenario)
+    async with serving(world.tls) as server:
+        if kept_bytes is None:
+            world.lists.unlink()
+        else:
+            world.lists.write_bytes(world.lists.read_bytes()[:kept_bytes])
+        assert [await ask(server, one) for one in (ann, bob)] == ["ann", "refused"]
+        assert caplog.text.count("still using the previous list") == 1
+        world.publish(world.root.revoke())
+        assert await ask(server, bob) == "bob"
 
 
-def test_a_revocation_closes_open_connections_but_a_renewal_does_not(world, run):
+async def test_a_revocation_closes_open_connections_but_a_renewal_does_not(world):
     async def connect(server, authority, name):
         _, context = world.client(authority, name)
         reader, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
@@ -101,34 +91,28 @@ def test_a_revocation_closes_open_connections_but_a_renewal_does_not(world, run)
         await reader.readuntil(f"user={name}".encode())
         return reader, writer
 
-    async def scenario():
-        async with asyncio.timeout(WAIT_SECONDS), serving(world.tls) as server:
-            from_ann, to_ann = await connect(server, world.east, "ann")
-            from_bob, to_bob = await connect(server, world.west, "bob")
-            world.root.issue("server")
-            assert await ask(server, world.client(world.west, "bob")[1]) == "bob"
-            world.publish(world.root.revoke(world.east.file))
-            with contextlib.suppress(ConnectionError):
-                assert await from_ann.read() == b""
-            to_bob.write(REQUEST)
-            await from_bob.readuntil(b"user=bob")
-            to_ann.close()
-            to_bob.close()
-
-    run(scenario)
+    async with asyncio.timeout(WAIT_SECONDS), serving(world.tls) as server:
+        from_ann, to_ann = await connect(server, world.east, "ann")
+        from_bob, to_bob = await connect(server, world.west, "bob")
+        world.root.issue("server")
+        assert await ask(server, world.client(world.west, "bob")[1]) == "bob"
+        world.publish(world.root.revoke(world.east.file))
+        with contextlib.suppress(ConnectionError):
+            assert await from_ann.read() == b""
+        to_bob.write(REQUEST)
+        await from_bob.readuntil(b"user=bob")
+        to_ann.close()
+        to_bob.close()
 
 
-def test_a_member_sends_nothing_more_to_a_revoked_member(world, run):
-    async def scenario():
-        dialer = Dialer(DialTls(ca=world.root.file, revoked=world.lists))
-        tls = Tls(certificate=world.tls.certificate, key=world.tls.key)
-        async with asyncio.timeout(WAIT_SECONDS), serving(tls) as server:
-            url, connection = f"https://{server.address}", UnaryConnection(server.address)
-            await dialer.connect(url, connection)
-            world.publish(world.root.revoke(tls.certificate))
-            while not connection.closed:
-                await asyncio.sleep(0.01)
-            with pytest.raises(ConnectionError, match="revoked: give that member a new certificate"):
-                await dialer.connect(url, UnaryConnection(server.address))
-
-    run(scenario)
+async def test_a_member_sends_nothing_more_to_a_revoked_member(world):
+    dialer = Dialer(DialTls(ca=world.root.file, revoked=world.lists))
+    tls = Tls(certificate=world.tls.certificate, key=world.tls.key)
+    async with asyncio.timeout(WAIT_SECONDS), serving(tls) as server:
+        url, connection = f"https://{server.address}", UnaryConnection(server.address)
+        await dialer.connect(url, connection)
+        world.publish(world.root.revoke(tls.certificate))
+        while not connection.closed:
+            await asyncio.sleep(0.01)
+        with pytest.raises(ConnectionError, match="revoked: give that member a new certificate"):
+            await dialer.connect(url, UnaryConnection(server.address))

@@ -2,7 +2,6 @@
 
 import asyncio
 import ssl
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,6 +12,8 @@ from raftkv.transport.http.revocations import CertificateRefused
 from raftkv.transport.http.tls import DialTls, ListenerTls, common_name, matches_host
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, ask, serving
+
+pytestmark = pytest.mark.loop("asyncio", "uvloop")
 
 Pair = tuple[Path, Path]
 
@@ -39,83 +40,64 @@ def world(tmp_path: Path) -> World:
     return World(tmp_path)
 
 
-Run = Callable[[object], None]
-
-
-def test_only_certificates_of_the_authority_are_accepted(world: World, run: Run) -> None:
+async def test_only_certificates_of_the_authority_are_accepted(world: World) -> None:
     stranger = Authority(world.directory / "other").issue("alice")
-
-    async def scenario() -> None:
-        async with serving(world.asking) as server:
-            assert await ask(server, world.client(world.authority.issue("alice"))) == "alice"
-            assert await ask(server, world.client()) == "refused"
-            assert await ask(server, world.client(stranger)) == "refused"
-            assert await ask(server, world.client(world.authority.issue("late", expired=True))) == "refused"
-            other = Authority(world.directory / "other").file
-            assert (await ask(server, world.client(ca=other))).startswith("not verified")
-        async with serving(replace(world.asking, names_are_users=False)) as server:
-            assert await ask(server, world.client(world.authority.issue("alice"))) == ""
-        async with serving(world.tls) as server:
-            assert await ask(server, world.client()) == ""
-
-    run(scenario)
+    async with serving(world.asking) as server:
+        assert await ask(server, world.client(world.authority.issue("alice"))) == "alice"
+        assert await ask(server, world.client()) == "refused"
+        assert await ask(server, world.client(stranger)) == "refused"
+        assert await ask(server, world.client(world.authority.issue("late", expired=True))) == "refused"
+        other = Authority(world.directory / "other").file
+        assert (await ask(server, world.client(ca=other))).startswith("not verified")
+    async with serving(replace(world.asking, names_are_users=False)) as server:
+        assert await ask(server, world.client(world.authority.issue("alice"))) == ""
+    async with serving(world.tls) as server:
+        assert await ask(server, world.client()) == ""
 
 
 @pytest.mark.parametrize("der", [False, True], ids=["pem", "der"])
-def test_a_changed_revocation_list_applies_immediately(world: World, run: Run, der: bool) -> None:
+async def test_a_changed_revocation_list_applies_immediately(world: World, der: bool) -> None:
     alice, bob = world.authority.issue("alice"), world.authority.issue("bob")
     revoked = world.authority.revoke(alice[0], der=der)
-
-    async def scenario() -> None:
-        async with serving(replace(world.asking, revoked=revoked)) as server:
-            assert await ask(server, world.client(alice)) == "refused"
-            assert await ask(server, world.client(bob)) == "bob"
-            world.authority.revoke(alice[0], bob[0], der=der)
-            assert await ask(server, world.client(bob)) == "refused"
-            world.authority.revoke(der=der)
-            assert await ask(server, world.client(alice)) == "alice"
-
-    run(scenario)
+    async with serving(replace(world.asking, revoked=revoked)) as server:
+        assert await ask(server, world.client(alice)) == "refused"
+        assert await ask(server, world.client(bob)) == "bob"
+        world.authority.revoke(alice[0], bob[0], der=der)
+        assert await ask(server, world.client(bob)) == "refused"
+        world.authority.revoke(der=der)
+        assert await ask(server, world.client(alice)) == "alice"
 
 
-def test_other_names_are_refused(world: World, run: Run) -> None:
+async def test_other_names_are_refused(world: World) -> None:
     here, there = world.authority.issue("a", ["n1.x.org"]), world.authority.issue("b", ["n2.y.org"])
-
-    async def scenario() -> None:
-        async with serving(replace(world.asking, allowed_hosts=("n1.x.org",))) as server:
-            assert await ask(server, world.client(here)) == "a"
-            assert await ask(server, world.client(there)) == "refused"
-        async with serving(replace(world.asking, allowed_names=("b", "c"))) as server:
-            assert await ask(server, world.client(here)) == "refused"
-            assert await ask(server, world.client(there)) == "b"
-
-    run(scenario)
+    async with serving(replace(world.asking, allowed_hosts=("n1.x.org",))) as server:
+        assert await ask(server, world.client(here)) == "a"
+        assert await ask(server, world.client(there)) == "refused"
+    async with serving(replace(world.asking, allowed_names=("b", "c"))) as server:
+        assert await ask(server, world.client(here)) == "refused"
+        assert await ask(server, world.client(there)) == "b"
 
 
-def test_replaced_files_apply_to_the_next_connection(world: World, run: Run) -> None:
+async def test_replaced_files_apply_to_the_next_connection(world: World) -> None:
     new = Authority(world.directory / "new")
     alice = world.authority.issue("alice")
-
-    async def scenario() -> None:
-        async with serving(world.asking) as server:
-            assert await ask(server, world.client(alice)) == "alice"
-            world.tls.certificate.write_text("half written")
-            assert await ask(server, world.client(alice)) == "alice"
-            renewed, key = new.issue("server")
-            world.tls.key.write_bytes(key.read_bytes())
-            world.tls.certificate.write_bytes(renewed.read_bytes())
-            assert (await ask(server, world.client(alice))).startswith("not verified")
-            assert await ask(server, world.client(alice, new.file)) == "alice"
-            assert world.asking.client_ca is not None
-            world.asking.client_ca.write_bytes(new.file.read_bytes())
-            assert await ask(server, world.client(alice, new.file)) == "refused"
-            assert await ask(server, world.client(new.issue("bob"), new.file)) == "bob"
-
-    run(scenario)
+    async with serving(world.asking) as server:
+        assert await ask(server, world.client(alice)) == "alice"
+        world.tls.certificate.write_text("half written")
+        assert await ask(server, world.client(alice)) == "alice"
+        renewed, key = new.issue("server")
+        world.tls.key.write_bytes(key.read_bytes())
+        world.tls.certificate.write_bytes(renewed.read_bytes())
+        assert (await ask(server, world.client(alice))).startswith("not verified")
+        assert await ask(server, world.client(alice, new.file)) == "alice"
+        assert world.asking.client_ca is not None
+        world.asking.client_ca.write_bytes(new.file.read_bytes())
+        assert await ask(server, world.client(alice, new.file)) == "refused"
+        assert await ask(server, world.client(new.issue("bob"), new.file)) == "bob"
 
 
-def test_a_failed_reload_is_repeated_although_no_file_has_changed(
-    world: World, run: Run, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+async def test_a_failed_reload_is_repeated_although_no_file_has_changed(
+    world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A script writes the new key as root, and then runs chown. The error is injected, because root reads any file."""
     new = Authority(world.directory / "new")
@@ -124,49 +106,38 @@ def test_a_failed_reload_is_repeated_although_no_file_has_changed(
     def deny(*_: object, **__: object) -> None:
         raise PermissionError
 
-    async def scenario() -> None:
-        async with serving(world.asking) as server:
-            old_client, new_client = world.client(alice), world.client(alice, new.file)
-            renewed, key = new.issue("server")
-            world.tls.key.write_bytes(key.read_bytes())
-            world.tls.certificate.write_bytes(renewed.read_bytes())
-            with monkeypatch.context() as patch:
-                patch.setattr(ssl.SSLContext, "load_cert_chain", deny)
-                assert [await ask(server, old_client) for _ in range(3)] == ["alice"] * 3
-            assert await ask(server, new_client) == "alice"
-
-    run(scenario)
+    async with serving(world.asking) as server:
+        old_client, new_client = world.client(alice), world.client(alice, new.file)
+        renewed, key = new.issue("server")
+        world.tls.key.write_bytes(key.read_bytes())
+        world.tls.certificate.write_bytes(renewed.read_bytes())
+        with monkeypatch.context() as patch:
+            patch.setattr(ssl.SSLContext, "load_cert_chain", deny)
+            assert [await ask(server, old_client) for _ in range(3)] == ["alice"] * 3
+        assert await ask(server, new_client) == "alice"
     assert caplog.text.count("still using the previous files") == 1
 
 
-def test_resumed_sessions_do_not_bypass_the_checks(world: World, run: Run) -> None:
+async def test_resumed_sessions_do_not_bypass_the_checks(world: World) -> None:
     alice = world.authority.issue("alice")
     revoked = world.authority.revoke()
     tls = replace(world.asking, revoked=revoked, maximum=ssl.TLSVersion.TLSv1_2)
     context = world.client(alice)
-
-    async def scenario() -> None:
-        async with serving(tls) as server:
-            host, port = server.address.split(":")
-            first = await asyncio.to_thread(session, context, host, int(port), None)
-            world.authority.revoke(alice[0])
-            with pytest.raises((OSError, AssertionError)):
-                await asyncio.to_thread(session, context, host, int(port), first)
-
-    run(scenario)
+    async with serving(tls) as server:
+        host, port = server.address.split(":")
+        first = await asyncio.to_thread(session, context, host, int(port), None)
+        world.authority.revoke(alice[0])
+        with pytest.raises((OSError, AssertionError)):
+            await asyncio.to_thread(session, context, host, int(port), first)
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_the_server_issues_no_session_tickets(world: World, run: Run, version: ssl.TLSVersion) -> None:
+async def test_the_server_issues_no_session_tickets(world: World, version: ssl.TLSVersion) -> None:
     context = world.client(world.authority.issue("alice"))
-
-    async def scenario() -> None:
-        async with serving(replace(world.asking, minimum=version, maximum=version)) as server:
-            host, port = server.address.split(":")
-            found = await asyncio.to_thread(session, context, host, int(port), None)
-            assert found is None or not found.has_ticket
-
-    run(scenario)
+    async with serving(replace(world.asking, minimum=version, maximum=version)) as server:
+        host, port = server.address.split(":")
+        found = await asyncio.to_thread(session, context, host, int(port), None)
+        assert found is None or not found.has_ticket
 
 
 class Shaken:
@@ -198,7 +169,7 @@ def test_the_last_common_name_applies() -> None:
     assert common_name({"subject": ()}) == ""
 
 
-def test_the_systems_authorities_are_the_default(world: World, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_systems_authorities_are_the_default(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """For listeners and for outgoing connections."""
     other = Authority(world.directory / "other")
     monkeypatch.setenv("SSL_CERT_DIR", str(world.directory / "none"))
@@ -207,20 +178,17 @@ def test_the_systems_authorities_are_the_default(world: World, run: Run, monkeyp
         _, writer = await asyncio.open_connection(*server.address.split(":"), ssl=tls.context())
         writer.close()
 
-    async def scenario() -> None:
-        monkeypatch.setenv("SSL_CERT_FILE", str(world.authority.file))
-        async with serving(replace(world.tls, client_certificates=True, names_are_users=True)) as server:
-            assert await ask(server, world.client(world.authority.issue("alice"))) == "alice"
-            assert await ask(server, world.client(other.issue("alice"))) == "refused"
-            assert await ask(server, world.client()) == "refused"
-        async with serving(world.tls) as server:
+    monkeypatch.setenv("SSL_CERT_FILE", str(world.authority.file))
+    async with serving(replace(world.tls, client_certificates=True, names_are_users=True)) as server:
+        assert await ask(server, world.client(world.authority.issue("alice"))) == "alice"
+        assert await ask(server, world.client(other.issue("alice"))) == "refused"
+        assert await ask(server, world.client()) == "refused"
+    async with serving(world.tls) as server:
+        await dial(server, DialTls())
+        monkeypatch.setenv("SSL_CERT_FILE", str(other.file))
+        with pytest.raises(ssl.SSLCertVerificationError):
             await dial(server, DialTls())
-            monkeypatch.setenv("SSL_CERT_FILE", str(other.file))
-            with pytest.raises(ssl.SSLCertVerificationError):
-                await dial(server, DialTls())
-            await dial(server, DialTls(verify=False))
-
-    run(scenario)
+        await dial(server, DialTls(verify=False))
 
 
 def session(context: ssl.SSLContext, host: str, port: int, known: ssl.SSLSession | None) -> ssl.SSLSession | None:
@@ -235,49 +203,43 @@ def session(context: ssl.SSLContext, host: str, port: int, known: ssl.SSLSession
         return secured.session
 
 
-def test_versions_ciphers_and_alpn(world: World, run: Run) -> None:
+async def test_versions_ciphers_and_alpn(world: World) -> None:
     async def spoken(server: HttpServer, context: ssl.SSLContext) -> tuple[str | None, str | None, str]:
         _, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
         found = writer.get_extra_info("ssl_object")
         writer.close()
         return found.selected_alpn_protocol(), found.version(), found.cipher()[0]
 
-    async def scenario() -> None:
-        old = world.client()
-        old.maximum_version = ssl.TLSVersion.TLSv1_2
-        old.set_alpn_protocols(["http/1.1"])
-        new = world.client()
-        new.set_alpn_protocols(["h2", "http/1.1"])
-        cipher = "ECDHE-ECDSA-AES128-GCM-SHA256"
-        async with serving(replace(world.tls, ciphers=(cipher,))) as server:
-            assert await spoken(server, old) == ("http/1.1", "TLSv1.2", cipher)
-            assert (await spoken(server, new))[:2] == ("h2", "TLSv1.3")
-        async with serving(world.tls) as server:
-            old.set_ciphers(f"{cipher}:ECDHE-ECDSA-AES256-GCM-SHA384")
-            assert (await spoken(server, old))[2] == cipher, "the client's order counts"
-        async with serving(replace(world.tls, minimum=ssl.TLSVersion.TLSv1_3)) as server:
-            assert await ask(server, old) == "refused"
-            assert await ask(server, world.client()) == ""
-        async with serving(replace(world.tls, maximum=ssl.TLSVersion.TLSv1_2)) as server:
-            assert (await spoken(server, new))[1] == "TLSv1.2"
-
-    run(scenario)
+    old = world.client()
+    old.maximum_version = ssl.TLSVersion.TLSv1_2
+    old.set_alpn_protocols(["http/1.1"])
+    new = world.client()
+    new.set_alpn_protocols(["h2", "http/1.1"])
+    cipher = "ECDHE-ECDSA-AES128-GCM-SHA256"
+    async with serving(replace(world.tls, ciphers=(cipher,))) as server:
+        assert await spoken(server, old) == ("http/1.1", "TLSv1.2", cipher)
+        assert (await spoken(server, new))[:2] == ("h2", "TLSv1.3")
+    async with serving(world.tls) as server:
+        old.set_ciphers(f"{cipher}:ECDHE-ECDSA-AES256-GCM-SHA384")
+        assert (await spoken(server, old))[2] == cipher, "the client's order counts"
+    async with serving(replace(world.tls, minimum=ssl.TLSVersion.TLSv1_3)) as server:
+        assert await ask(server, old) == "refused"
+        assert await ask(server, world.client()) == ""
+    async with serving(replace(world.tls, maximum=ssl.TLSVersion.TLSv1_2)) as server:
+        assert (await spoken(server, new))[1] == "TLSv1.2"
 
 
 @pytest.mark.parametrize("first", [b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"INVALID\r\n\r\n"])
-def test_an_invalid_preface_is_a_connection_error_after_alpn_selected_h2(world: World, run: Run, first: bytes) -> None:
-    async def scenario() -> None:
-        context = world.client()
-        context.set_alpn_protocols(["h2"])
-        async with serving(world.tls) as server, asyncio.timeout(WAIT_SECONDS):
-            reader, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
-            writer.write(first)
-            answer = await reader.read()
-            writer.close()
-        assert answer[3] == frames.SETTINGS
-        assert answer.endswith(frames.goaway(0, frames.ErrorCode.PROTOCOL_ERROR, "invalid HTTP/2 connection preface"))
-
-    run(scenario)
+async def test_an_invalid_preface_is_a_connection_error_after_alpn_selected_h2(world: World, first: bytes) -> None:
+    context = world.client()
+    context.set_alpn_protocols(["h2"])
+    async with serving(world.tls) as server, asyncio.timeout(WAIT_SECONDS):
+        reader, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
+        writer.write(first)
+        answer = await reader.read()
+        writer.close()
+    assert answer[3] == frames.SETTINGS
+    assert answer.endswith(frames.goaway(0, frames.ErrorCode.PROTOCOL_ERROR, "invalid HTTP/2 connection preface"))
 
 
 def test_errors_name_the_invalid_file(world: World) -> None:

@@ -12,7 +12,9 @@ import pytest
 from raftkv.transport.http import Tls
 from raftkv.transport.http.tls_transport import RECORD_BYTES, TlsTransport
 from tests.support.certificates import Authority, trusting
-from tests.unit.transport.http.memory import Transport, run, run_iterations
+from tests.unit.transport.http.memory import Transport, run_iterations
+
+pytestmark = pytest.mark.deadline(90)
 
 SHARED_OUTPUT = ssl.MemoryBIO()
 
@@ -68,65 +70,59 @@ def test_records_may_be_split_anywhere(tmp_path: Path, version: ssl.TLSVersion) 
 
 
 @VERSIONS
-def test_connections_that_share_a_buffer_get_only_their_own_records(tmp_path: Path, version: ssl.TLSVersion) -> None:
-    async def scenario() -> None:
-        session, chance = Session(tmp_path, version), random.Random(1)
-        for size in (1, 16_384, 1 << 20):
-            other = Session(tmp_path, version)
-            other.server.write(chance.randbytes(size))
-            other.server.data_received(b"\x17\x03\x03\x00\x20" + bytes(32))
-            assert other.socket.closing
-            data = chance.randbytes(size)
-            session.server.write(data)
-            session.deliver()
-            records = []
-            while session.incoming.pending:
-                records.append(session.client.read(1 << 20))
-            assert b"".join(records) == data
-            assert len(records) == math.ceil(size / RECORD_BYTES)
-
-    run(scenario)
+async def test_connections_that_share_a_buffer_get_only_their_own_records(
+    tmp_path: Path, version: ssl.TLSVersion
+) -> None:
+    session, chance = Session(tmp_path, version), random.Random(1)
+    for size in (1, 16_384, 1 << 20):
+        other = Session(tmp_path, version)
+        other.server.write(chance.randbytes(size))
+        other.server.data_received(b"\x17\x03\x03\x00\x20" + bytes(32))
+        assert other.socket.closing
+        data = chance.randbytes(size)
+        session.server.write(data)
+        session.deliver()
+        records = []
+        while session.incoming.pending:
+            records.append(session.client.read(1 << 20))
+        assert b"".join(records) == data
+        assert len(records) == math.ceil(size / RECORD_BYTES)
 
 
 @VERSIONS
-def test_a_reply_of_openssl_ends_the_connection_only_before_tls_1_3(tmp_path: Path, version: ssl.TLSVersion) -> None:
+async def test_a_reply_of_openssl_ends_the_connection_only_before_tls_1_3(
+    tmp_path: Path, version: ssl.TLSVersion
+) -> None:
     """There it refuses a renegotiation. Python's client cannot ask for one, so the test supplies the reply."""
-
-    async def scenario() -> None:
-        session = Session(tmp_path, version)
-        session.client.write(b"data")
-        session.server._outgoing.write(b"reply")
-        session.server.data_received(session.outgoing.read())
-        assert session.socket.written == b"reply"
-        assert session.socket.closing == (version is ssl.TLSVersion.TLSv1_2)
-
-    run(scenario)
+    session = Session(tmp_path, version)
+    session.client.write(b"data")
+    session.server._outgoing.write(b"reply")
+    session.server.data_received(session.outgoing.read())
+    assert session.socket.written == b"reply"
+    assert session.socket.closing == (version is ssl.TLSVersion.TLSv1_2)
 
 
 @VERSIONS
 @pytest.mark.parametrize("ending", ["close_notify", "damage", "server"])
-def test_a_connection_ends_once(tmp_path: Path, version: ssl.TLSVersion, ending: str) -> None:
-    async def scenario() -> None:
-        session = Session(tmp_path, version)
-        session.client.write(b"last")
-        if ending == "close_notify":
-            with contextlib.suppress(ssl.SSLWantReadError):
-                session.client.unwrap()
-            session.server.data_received(session.outgoing.read())
-        elif ending == "damage":
-            record = session.outgoing.read()
-            session.server.data_received(record[:-1] + bytes([record[-1] ^ 1]))
-        else:
-            session.server.write(b"bye")
-            session.server.close()
-            session.server.data_received(session.outgoing.read())
-            session.deliver()
-            assert [session.client.read(), session.client.read()] == [b"bye", b""]
-            session.socket.close()
-        session.server.write(b"too late")
-        await run_iterations()
-        assert session.received == (b"last" if ending == "close_notify" else b"")
-        assert session.lost == 1
-        assert not SHARED_OUTPUT.pending
-
-    run(scenario)
+async def test_a_connection_ends_once(tmp_path: Path, version: ssl.TLSVersion, ending: str) -> None:
+    session = Session(tmp_path, version)
+    session.client.write(b"last")
+    if ending == "close_notify":
+        with contextlib.suppress(ssl.SSLWantReadError):
+            session.client.unwrap()
+        session.server.data_received(session.outgoing.read())
+    elif ending == "damage":
+        record = session.outgoing.read()
+        session.server.data_received(record[:-1] + bytes([record[-1] ^ 1]))
+    else:
+        session.server.write(b"bye")
+        session.server.close()
+        session.server.data_received(session.outgoing.read())
+        session.deliver()
+        assert [session.client.read(), session.client.read()] == [b"bye", b""]
+        session.socket.close()
+    session.server.write(b"too late")
+    await run_iterations()
+    assert session.received == (b"last" if ending == "close_notify" else b"")
+    assert session.lost == 1
+    assert not SHARED_OUTPUT.pending

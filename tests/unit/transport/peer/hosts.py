@@ -3,8 +3,7 @@
 import asyncio
 import contextlib
 import random
-from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any
+from collections.abc import AsyncIterator, Callable
 
 from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Message
 from raftkv.transport.grpc import App, Method
@@ -14,7 +13,6 @@ from raftkv.transport.peer.addresses import AddressBook
 from raftkv.transport.peer.paths import MESSAGES
 
 CLUSTER = 0xC1
-BOUND_SECONDS = 90.0
 
 
 class Host:
@@ -82,14 +80,6 @@ class Host:
         if self._server is not None:
             await self._server.stop()
         self._listener.close()
-
-
-def run(test: Coroutine[Any, Any, None]) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(BOUND_SECONDS):
-            await test
-
-    asyncio.run(bounded())
 
 
 @contextlib.asynccontextmanager

@@ -10,7 +10,6 @@ import h2.connection
 import h2.events
 import h2.settings
 import pytest
-import uvloop
 
 from raftkv.transport.peer import connection
 from raftkv.transport.peer.connection import ClientStream
@@ -99,160 +98,135 @@ def framed(message: bytes) -> bytes:
     return b"\0" + len(message).to_bytes(4, "big") + message
 
 
-def test_messages_arrive_in_order_within_one_grpc_request() -> None:
-    async def scenario() -> None:
-        async with connected() as (call, server, _):
-            call.write(b"one")
-            call.write(b"")
-            call.write(b"three" * 100)
-            await until(lambda: server.body == framed(b"one") + framed(b"") + framed(b"three" * 100))
-            wanted = {":method": "POST", ":path": "/s/M", ":authority": "there", ":scheme": "http", "te": "trailers"}
-            assert wanted.items() <= server.headers.items()
-            assert server.headers["content-type"] == "application/grpc"
-            assert server.headers["some-name"] == "value"
-
-    asyncio.run(scenario())
+async def test_messages_arrive_in_order_within_one_grpc_request() -> None:
+    async with connected() as (call, server, _):
+        call.write(b"one")
+        call.write(b"")
+        call.write(b"three" * 100)
+        await until(lambda: server.body == framed(b"one") + framed(b"") + framed(b"three" * 100))
+        wanted = {":method": "POST", ":path": "/s/M", ":authority": "there", ":scheme": "http", "te": "trailers"}
+        assert wanted.items() <= server.headers.items()
+        assert server.headers["content-type"] == "application/grpc"
+        assert server.headers["some-name"] == "value"
 
 
 @pytest.mark.parametrize(("window", "frame"), [(100, 16_384), (1 << 16, 16_384), (1 << 24, 1 << 20)])
-def test_flow_control_windows_and_frame_sizes_are_respected(window: int, frame: int) -> None:
+async def test_flow_control_windows_and_frame_sizes_are_respected(window: int, frame: int) -> None:
     """The h2 library closes the connection if either is exceeded."""
-
-    async def scenario() -> None:
-        message = bytes(range(256)) * (40 if window == 100 else 4096)
-        async with connected(window, frame) as (call, server, writable):
-            writable.clear()
-            call.write(message)
-            assert call.congested
-            await until(lambda: len(server.body) >= min(window, 65_535))
-            assert not writable, "the stream must not become writable while the window is closed"
-            while len(server.body) < len(message) + 5:
-                server.widen()
-                before = len(server.body)
-                await until(lambda seen=before: len(server.body) > seen)
-            assert server.body == framed(message)
-            assert max(server.frames) <= frame
+    message = bytes(range(256)) * (40 if window == 100 else 4096)
+    async with connected(window, frame) as (call, server, writable):
+        writable.clear()
+        call.write(message)
+        assert call.congested
+        await until(lambda: len(server.body) >= min(window, 65_535))
+        assert not writable, "the stream must not become writable while the window is closed"
+        while len(server.body) < len(message) + 5:
             server.widen()
-            while call.congested:
-                await asyncio.sleep(0)
-            assert writable
+            before = len(server.body)
+            await until(lambda seen=before: len(server.body) > seen)
+        assert server.body == framed(message)
+        assert max(server.frames) <= frame
+        server.widen()
+        while call.congested:
+            await asyncio.sleep(0)
+        assert writable
 
-    asyncio.run(scenario())
 
-
-def test_a_negative_window_pauses_the_stream() -> None:
-    async def scenario() -> None:
-        async with connected(1000) as (call, server, _):
-            call.write(b"x" * 900)
-            await until(lambda: len(server.body) == 905)
-            server.h2.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 10})
-            server.flush()
-            await until(lambda: server.h2.local_settings.initial_window_size == 10)
-            call.write(b"y" * 100)
-            server.h2.ping(b"in order")
-            server.flush()
-            await until(lambda: server.pings_answered == 1)
-            assert len(server.body) == 905
-            server.h2.increment_flow_control_window(2000, 1)
-            server.flush()
-            await until(lambda: server.body == framed(b"x" * 900) + framed(b"y" * 100))
-
-    asyncio.run(scenario())
+async def test_a_negative_window_pauses_the_stream() -> None:
+    async with connected(1000) as (call, server, _):
+        call.write(b"x" * 900)
+        await until(lambda: len(server.body) == 905)
+        server.h2.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 10})
+        server.flush()
+        await until(lambda: server.h2.local_settings.initial_window_size == 10)
+        call.write(b"y" * 100)
+        server.h2.ping(b"in order")
+        server.flush()
+        await until(lambda: server.pings_answered == 1)
+        assert len(server.body) == 905
+        server.h2.increment_flow_control_window(2000, 1)
+        server.flush()
+        await until(lambda: server.body == framed(b"x" * 900) + framed(b"y" * 100))
 
 
 @pytest.mark.parametrize("trailers_only", [True, False])
-def test_the_grpc_status_ends_the_call(trailers_only: bool) -> None:
-    async def scenario() -> None:
-        async with connected() as (call, server, _):
-            await until(lambda: server.headers)
-            status = [("grpc-status", "9"), ("grpc-message", "not%20you")]
-            start = [(":status", "200"), ("content-type", "application/grpc")]
-            if trailers_only:
-                server.h2.send_headers(1, start + status, end_stream=True)
-            else:
-                server.h2.send_headers(1, start)
-                server.h2.send_headers(1, status, end_stream=True)
-            server.flush()
-            assert await call.ended == (9, "not you")
-            call.write(b"ignored")
-            assert not call.congested
-
-    asyncio.run(scenario())
+async def test_the_grpc_status_ends_the_call(trailers_only: bool) -> None:
+    async with connected() as (call, server, _):
+        await until(lambda: server.headers)
+        status = [("grpc-status", "9"), ("grpc-message", "not%20you")]
+        start = [(":status", "200"), ("content-type", "application/grpc")]
+        if trailers_only:
+            server.h2.send_headers(1, start + status, end_stream=True)
+        else:
+            server.h2.send_headers(1, start)
+            server.h2.send_headers(1, status, end_stream=True)
+        server.flush()
+        assert await call.ended == (9, "not you")
+        call.write(b"ignored")
+        assert not call.congested
 
 
-def test_a_failed_call_has_a_reason() -> None:
-    async def scenario() -> None:
-        async with connected() as (call, server, _):
-            await until(lambda: server.headers)
-            server.h2.reset_stream(1, 2)
-            server.flush()
-            assert await call.ended == (None, "the call was reset with HTTP/2 error 2")
-        async with connected() as (call, server, _):
-            server.writer.transport.abort()
-            code, text = await call.ended
-            assert (code, text.startswith("the connection was lost")) == (None, True)
-        async with connected() as (call, server, _):
-            await until(lambda: server.headers)
-            server.h2.send_headers(1, [(":status", "404")], end_stream=True)
-            server.flush()
-            assert await call.ended == (None, "HTTP status 404")
-        async with connected() as (call, server, _):
-            server.writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-            code, text = await call.ended
-            assert (code, text) == (None, "the server does not speak HTTP/2: a frame is larger than 16384 bytes")
-
-    asyncio.run(scenario())
+async def test_a_failed_call_has_a_reason() -> None:
+    async with connected() as (call, server, _):
+        await until(lambda: server.headers)
+        server.h2.reset_stream(1, 2)
+        server.flush()
+        assert await call.ended == (None, "the call was reset with HTTP/2 error 2")
+    async with connected() as (call, server, _):
+        server.writer.transport.abort()
+        code, text = await call.ended
+        assert (code, text.startswith("the connection was lost")) == (None, True)
+    async with connected() as (call, server, _):
+        await until(lambda: server.headers)
+        server.h2.send_headers(1, [(":status", "404")], end_stream=True)
+        server.flush()
+        assert await call.ended == (None, "HTTP status 404")
+    async with connected() as (call, server, _):
+        server.writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        code, text = await call.ended
+        assert (code, text) == (None, "the server does not speak HTTP/2: a frame is larger than 16384 bytes")
 
 
-def test_a_call_ends_when_a_ping_is_not_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_call_ends_when_a_ping_is_not_answered(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "PING_SECONDS", 0.01)
     round_trips: list[float] = []
-
-    async def scenario() -> None:
-        async with connected(on_round_trip=round_trips.append) as (call, server, _):
-            for _ in range(3):
-                server.activity.clear()
-                await server.activity.wait()
-            while len(round_trips) < 2:
-                await asyncio.sleep(0.001)
-            assert all(0 < seconds < BOUND_SECONDS for seconds in round_trips)
-            assert not call.ended.done()
-            monkeypatch.setattr(connection, "PONG_SECONDS", 0.01)
-            server.flush = lambda: None  # type: ignore[method-assign]
-            code, text = await call.ended
-            assert (code, text.startswith("nothing received")) == (None, True)
-
-    asyncio.run(scenario())
+    async with connected(on_round_trip=round_trips.append) as (call, server, _):
+        for _ in range(3):
+            server.activity.clear()
+            await server.activity.wait()
+        while len(round_trips) < 2:
+            await asyncio.sleep(0.001)
+        assert all(0 < seconds < BOUND_SECONDS for seconds in round_trips)
+        assert not call.ended.done()
+        monkeypatch.setattr(connection, "PONG_SECONDS", 0.01)
+        server.flush = lambda: None  # type: ignore[method-assign]
+        code, text = await call.ended
+        assert (code, text.startswith("nothing received")) == (None, True)
 
 
-def test_a_call_can_be_closed_after_waiting_for_its_end_has_timed_out() -> None:
-    async def scenario() -> None:
-        async with connected() as (call, server, _):
-            await until(lambda: server.headers)
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(call.ended, 0.01)
-            call.close()
-            while not server.reader.at_eof():
-                await asyncio.sleep(0)
-
-    asyncio.run(scenario())
+async def test_a_call_can_be_closed_after_waiting_for_its_end_has_timed_out() -> None:
+    async with connected() as (call, server, _):
+        await until(lambda: server.headers)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(call.ended, 0.01)
+        call.close()
+        while not server.reader.at_eof():
+            await asyncio.sleep(0)
 
 
-def test_a_call_closed_before_it_connects_closes_its_connection() -> None:
-    async def scenario() -> None:
-        # Nothing accepts the connection, so no socket of a server is left open when the loop ends.
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            late = ClientStream("/s/M", "there", [], lambda: None)
-            late.close()
-            host, port = listener.getsockname()
-            transport, _ = await asyncio.get_running_loop().create_connection(lambda: late, host, port)
-            assert transport.is_closing()
-
-    asyncio.run(scenario())
+async def test_a_call_closed_before_it_connects_closes_its_connection() -> None:
+    # Nothing accepts the connection, so no socket of a server is left open when the loop ends.
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        late = ClientStream("/s/M", "there", [], lambda: None)
+        late.close()
+        host, port = listener.getsockname()
+        transport, _ = await asyncio.get_running_loop().create_connection(lambda: late, host, port)
+        assert transport.is_closing()
 
 
 @pytest.mark.plain_python("subclasses a compiled class")
-def test_a_call_can_be_closed_after_connecting_was_cancelled() -> None:
+@pytest.mark.loop("uvloop")
+async def test_a_call_can_be_closed_after_connecting_was_cancelled() -> None:
     """An exception raised here used to replace the cancellation, so that a stopping member kept connecting forever."""
 
     class Interrupted(ClientStream):
@@ -262,17 +236,14 @@ def test_a_call_can_be_closed_after_connecting_was_cancelled() -> None:
             super().connection_made(transport)
             self.task.cancel()
 
-    async def scenario() -> None:
-        loop = asyncio.get_running_loop()
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            host, port = listener.getsockname()
-            call = Interrupted("/s/M", "there", [], lambda: None)
-            call.task = asyncio.ensure_future(loop.create_connection(lambda: call, host, port))
-            with pytest.raises(asyncio.CancelledError):
-                await call.task
-            # uvloop closes the transport one iteration later.
-            await asyncio.sleep(0)
-            call.close()
-            assert call.ended.done()
-
-    uvloop.run(scenario())
+    loop = asyncio.get_running_loop()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        host, port = listener.getsockname()
+        call = Interrupted("/s/M", "there", [], lambda: None)
+        call.task = asyncio.ensure_future(loop.create_connection(lambda: call, host, port))
+        with pytest.raises(asyncio.CancelledError):
+            await call.task
+        # uvloop closes the transport one iteration later.
+        await asyncio.sleep(0)
+        call.close()
+        assert call.ended.done()

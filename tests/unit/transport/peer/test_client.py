@@ -10,7 +10,8 @@ from raftkv.pb.peer_pb2 import Acquaintance, Introduction
 from raftkv.protocol.status import StatusError
 from raftkv.transport.peer import paths
 from raftkv.transport.peer.client import NoAnswer, PeerClient
-from tests.support.replica.alone import in_virtual_time
+
+pytestmark = pytest.mark.loop("virtual")
 
 
 def test_every_method_of_the_service_has_a_path() -> None:
@@ -19,7 +20,6 @@ def test_every_method_of_the_service_has_a_path() -> None:
     assert listed == {f"/raftkvpb.Peer/{method.name}" for method in methods}
 
 
-@in_virtual_time
 async def test_each_call_uses_the_current_url_unless_one_is_given() -> None:
     urls: dict[int, str] = {}
     call = AsyncMock(return_value=Acquaintance(changed_at=7).SerializeToString())
@@ -33,14 +33,12 @@ async def test_each_call_uses_the_current_url_unless_one_is_given() -> None:
 
 
 @pytest.mark.parametrize("outcome", [b"\xff", ConnectionResetError(), errors.Stopped()])
-@in_virtual_time
 async def test_a_failure_is_no_answer_with_a_reason(outcome: bytes | Exception) -> None:
     with pytest.raises(NoAnswer, match=r"\w") as caught:
         await PeerClient(AsyncMock(side_effect=[outcome]), url=str).describe_archiver(2, timeout=1.0)
     assert caught.value.status is (outcome if isinstance(outcome, StatusError) else None)
 
 
-@in_virtual_time
 async def test_not_leader_is_raised_as_itself() -> None:
     status = StatusError(errors.NotLeader().code, errors.NotLeader.TEXT)
     with pytest.raises(errors.NotLeader):

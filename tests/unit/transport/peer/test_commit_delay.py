@@ -7,7 +7,9 @@ import pytest
 
 from raftkv.raft import AppendEntries, Propose, ReadIndexResponse
 from raftkv.transport.peer import transport
-from tests.unit.transport.peer.hosts import Host, append, hosts, run
+from tests.unit.transport.peer.hosts import Host, append, hosts
+
+pytestmark = pytest.mark.deadline(90)
 
 
 @pytest.fixture(autouse=True)
@@ -31,53 +33,38 @@ async def series() -> AsyncIterator[tuple[Host, Host]]:
         yield leader, follower
 
 
-def test_the_next_entry_replaces_a_commit() -> None:
-    async def main() -> None:
-        async with series() as (leader, follower):
-            leader.send(commit(2))
-            leader.send(append(1, 2, 2))
-            await follower.until(lambda: bool(follower.received))
-            assert follower.received == [append(1, 2, 2)]
-
-    run(main())
+async def test_the_next_entry_replaces_a_commit() -> None:
+    async with series() as (leader, follower):
+        leader.send(commit(2))
+        leader.send(append(1, 2, 2))
+        await follower.until(lambda: bool(follower.received))
+        assert follower.received == [append(1, 2, 2)]
 
 
-def test_the_last_commit_is_sent_after_the_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        async with series() as (leader, follower):
-            monkeypatch.setattr(transport, "COMMIT_DELAY_SECONDS", 0.001)
-            leader.send(commit(2))
-            await follower.until(lambda: commit(2) in follower.received)
-
-    run(main())
+async def test_the_last_commit_is_sent_after_the_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with series() as (leader, follower):
+        monkeypatch.setattr(transport, "COMMIT_DELAY_SECONDS", 0.001)
+        leader.send(commit(2))
+        await follower.until(lambda: commit(2) in follower.received)
 
 
-def test_a_read_on_the_follower_does_not_wait() -> None:
-    async def main() -> None:
-        async with series() as (leader, follower):
-            leader.send(commit(2), ReadIndexResponse(1, 2, 1, b"read", 2))
-            await follower.until(lambda: commit(2) in follower.received)
-
-    run(main())
+async def test_a_read_on_the_follower_does_not_wait() -> None:
+    async with series() as (leader, follower):
+        leader.send(commit(2), ReadIndexResponse(1, 2, 1, b"read", 2))
+        await follower.until(lambda: commit(2) in follower.received)
 
 
-def test_a_write_on_the_follower_does_not_wait() -> None:
-    async def main() -> None:
-        async with series() as (leader, follower):
-            follower.send(Propose(2, 1, 1, (b"write",)))
-            await leader.until(lambda: bool(leader.received))
-            leader.send(commit(2))
-            await follower.until(lambda: commit(2) in follower.received)
-
-    run(main())
+async def test_a_write_on_the_follower_does_not_wait() -> None:
+    async with series() as (leader, follower):
+        follower.send(Propose(2, 1, 1, (b"write",)))
+        await leader.until(lambda: bool(leader.received))
+        leader.send(commit(2))
+        await follower.until(lambda: commit(2) in follower.received)
 
 
-def test_the_last_commit_is_sent_before_the_leader_stops() -> None:
-    async def main() -> None:
-        async with series() as (leader, follower):
-            leader.send(commit(2))
-            assert leader.transport is not None
-            await leader.transport.close()
-            await follower.until(lambda: commit(2) in follower.received)
-
-    run(main())
+async def test_the_last_commit_is_sent_before_the_leader_stops() -> None:
+    async with series() as (leader, follower):
+        leader.send(commit(2))
+        assert leader.transport is not None
+        await leader.transport.close()
+        await follower.until(lambda: commit(2) in follower.received)

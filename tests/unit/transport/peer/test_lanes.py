@@ -12,7 +12,9 @@ from raftkv.server.config.memory import memory_budget
 from raftkv.transport.peer import connection, transport
 from raftkv.transport.peer.lanes import Lane
 from tests.support.waiting import until
-from tests.unit.transport.peer.hosts import Host, append, connect, heartbeat, hosts, run
+from tests.unit.transport.peer.hosts import Host, append, connect, heartbeat, hosts
+
+pytestmark = pytest.mark.deadline(90)
 
 BULK = 1
 """Number of the first bulk connection, which is opened after the urgent one."""
@@ -59,52 +61,39 @@ async def stuck_entries() -> AsyncIterator[tuple[Host, Host, Proxy]]:
         await asyncio.gather(a.stop(), b.stop())
 
 
-def test_a_heartbeat_passes_entries_that_the_kernel_has_taken() -> None:
-    async def scenario() -> None:
-        async with stuck_entries() as (a, b, _):
-            a.send(heartbeat(1, 2))
-            await b.until(lambda: b.received == [heartbeat(1, 2)])
-
-    run(scenario())
+async def test_a_heartbeat_passes_entries_that_the_kernel_has_taken() -> None:
+    async with stuck_entries() as (a, b, _):
+        a.send(heartbeat(1, 2))
+        await b.until(lambda: b.received == [heartbeat(1, 2)])
 
 
-def test_a_stuck_connection_for_entries_is_replaced_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stuck_connection_for_entries_is_replaced_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "PONG_SECONDS", 0.01)
-
-    async def scenario() -> None:
-        async with stuck_entries() as (a, b, proxy):
-            # Ping only this connection, so that a pause of the machine cannot end the other one.
-            a.transport._streams[2]._bulk.call._ping()
-            await a.until(lambda: a.unreachable == [2])
-            await until(lambda: a.transport.is_connected(2))
-            a.send(append(1, 2, 0))
-            await b.until(lambda: b.received == [append(1, 2, 0)])
-            assert (proxy.connections, a.down) == (3, [])
-
-    run(scenario())
+    async with stuck_entries() as (a, b, proxy):
+        # Ping only this connection, so that a pause of the machine cannot end the other one.
+        a.transport._streams[2]._bulk.call._ping()
+        await a.until(lambda: a.unreachable == [2])
+        await until(lambda: a.transport.is_connected(2))
+        a.send(append(1, 2, 0))
+        await b.until(lambda: b.received == [append(1, 2, 0)])
+        assert (proxy.connections, a.down) == (3, [])
 
 
-def test_a_dead_peer_is_down_although_its_entries_are_still_on_their_way() -> None:
-    async def scenario() -> None:
-        async with stuck_entries() as (a, b, _):
-            b.down.clear()
-            await a.stop()
-            await b.until(lambda: 1 in b.down)
-            assert not b.transport._incoming
-
-    run(scenario())
+async def test_a_dead_peer_is_down_although_its_entries_are_still_on_their_way() -> None:
+    async with stuck_entries() as (a, b, _):
+        b.down.clear()
+        await a.stop()
+        await b.until(lambda: 1 in b.down)
+        assert not b.transport._incoming
 
 
-def test_a_silent_first_url_is_not_waited_for() -> None:
-    async def scenario() -> None:
-        # A listener whose backlog is full drops further packets.
-        with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
-            async with hosts(1) as (a,), hosts(2) as (b,):
-                a.transport.update(transport.AddressBook({2: [f"http://127.0.0.1:{full.getsockname()[1]}", b.url]}))
-                await connect(a, b)
-                assert a.transport.url(2) == b.url
-
-    run(scenario())
+async def test_a_silent_first_url_is_not_waited_for() -> None:
+    # A listener whose backlog is full drops further packets.
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
+        async with hosts(1) as (a,), hosts(2) as (b,):
+            a.transport.update(transport.AddressBook({2: [f"http://127.0.0.1:{full.getsockname()[1]}", b.url]}))
+            await connect(a, b)
+            assert a.transport.url(2) == b.url
 
 
 def test_the_queue_for_a_slow_link_fits_the_memory_limit() -> None:

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import queue
 import socket
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -16,7 +15,6 @@ from raftkv.transport.peer.connection import Dialer, UnaryConnection
 from raftkv.transport.peer.resolver import Resolver
 
 WAIT_SECONDS = 90.0
-Run = Callable[[object], None]
 
 
 class NameServer:
@@ -40,52 +38,48 @@ def names(monkeypatch: pytest.MonkeyPatch) -> NameServer:
     return server
 
 
-def test_the_previous_addresses_are_used_only_while_a_lookup_is_slow(
-    names: NameServer, run: Run, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.loop("asyncio", "uvloop")
+async def test_the_previous_addresses_are_used_only_while_a_lookup_is_slow(
+    names: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scenario() -> None:
-        addresses = Resolver().addresses
-        for _ in range(3):
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(addresses("peer"), 0.01)
-        # One answer is enough, because all callers have shared one lookup.
-        names.answers.put(["127.0.0.1"])
-        assert await addresses("peer") == ["127.0.0.1"]
-        assert await addresses("peer") == ["127.0.0.1"]
-        monkeypatch.setattr(resolver, "REFRESH_SECONDS", WAIT_SECONDS)
-        names.answers.put(["127.0.0.2"])
-        assert await addresses("peer") == ["127.0.0.2"]
-        names.answers.put([])
-        with pytest.raises(OSError, match="unknown name"):
-            await addresses("peer")
-
-    run(scenario)
+    addresses = Resolver().addresses
+    for _ in range(3):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(addresses("peer"), 0.01)
+    # One answer is enough, because all callers have shared one lookup.
+    names.answers.put(["127.0.0.1"])
+    assert await addresses("peer") == ["127.0.0.1"]
+    assert await addresses("peer") == ["127.0.0.1"]
+    monkeypatch.setattr(resolver, "REFRESH_SECONDS", WAIT_SECONDS)
+    names.answers.put(["127.0.0.2"])
+    assert await addresses("peer") == ["127.0.0.2"]
+    names.answers.put([])
+    with pytest.raises(OSError, match="unknown name"):
+        await addresses("peer")
 
 
-def test_a_silent_address_is_not_waited_for_and_is_tried_last_afterwards(
-    names: NameServer, run: Run, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.loop("asyncio", "uvloop")
+async def test_a_silent_address_is_not_waited_for_and_is_tried_last_afterwards(
+    names: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scenario() -> None:
-        loop = asyncio.get_running_loop()
-        dial = Dialer()
-        listener = listen("127.0.0.1", 0)
-        port = listener.getsockname()[1]
-        server = HttpServer(App({}), listener, grace_seconds=1.0)
-        await server.start()
-        # A listener whose backlog is full drops further packets.
-        with (
-            socket.create_server(("127.0.0.2", port), backlog=0),
-            socket.create_connection(("127.0.0.2", port)),
-            contextlib.closing(UnaryConnection("peer")) as opened,
-        ):
-            loop.call_later(0.1, names.answers.put, ["127.0.0.3", "127.0.0.2", "127.0.0.1"])
-            try:
-                await asyncio.wait_for(dial.connect(f"http://peer:{port}", opened), WAIT_SECONDS)
-                monkeypatch.setattr(happy_eyeballs, "ATTEMPT_DELAY_SECONDS", 3600.0)
-                names.answers.put(["127.0.0.2", "127.0.0.1"])
-                (await asyncio.wait_for(dial.open_socket(f"http://peer:{port}"), WAIT_SECONDS)).close()
-            finally:
-                await server.stop()
-
     assert happy_eyeballs.ATTEMPT_DELAY_SECONDS < 0.3
-    run(scenario)
+    loop = asyncio.get_running_loop()
+    dial = Dialer()
+    listener = listen("127.0.0.1", 0)
+    port = listener.getsockname()[1]
+    server = HttpServer(App({}), listener, grace_seconds=1.0)
+    await server.start()
+    # A listener whose backlog is full drops further packets.
+    with (
+        socket.create_server(("127.0.0.2", port), backlog=0),
+        socket.create_connection(("127.0.0.2", port)),
+        contextlib.closing(UnaryConnection("peer")) as opened,
+    ):
+        loop.call_later(0.1, names.answers.put, ["127.0.0.3", "127.0.0.2", "127.0.0.1"])
+        try:
+            await asyncio.wait_for(dial.connect(f"http://peer:{port}", opened), WAIT_SECONDS)
+            monkeypatch.setattr(happy_eyeballs, "ATTEMPT_DELAY_SECONDS", 3600.0)
+            names.answers.put(["127.0.0.2", "127.0.0.1"])
+            (await asyncio.wait_for(dial.open_socket(f"http://peer:{port}"), WAIT_SECONDS)).close()
+        finally:
+            await server.stop()

@@ -2,7 +2,8 @@
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -41,48 +42,43 @@ class Sink:
         self.abandoned = True
 
 
-def transfer(test: Callable[[str, list[Sink]], Awaitable[None]], *, member_id: int = 2) -> None:
-    """Run a test with the URL of a receiver and the list of sinks that it creates."""
+@asynccontextmanager
+async def receiver(*, member_id: int = 2) -> AsyncIterator[tuple[str, list[Sink]]]:
+    """Yield the URL of a receiver, and the list of sinks that it creates."""
+    sinks: list[Sink] = []
 
-    async def main() -> None:
-        sinks: list[Sink] = []
+    def begin(message: InstallSnapshot) -> Sink:
+        sinks.append(Sink(message))
+        return sinks[-1]
 
-        def begin(message: InstallSnapshot) -> Sink:
-            sinks.append(Sink(message))
-            return sinks[-1]
+    async def receive(parts: Requests, context: Context) -> bytes:
+        return await receive_snapshot(parts, 1, member_id, begin)
 
-        async def receive(parts: Requests, context: Context) -> bytes:
-            return await receive_snapshot(parts, 1, member_id, begin)
-
-        listener = listen("127.0.0.1", 0)
-        app = App({SNAPSHOT: Method.client_stream(receive)}, max_receive_bytes=1 << 30)
-        server = HttpServer(app, listener, max_concurrent_streams=100)
-        await server.start()
-        try:
-            async with asyncio.timeout(BOUND_SECONDS):
-                await test(f"http://127.0.0.1:{listener.getsockname()[1]}", sinks)
-        finally:
-            await server.stop()
-            listener.close()
-
-    asyncio.run(main())
+    listener = listen("127.0.0.1", 0)
+    app = App({SNAPSHOT: Method.client_stream(receive)}, max_receive_bytes=1 << 30)
+    server = HttpServer(app, listener, max_concurrent_streams=100)
+    await server.start()
+    try:
+        async with asyncio.timeout(BOUND_SECONDS):
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}", sinks
+    finally:
+        await server.stop()
+        listener.close()
 
 
 async def read(offset: int, length: int) -> bytes:
     return FILE[offset : offset + length]
 
 
-def test_a_store_arrives_unchanged() -> None:
-    async def test(url: str, sinks: list[Sink]) -> None:
+async def test_a_store_arrives_unchanged() -> None:
+    async with receiver() as (url, sinks):
         await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=FAST, index_bytes=7)
         (sink,) = sinks
         assert sink.index_bytes == 7
         assert (sink.message, sink.finished, sink.data) == (MESSAGE, True, FILE)
 
-    transfer(test)
 
-
-def test_a_store_damaged_in_transit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_store_damaged_in_transit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     encode = snapshot.peer_pb2.SnapshotPart
 
     def damaged(**fields: object) -> object:
@@ -92,42 +88,36 @@ def test_a_store_damaged_in_transit_is_refused(monkeypatch: pytest.MonkeyPatch) 
 
     damaged.FromString = encode.FromString  # type: ignore[attr-defined]
     monkeypatch.setattr(snapshot.peer_pb2, "SnapshotPart", damaged)
-
-    async def test(url: str, sinks: list[Sink]) -> None:
+    async with receiver() as (url, sinks):
         with pytest.raises(ConnectionError, match="DATA_LOSS"):
             await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=FAST)
         assert not sinks[0].finished
         assert sinks[0].abandoned
 
-    transfer(test)
-
 
 @pytest.mark.parametrize("announced", [len(FILE) - 1, len(FILE) + 1])
-def test_a_store_of_another_size_than_announced_is_refused(announced: int) -> None:
+async def test_a_store_of_another_size_than_announced_is_refused(announced: int) -> None:
     async def misread(offset: int, length: int) -> bytes:
         return FILE[offset : offset + length] if offset < len(FILE) - 1 else b"more than there is"
 
-    async def test(url: str, sinks: list[Sink]) -> None:
+    async with receiver() as (url, sinks):
         with pytest.raises(ConnectionError, match="DATA_LOSS"):
             await send_snapshot(
                 url, (), MESSAGE, announced, misread if announced > len(FILE) else read, bytes_per_second=FAST
             )
         assert not sinks[0].finished
 
-    transfer(test)
 
-
-def test_a_store_for_another_member_is_refused() -> None:
-    async def test(url: str, sinks: list[Sink]) -> None:
+async def test_a_store_for_another_member_is_refused() -> None:
+    async with receiver(member_id=3) as (url, sinks):
         with pytest.raises(ConnectionError, match="INVALID_ARGUMENT"):
             await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=FAST)
         assert not sinks
 
-    transfer(test, member_id=3)
 
+async def test_a_transfer_is_abandoned_when_its_sender_fails() -> None:
+    async with receiver() as (url, sinks):
 
-def test_a_transfer_is_abandoned_when_its_sender_fails() -> None:
-    async def test(url: str, sinks: list[Sink]) -> None:
         async def stall(offset: int, length: int) -> bytes:
             if offset:
                 while not (sinks and sinks[0].data):
@@ -142,24 +132,19 @@ def test_a_transfer_is_abandoned_when_its_sender_fails() -> None:
             await asyncio.sleep(0.01)
         assert not sinks[0].finished
 
-    transfer(test)
 
-
-def test_the_rate_of_a_transfer_is_limited() -> None:
-    async def test(url: str, sinks: list[Sink]) -> None:
+async def test_the_rate_of_a_transfer_is_limited() -> None:
+    async with receiver() as (url, _):
         loop = asyncio.get_running_loop()
         started = loop.time()
         await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=6_000_000)
         assert loop.time() - started >= 0.5
 
-    transfer(test)
 
-
-def test_a_leader_with_long_iterations_reads_more_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_leader_with_long_iterations_reads_more_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise its log grows faster than the store is sent, and the follower needs one snapshot after another."""
     rate, size, lengths = 64 << 20, 12 << 20, list[int]()
-
-    async def test(url: str, sinks: list[Sink]) -> None:
+    async with receiver() as (url, sinks):
         loop = asyncio.get_running_loop()
         now = loop.time()
         monkeypatch.setattr(loop, "time", lambda: now + len(lengths) / 16)
@@ -174,13 +159,11 @@ def test_a_leader_with_long_iterations_reads_more_at_a_time(monkeypatch: pytest.
         assert len(lengths) == 4
         assert max(lengths) <= snapshot.MAX_READ_BYTES
 
-    transfer(test)
 
-
-def test_a_transfer_is_abandoned_when_its_sender_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_transfer_is_abandoned_when_its_sender_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a suspended sender would keep out all others."""
+    async with receiver() as (url, sinks):
 
-    async def test(url: str, sinks: list[Sink]) -> None:
         async def hang(offset: int, length: int) -> bytes:
             while not sinks:
                 await asyncio.sleep(0.01)
@@ -192,5 +175,3 @@ def test_a_transfer_is_abandoned_when_its_sender_is_silent(monkeypatch: pytest.M
         with pytest.raises(ConnectionError, match="DEADLINE_EXCEEDED"):
             await send_snapshot(url, (), MESSAGE, len(FILE), hang, bytes_per_second=FAST)
         assert not sinks[0].finished
-
-    transfer(test)

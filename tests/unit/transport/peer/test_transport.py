@@ -15,56 +15,48 @@ from raftkv.transport.peer import PeerTransport, lanes, transport
 from raftkv.transport.peer.addresses import AddressBook, Announcement
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO
 from raftkv.transport.peer.paths import MESSAGES
-from tests.unit.transport.peer.hosts import CLUSTER, Host, append, connect, heartbeat, hosts, run
+from tests.unit.transport.peer.hosts import CLUSTER, Host, append, connect, heartbeat, hosts
+
+pytestmark = pytest.mark.deadline(90)
 
 
-def test_three_members_exchange_messages_in_order() -> None:
-    async def scenario() -> None:
-        async with hosts(1, 2, 3) as group:
-            pairs = [(a, b) for a in group for b in group if a is not b]
+async def test_three_members_exchange_messages_in_order() -> None:
+    async with hosts(1, 2, 3) as group:
+        pairs = [(a, b) for a in group for b in group if a is not b]
+        for a, b in pairs:
+            await connect(a, b)
+        for start in range(0, 300, 10):
             for a, b in pairs:
-                await connect(a, b)
-            for start in range(0, 300, 10):
-                for a, b in pairs:
-                    a.send(*(append(a.member_id, b.member_id, start + number) for number in range(10)))
-                await asyncio.sleep(0)
-            for _, b in pairs:
-                await b.until(lambda b=b: len(b.received) == 600)  # type: ignore[misc]
-            for a, b in pairs:
-                received = [m for m in b.received if m.sender == a.member_id]
-                assert received == [append(a.member_id, b.member_id, number) for number in range(300)]
-
-    run(scenario())
+                a.send(*(append(a.member_id, b.member_id, start + number) for number in range(10)))
+            await asyncio.sleep(0)
+        for _, b in pairs:
+            await b.until(lambda b=b: len(b.received) == 600)  # type: ignore[misc]
+        for a, b in pairs:
+            received = [m for m in b.received if m.sender == a.member_id]
+            assert received == [append(a.member_id, b.member_id, number) for number in range(300)]
 
 
-def test_a_message_larger_than_a_batch_and_the_queue_limit_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_message_larger_than_a_batch_and_the_queue_limit_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lanes, "MAX_BULK_BYTES", 1 << 20)
-
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
-            await connect(a, b)
-            a.send(append(1, 2, 7, 20 << 20))
-            await b.until(lambda: len(b.received) == 1)
-            assert b.received == [append(1, 2, 7, 20 << 20)]
-
-    run(scenario())
+    async with hosts(1, 2) as (a, b):
+        await connect(a, b)
+        a.send(append(1, 2, 7, 20 << 20))
+        await b.until(lambda: len(b.received) == 1)
+        assert b.received == [append(1, 2, 7, 20 << 20)]
 
 
-def test_heartbeats_overtake_queued_entries_but_entries_keep_their_order() -> None:
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
-            await connect(a, b)
-            a.send(*(append(1, 2, number, 600 << 10) for number in range(20)), heartbeat(1, 2, 5))
-            await b.until(lambda: len(b.received) == 21)
-            # All 21 were queued in one event loop iteration, so the heartbeat is sent first.
-            assert b.received[0] == heartbeat(1, 2, 5)
-            assert b.received[1:] == [append(1, 2, number, 600 << 10) for number in range(20)]
-
-    run(scenario())
+async def test_heartbeats_overtake_queued_entries_but_entries_keep_their_order() -> None:
+    async with hosts(1, 2) as (a, b):
+        await connect(a, b)
+        a.send(*(append(1, 2, number, 600 << 10) for number in range(20)), heartbeat(1, 2, 5))
+        await b.until(lambda: len(b.received) == 21)
+        # All 21 were queued in one event loop iteration, so the heartbeat is sent first.
+        assert b.received[0] == heartbeat(1, 2, 5)
+        assert b.received[1:] == [append(1, 2, number, 600 << 10) for number in range(20)]
 
 
 @pytest.mark.plain_python("replaces decode_batch")
-def test_messages_sent_together_share_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_messages_sent_together_share_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     batches: list[int] = []
     decode = transport.codec.decode_batch
 
@@ -73,37 +65,31 @@ def test_messages_sent_together_share_a_batch(monkeypatch: pytest.MonkeyPatch) -
         batches.append(len(messages))
         return messages
 
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
-            await connect(a, b)
-            monkeypatch.setattr(transport.codec, "decode_batch", counting)
-            a.send(*(append(1, 2, number) for number in range(50)))
-            await b.until(lambda: len(b.received) == 50)
-
-    run(scenario())
+    async with hosts(1, 2) as (a, b):
+        await connect(a, b)
+        monkeypatch.setattr(transport.codec, "decode_batch", counting)
+        a.send(*(append(1, 2, number) for number in range(50)))
+        await b.until(lambda: len(b.received) == 50)
     assert batches == [50]
 
 
-def test_the_transport_reconnects_to_a_restarted_peer() -> None:
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
-            await connect(a, b)
-            await b.stop()
-            await a.until(lambda: 2 in a.unreachable)
-            again = Host(2, port=b.port)
-            try:
-                await again.start({1: [a.url], 2: [b.url]})
-                await connect(a, again)
-                await connect(again, a)
-                a.send(append(1, 2, 1))
-                await again.until(lambda: len(again.received) == 1)
-            finally:
-                await again.stop()
-
-    run(scenario())
+async def test_the_transport_reconnects_to_a_restarted_peer() -> None:
+    async with hosts(1, 2) as (a, b):
+        await connect(a, b)
+        await b.stop()
+        await a.until(lambda: 2 in a.unreachable)
+        again = Host(2, port=b.port)
+        try:
+            await again.start({1: [a.url], 2: [b.url]})
+            await connect(a, again)
+            await connect(again, a)
+            a.send(append(1, 2, 1))
+            await again.until(lambda: len(again.received) == 1)
+        finally:
+            await again.stop()
 
 
-def test_a_lasting_refusal_is_not_followed_by_reports_of_a_connection(
+async def test_a_lasting_refusal_is_not_followed_by_reports_of_a_connection(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Reluctant(Host):
@@ -114,7 +100,9 @@ def test_a_lasting_refusal_is_not_followed_by_reports_of_a_connection(
             self.admitted.append(member)
             raise StatusError(Code.UNAVAILABLE, "not yet")
 
-    async def scenario() -> None:
+    monkeypatch.setattr(transport, "ACCEPTED_SECONDS", 3600.0)
+    caller, reluctant = Host(1), Reluctant(2)
+    with caplog.at_level(logging.INFO, "raftkv.transport.peer"):
         try:
             await reluctant.start({})
             await caller.start({2: [reluctant.url]})
@@ -123,20 +111,15 @@ def test_a_lasting_refusal_is_not_followed_by_reports_of_a_connection(
         finally:
             await caller.stop()
             await reluctant.stop()
-
-    monkeypatch.setattr(transport, "ACCEPTED_SECONDS", 3600.0)
-    caller, reluctant = Host(1), Reluctant(2)
-    with caplog.at_level(logging.INFO, "raftkv.transport.peer"):
-        run(scenario())
     assert [text.partition(" to member 2")[0] for text in caplog.messages] == ["connected", "no stream"]
 
 
-def test_each_new_reason_for_a_missing_stream_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_each_new_reason_for_a_missing_stream_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     def logged(reason: str) -> list[int]:
         lines = [(record.levelno, record.getMessage()) for record in caplog.records]
         return [level for level, text in lines if text.startswith("no stream to member 2") and reason in text]
 
-    async def scenario() -> None:
+    with caplog.at_level(logging.DEBUG, "raftkv.transport.peer"):
         async with hosts(1, 2) as (a, b):
             await connect(a, b)
             await b.stop()
@@ -149,113 +132,97 @@ def test_each_new_reason_for_a_missing_stream_is_logged_once(caplog: pytest.LogC
                     await asyncio.sleep(0.01)
             finally:
                 await stranger.stop()
-
-    with caplog.at_level(logging.DEBUG, "raftkv.transport.peer"):
-        run(scenario())
     assert logged("FAILED_PRECONDITION")[:2] == [logging.INFO, logging.DEBUG]
 
 
-def test_each_outage_is_reported_once() -> None:
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
-            await connect(a, b)
-            a.unreachable.clear()
-            await b.stop()
-            await a.until(lambda: a.unreachable == [2])
-            for number in range(1000):
-                a.send(heartbeat(1, 2, number), append(1, 2, number))
-            await asyncio.sleep(0)
-            assert a.unreachable == [2]
-            again = Host(2, port=b.port)
-            await again.start({1: [a.url], 2: [b.url]})
-            await connect(a, again)
-            await again.stop()
-            await a.until(lambda: a.unreachable == [2, 2])
-            assert a.transport.disconnections == {2: 2}
-            assert a.transport.failures[2] >= 2
-
-    run(scenario())
+async def test_each_outage_is_reported_once() -> None:
+    async with hosts(1, 2) as (a, b):
+        await connect(a, b)
+        a.unreachable.clear()
+        await b.stop()
+        await a.until(lambda: a.unreachable == [2])
+        for number in range(1000):
+            a.send(heartbeat(1, 2, number), append(1, 2, number))
+        await asyncio.sleep(0)
+        assert a.unreachable == [2]
+        again = Host(2, port=b.port)
+        await again.start({1: [a.url], 2: [b.url]})
+        await connect(a, again)
+        await again.stop()
+        await a.until(lambda: a.unreachable == [2, 2])
+        assert a.transport.disconnections == {2: 2}
+        assert a.transport.failures[2] >= 2
 
 
-def test_after_an_outage_only_the_newest_urgent_messages_are_sent() -> None:
-    async def scenario() -> None:
-        a, b = Host(1), Host(2)
-        port = b.port
-        b._listener.close()
-        try:
-            await a.start({2: [f"http://127.0.0.1:{port}"]})
-            a.send(*(heartbeat(1, 2, number) for number in range(1000)))
-            await a.until(lambda: a.unreachable == [2])
-            b = Host(2, port=port)
-            await b.start({})
-            await b.until(lambda: len(b.received) == lanes.MAX_WAITING_MESSAGES)
-            assert b.received == [heartbeat(1, 2, number) for number in range(984, 1000)]
-        finally:
-            await asyncio.gather(a.stop(), b.stop())
-
-    run(scenario())
+async def test_after_an_outage_only_the_newest_urgent_messages_are_sent() -> None:
+    a, b = Host(1), Host(2)
+    port = b.port
+    b._listener.close()
+    try:
+        await a.start({2: [f"http://127.0.0.1:{port}"]})
+        a.send(*(heartbeat(1, 2, number) for number in range(1000)))
+        await a.until(lambda: a.unreachable == [2])
+        b = Host(2, port=port)
+        await b.start({})
+        await b.until(lambda: len(b.received) == lanes.MAX_WAITING_MESSAGES)
+        assert b.received == [heartbeat(1, 2, number) for number in range(984, 1000)]
+    finally:
+        await asyncio.gather(a.stop(), b.stop())
 
 
-def test_entries_do_not_wait_for_a_peer_that_is_down() -> None:
-    async def scenario() -> None:
-        a, b = Host(1), Host(2)
-        b._listener.close()
-        try:
-            await a.start({2: [f"http://127.0.0.1:{b.port}"]})
-            a.send(append(1, 2, 1), heartbeat(1, 2, 1))
-            await a.until(lambda: a.unreachable == [2])
-            b = Host(2, port=b.port)
-            await b.start({})
-            await b.until(lambda: bool(b.received))
-            a.send(append(1, 2, 2))
-            await b.until(lambda: append(1, 2, 2) in b.received)
-            assert b.received == [heartbeat(1, 2, 1), append(1, 2, 2)]
-        finally:
-            await asyncio.gather(a.stop(), b.stop())
-
-    run(scenario())
+async def test_entries_do_not_wait_for_a_peer_that_is_down() -> None:
+    a, b = Host(1), Host(2)
+    b._listener.close()
+    try:
+        await a.start({2: [f"http://127.0.0.1:{b.port}"]})
+        a.send(append(1, 2, 1), heartbeat(1, 2, 1))
+        await a.until(lambda: a.unreachable == [2])
+        b = Host(2, port=b.port)
+        await b.start({})
+        await b.until(lambda: bool(b.received))
+        a.send(append(1, 2, 2))
+        await b.until(lambda: append(1, 2, 2) in b.received)
+        assert b.received == [heartbeat(1, 2, 1), append(1, 2, 2)]
+    finally:
+        await asyncio.gather(a.stop(), b.stop())
 
 
-def test_the_queue_of_a_paused_peer_is_limited_and_drops_the_newest_messages(
+async def test_the_queue_of_a_paused_peer_is_limited_and_drops_the_newest_messages(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(lanes, "MAX_BULK_BYTES", 4 << 20)
     monkeypatch.setattr(lanes, "MAX_URGENT_MESSAGES", 100)
+    gate = asyncio.Event()
+    seen: list[Message] = []
 
-    async def scenario() -> None:
-        gate = asyncio.Event()
-        seen: list[Message] = []
+    async def stalled(batches: AsyncIterator[bytes], _: object) -> bytes:
+        await gate.wait()
+        async for batch in batches:
+            seen.extend(transport.codec.decode_batch(batch))
+            b.arrived.set()
+        return b""
 
-        async def stalled(batches: AsyncIterator[bytes], _: object) -> bytes:
-            await gate.wait()
-            async for batch in batches:
-                seen.extend(transport.codec.decode_batch(batch))
-                b.arrived.set()
-            return b""
-
-        monkeypatch.setattr(PeerTransport, "receive", lambda self, batches, context: stalled(batches, context))
-        async with hosts(1, 2) as (a, b):
-            stream = a.transport._streams[2]  # type: ignore[union-attr]
-            while not stream.connected:
-                await asyncio.sleep(0.01)
-            a.unreachable.clear()
-            number = 0
-            while not a.unreachable:
-                a.send(append(1, 2, number, 256 << 10))
-                number += 1
-                assert stream._bulk._queued_bytes <= (4 << 20) + (257 << 10)
-                await asyncio.sleep(0)
-            a.send(*(heartbeat(1, 2, beat) for beat in range(200)))
-            kept = number - 1
-            gate.set()
-            await b.until(lambda: sum(isinstance(m, AppendEntries) for m in seen) == kept)
-            await b.until(lambda: len(seen) >= kept + 100)
-            assert len(seen) == kept + 100
-            received = [m.prev_log_index for m in seen if isinstance(m, AppendEntries)]
-            assert received == list(range(kept))
-            assert a.unreachable == [2]
-
-    run(scenario())
+    monkeypatch.setattr(PeerTransport, "receive", lambda self, batches, context: stalled(batches, context))
+    async with hosts(1, 2) as (a, b):
+        stream = a.transport._streams[2]  # type: ignore[union-attr]
+        while not stream.connected:
+            await asyncio.sleep(0.01)
+        a.unreachable.clear()
+        number = 0
+        while not a.unreachable:
+            a.send(append(1, 2, number, 256 << 10))
+            number += 1
+            assert stream._bulk._queued_bytes <= (4 << 20) + (257 << 10)
+            await asyncio.sleep(0)
+        a.send(*(heartbeat(1, 2, beat) for beat in range(200)))
+        kept = number - 1
+        gate.set()
+        await b.until(lambda: sum(isinstance(m, AppendEntries) for m in seen) == kept)
+        await b.until(lambda: len(seen) >= kept + 100)
+        assert len(seen) == kept + 100
+        received = [m.prev_log_index for m in seen if isinstance(m, AppendEntries)]
+        assert received == list(range(kept))
+        assert a.unreachable == [2]
 
 
 @pytest.mark.parametrize(
@@ -267,10 +234,10 @@ def test_the_queue_of_a_paused_peer_is_limited_and_drops_the_newest_messages(
     ],
     ids=["other cluster", "other member", "same ID"],
 )
-def test_a_connection_to_the_wrong_member_is_refused_with_one_warning_on_each_side(
+async def test_a_connection_to_the_wrong_member_is_refused_with_one_warning_on_each_side(
     cluster_id: int, own_id: int, believed_id: int, cause: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def scenario() -> None:
+    with caplog.at_level(logging.DEBUG, "raftkv.transport.peer"):
         stranger, b = Host(own_id, cluster_id=cluster_id), Host(2)
         try:
             await b.start({})
@@ -283,9 +250,6 @@ def test_a_connection_to_the_wrong_member_is_refused_with_one_warning_on_each_si
             assert stranger.unreachable
         finally:
             await asyncio.gather(stranger.stop(), b.stop())
-
-    with caplog.at_level(logging.DEBUG, "raftkv.transport.peer"):
-        run(scenario())
     warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
     assert len(warnings) == 2, warnings
     assert any(f"refused messages from member {own_id} of cluster" in text for text in warnings)
@@ -294,228 +258,184 @@ def test_a_connection_to_the_wrong_member_is_refused_with_one_warning_on_each_si
 
 
 @pytest.mark.parametrize("batch", [b"\x0a\xff", b"not a batch"])
-def test_an_invalid_batch_ends_only_its_call(batch: bytes) -> None:
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b), grpc.aio.insecure_channel(f"127.0.0.1:{b.port}") as channel:
-            metadata = (
-                (CLUSTER_ID, f"{CLUSTER:x}"),
-                (FROM, "1"),
-                (TO, "2"),
-            )
-            call = channel.stream_unary(MESSAGES)(metadata=metadata)
-            await call.write(batch)
-            assert await call.code() is grpc.StatusCode.INVALID_ARGUMENT
-            assert b.transport.malformed == {1: 1}
-            await connect(a, b)
-
-    run(scenario())
+async def test_an_invalid_batch_ends_only_its_call(batch: bytes) -> None:
+    async with hosts(1, 2) as (a, b), grpc.aio.insecure_channel(f"127.0.0.1:{b.port}") as channel:
+        metadata = (
+            (CLUSTER_ID, f"{CLUSTER:x}"),
+            (FROM, "1"),
+            (TO, "2"),
+        )
+        call = channel.stream_unary(MESSAGES)(metadata=metadata)
+        await call.write(batch)
+        assert await call.code() is grpc.StatusCode.INVALID_ARGUMENT
+        assert b.transport.malformed == {1: 1}
+        await connect(a, b)
 
 
 @pytest.mark.parametrize(
     "metadata",
     [(), ((CLUSTER_ID, "zz"),), ((CLUSTER_ID, f"{CLUSTER:x}"), (TO, "2"))],
 )
-def test_a_caller_without_valid_metadata_is_refused(metadata: tuple[tuple[str, str], ...]) -> None:
-    async def scenario() -> None:
-        async with hosts(1, 2) as (_, b), grpc.aio.insecure_channel(f"127.0.0.1:{b.port}") as channel:
-            call = channel.stream_unary(MESSAGES)(metadata=metadata)
-            assert await call.code() is grpc.StatusCode.FAILED_PRECONDITION
-            assert await call.details() == "etcdserver: cluster ID mismatch"
-
-    run(scenario())
+async def test_a_caller_without_valid_metadata_is_refused(metadata: tuple[tuple[str, str], ...]) -> None:
+    async with hosts(1, 2) as (_, b), grpc.aio.insecure_channel(f"127.0.0.1:{b.port}") as channel:
+        call = channel.stream_unary(MESSAGES)(metadata=metadata)
+        assert await call.code() is grpc.StatusCode.FAILED_PRECONDITION
+        assert await call.details() == "etcdserver: cluster ID mismatch"
 
 
-def test_messages_with_a_forged_sender_are_dropped() -> None:
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
+async def test_messages_with_a_forged_sender_are_dropped() -> None:
+    async with hosts(1, 2) as (a, b):
+        await connect(a, b)
+        a.send(heartbeat(9, 2, 1), heartbeat(1, 2, 2))
+        await b.until(lambda: bool(b.received))
+        assert b.received == [heartbeat(1, 2, 2)]
+
+
+async def test_the_second_url_is_tried_when_the_first_fails() -> None:
+    with socket.socket() as silent:
+        # The socket is bound but does not listen, so connections are refused immediately.
+        silent.bind(("127.0.0.1", 0))
+        a, b = Host(1), Host(2)
+        try:
+            await b.start({})
+            await a.start({2: [f"http://127.0.0.1:{silent.getsockname()[1]}", b.url]})
             await connect(a, b)
-            a.send(heartbeat(9, 2, 1), heartbeat(1, 2, 2))
-            await b.until(lambda: bool(b.received))
-            assert b.received == [heartbeat(1, 2, 2)]
-
-    run(scenario())
+        finally:
+            await asyncio.gather(a.stop(), b.stop())
 
 
-def test_the_second_url_is_tried_when_the_first_fails() -> None:
-    async def scenario() -> None:
-        with socket.socket() as silent:
-            # The socket is bound but does not listen, so connections are refused immediately.
-            silent.bind(("127.0.0.1", 0))
-            a, b = Host(1), Host(2)
-            try:
-                await b.start({})
-                await a.start({2: [f"http://127.0.0.1:{silent.getsockname()[1]}", b.url]})
-                await connect(a, b)
-            finally:
-                await asyncio.gather(a.stop(), b.stop())
-
-    run(scenario())
-
-
-def test_closing_a_transport_ends_incoming_streams_before_the_server_stops(caplog: pytest.LogCaptureFixture) -> None:
-    async def scenario() -> None:
+async def test_closing_a_transport_ends_incoming_streams_before_the_server_stops(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    with caplog.at_level(logging.INFO, "raftkv.transport.peer"):
         async with hosts(1, 2) as (a, b):
             assert b.transport is not None
             await connect(a, b)
             a.unreachable.clear()
             await b.transport.close()
             await a.until(lambda: a.unreachable == [2])
-
-    with caplog.at_level(logging.INFO, "raftkv.transport.peer"):
-        run(scenario())
     assert any(
         record.getMessage().endswith(": the member closed it, as members do when they stop")
         for record in caplog.records
     )
 
 
-def test_members_can_be_added_and_removed() -> None:
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
-            assert a.transport is not None
-            await connect(a, b)
-            c = Host(3)
-            try:
-                await c.start({})
-                a.transport.update(AddressBook({1: [a.url], 3: [c.url]}))
-                a.send(heartbeat(1, 2, 1))
-                await connect(a, c)
-                assert b.received == []
-            finally:
-                await c.stop()
-
-    run(scenario())
+async def test_members_can_be_added_and_removed() -> None:
+    async with hosts(1, 2) as (a, b):
+        assert a.transport is not None
+        await connect(a, b)
+        c = Host(3)
+        try:
+            await c.start({})
+            a.transport.update(AddressBook({1: [a.url], 3: [c.url]}))
+            a.send(heartbeat(1, 2, 1))
+            await connect(a, c)
+            assert b.received == []
+        finally:
+            await c.stop()
 
 
-def test_the_connection_to_a_removed_member_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_connection_to_a_removed_member_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "LEAVE_SECONDS", 0.01)
+    opened, closed = asyncio.Event(), asyncio.Event()
 
-    async def scenario() -> None:
-        opened, closed = asyncio.Event(), asyncio.Event()
+    async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"\0\0\0\4\0\0\0\0\0")  # SETTINGS: from here on, the client uses the connection
+        while await reader.read(1 << 16):
+            opened.set()
+        closed.set()
+        writer.close()
 
-        async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            writer.write(b"\0\0\0\4\0\0\0\0\0")  # SETTINGS: from here on, the client uses the connection
-            while await reader.read(1 << 16):
-                opened.set()
-            closed.set()
-            writer.close()
-
-        async with await asyncio.start_server(accept, "127.0.0.1", 0) as listener, hosts(1) as (a,):
-            assert a.transport is not None
-            url = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
-            a.transport.update(AddressBook({2: [url]}))
-            await opened.wait()
-            while not a.transport.connected[2]:
-                await asyncio.sleep(0)
-            a.transport.update(AddressBook({}))
-            await closed.wait()
-
-    run(scenario())
+    async with await asyncio.start_server(accept, "127.0.0.1", 0) as listener, hosts(1) as (a,):
+        assert a.transport is not None
+        url = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
+        a.transport.update(AddressBook({2: [url]}))
+        await opened.wait()
+        while not a.transport.connected[2]:
+            await asyncio.sleep(0)
+        a.transport.update(AddressBook({}))
+        await closed.wait()
 
 
-def test_messages_to_unknown_members_and_to_itself_are_dropped() -> None:
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
-            a.send(heartbeat(1, 9), heartbeat(1, 1))
-            await connect(a, b)
-            assert a.received == []
-            assert a.unreachable in ([], [2])
-
-    run(scenario())
+async def test_messages_to_unknown_members_and_to_itself_are_dropped() -> None:
+    async with hosts(1, 2) as (a, b):
+        a.send(heartbeat(1, 9), heartbeat(1, 1))
+        await connect(a, b)
+        assert a.received == []
+        assert a.unreachable in ([], [2])
 
 
-def test_only_responses_go_to_an_announced_address() -> None:
-    async def scenario() -> None:
-        async with hosts(1) as (outdated,), hosts(2) as (leader,):
-            assert leader.transport is not None
-            assert outdated.transport is not None
-            urls = {1: [outdated.url], 2: [leader.url]}
-            leader.transport.update(AddressBook(urls, 5, Announcement((leader.url,), 5)))
+async def test_only_responses_go_to_an_announced_address() -> None:
+    async with hosts(1) as (outdated,), hosts(2) as (leader,):
+        assert leader.transport is not None
+        assert outdated.transport is not None
+        urls = {1: [outdated.url], 2: [leader.url]}
+        leader.transport.update(AddressBook(urls, 5, Announcement((leader.url,), 5)))
+        await connect(leader, outdated)
+        response = HeartbeatResponse(1, 2, 1, b"")
+        outdated.send(Propose(1, 2, 1, (b"write",)), RequestVote(1, 2, 2, 0, 0, False, False), response)
+        await leader.until(lambda: bool(leader.received))
+        assert leader.received == [response]
+        assert outdated.transport.connected == {}
+
+
+async def test_the_newest_announcement_wins_over_that_of_an_old_copy() -> None:
+    async with hosts(1) as (outdated,), hosts(2) as (leader,), hosts(2) as (copy,):
+        for caller, as_of in ((leader, 5), (copy, 3)):
+            assert caller.transport is not None
+            caller.transport.update(AddressBook({1: [outdated.url]}, as_of, Announcement((caller.url,), as_of)))
+            await connect(caller, outdated)
+        outdated.send(HeartbeatResponse(1, 2, 1, b""))
+        await leader.until(lambda: bool(leader.received))
+        assert not copy.admitted
+
+
+async def test_a_member_that_moves_announces_its_new_address_without_a_restart() -> None:
+    async with hosts(1) as (outdated,), hosts(2) as (leader,):
+        assert leader.transport is not None
+        for as_of, url in enumerate(("http://127.0.0.1:1", leader.url), 1):
+            leader.transport.update(AddressBook({1: [outdated.url]}, as_of, Announcement((url,), as_of)))
             await connect(leader, outdated)
-            response = HeartbeatResponse(1, 2, 1, b"")
-            outdated.send(Propose(1, 2, 1, (b"write",)), RequestVote(1, 2, 2, 0, 0, False, False), response)
-            await leader.until(lambda: bool(leader.received))
-            assert leader.received == [response]
-            assert outdated.transport.connected == {}
-
-    run(scenario())
+        outdated.send(HeartbeatResponse(1, 2, 1, b""))
+        await leader.until(lambda: bool(leader.received))
 
 
-def test_the_newest_announcement_wins_over_that_of_an_old_copy() -> None:
-    async def scenario() -> None:
-        async with hosts(1) as (outdated,), hosts(2) as (leader,), hosts(2) as (copy,):
-            for caller, as_of in ((leader, 5), (copy, 3)):
-                assert caller.transport is not None
-                caller.transport.update(AddressBook({1: [outdated.url]}, as_of, Announcement((caller.url,), as_of)))
-                await connect(caller, outdated)
-            outdated.send(HeartbeatResponse(1, 2, 1, b""))
-            await leader.until(lambda: bool(leader.received))
-            assert not copy.admitted
-
-    run(scenario())
-
-
-def test_a_member_that_moves_announces_its_new_address_without_a_restart() -> None:
-    async def scenario() -> None:
-        async with hosts(1) as (outdated,), hosts(2) as (leader,):
-            assert leader.transport is not None
-            for as_of, url in enumerate(("http://127.0.0.1:1", leader.url), 1):
-                leader.transport.update(AddressBook({1: [outdated.url]}, as_of, Announcement((url,), as_of)))
-                await connect(leader, outdated)
-            outdated.send(HeartbeatResponse(1, 2, 1, b""))
-            await leader.until(lambda: bool(leader.received))
-
-    run(scenario())
-
-
-def test_a_closed_transport_opens_no_streams() -> None:
+async def test_a_closed_transport_opens_no_streams() -> None:
     """A member without a leader updates its addresses at every tick, also while it stops."""
-
-    async def scenario() -> None:
-        async with hosts(1, 2) as (a, b):
-            assert a.transport is not None
-            await a.transport.close()
-            a.transport.update(AddressBook({2: [b.url]}))
-            assert a.transport.connected == {}
-
-    run(scenario())
+    async with hosts(1, 2) as (a, b):
+        assert a.transport is not None
+        await a.transport.close()
+        a.transport.update(AddressBook({2: [b.url]}))
+        assert a.transport.connected == {}
 
 
-def test_a_member_that_has_applied_its_move_wins_over_a_copy_at_its_old_address() -> None:
+async def test_a_member_that_has_applied_its_move_wins_over_a_copy_at_its_old_address() -> None:
     """The copy has the same update in its log, unapplied, and calls last."""
-
-    async def scenario() -> None:
-        async with hosts(1) as (outdated,), hosts(2) as (moved,), hosts(2) as (copy,):
-            for caller, urls in ((moved, (moved.url,)), (copy, (copy.url, moved.url))):
-                assert caller.transport is not None
-                caller.transport.update(AddressBook({1: [outdated.url]}, 0, Announcement(urls, 5)))
-                await connect(caller, outdated)
-            outdated.send(HeartbeatResponse(1, 2, 1, b""))
-            while not (moved.received or copy.received):
-                await asyncio.sleep(0.01)
-            assert not copy.received
-
-    run(scenario())
+    async with hosts(1) as (outdated,), hosts(2) as (moved,), hosts(2) as (copy,):
+        for caller, urls in ((moved, (moved.url,)), (copy, (copy.url, moved.url))):
+            assert caller.transport is not None
+            caller.transport.update(AddressBook({1: [outdated.url]}, 0, Announcement(urls, 5)))
+            await connect(caller, outdated)
+        outdated.send(HeartbeatResponse(1, 2, 1, b""))
+        while not (moved.received or copy.received):
+            await asyncio.sleep(0.01)
+        assert not copy.received
 
 
-def test_the_address_of_a_caller_is_known_before_it_is_admitted(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_address_of_a_caller_is_known_before_it_is_admitted(monkeypatch: pytest.MonkeyPatch) -> None:
     """A new member admits nobody until it has found witnesses, and all of them may have moved."""
+    witnessed = asyncio.Event()
 
-    async def scenario() -> None:
-        witnessed = asyncio.Event()
+    async def admit(host: Host, member: int) -> None:
+        host.admitted.append(member)
+        host.arrived.set()
+        await witnessed.wait()
 
-        async def admit(host: Host, member: int) -> None:
-            host.admitted.append(member)
-            host.arrived.set()
-            await witnessed.wait()
-
-        monkeypatch.setattr(Host, "_admit", admit)
-        async with hosts(1) as (moved,), hosts(2) as (new,):
-            moved.transport.update(AddressBook({2: [new.url]}, 5, Announcement((moved.url,), 5)))
-            await new.until(lambda: bool(new.admitted))
-            assert new.transport.announced_urls() == {1: (moved.url,)}
-            witnessed.set()
-            await connect(moved, new)
-            assert not new.transport.announced_urls()
-
-    run(scenario())
+    monkeypatch.setattr(Host, "_admit", admit)
+    async with hosts(1) as (moved,), hosts(2) as (new,):
+        moved.transport.update(AddressBook({2: [new.url]}, 5, Announcement((moved.url,), 5)))
+        await new.until(lambda: bool(new.admitted))
+        assert new.transport.announced_urls() == {1: (moved.url,)}
+        witnessed.set()
+        await connect(moved, new)
+        assert not new.transport.announced_urls()
