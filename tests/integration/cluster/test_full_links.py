@@ -65,7 +65,8 @@ def test_a_slow_snapshot_is_not_interrupted(tmp_path: Path) -> None:
             client.put("import", VALUE)
             for number in range(20):
                 client.put("other", str(number))
+        until(lambda: "compacted the log" in leader.log(), "a new member needs a snapshot")
         limit(leader, 1)
         learner = cluster.add_member(learner=True)
-        until(lambda: "continues from a snapshot" in learner.log())
+        until(lambda: "continues from a snapshot" in learner.log(), "the snapshot is installed")
         assert "nothing received" not in leader.log()

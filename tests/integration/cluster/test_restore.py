@@ -146,8 +146,10 @@ def test_a_restored_member_that_lags_gets_a_snapshot(saved: Saved, tmp_path: Pat
             for number in range(100):
                 client.put("/late", str(number))
             expected = all_keys(client)
+        for member in running.members[:2]:
+            wait_log(member, "compacted the log")
         running.members[2].start()
-        running.wait_ready(running.members[2])
+        wait_log(running.members[2], "continues from a snapshot")
         with running.members[2].client() as client:
             assert all_keys(client) == expected
     finally:

@@ -1,6 +1,7 @@
 """A follower that needs entries before the start of the log gets a snapshot, even if members are killed at any step."""
 
 import os
+import random
 import re
 import signal
 import time
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
+from raftkv.raft import RaftConfig
 from raftkv.testing import until
 from tests.integration.cluster.agreement import check_agreement, check_writes
 from tests.integration.cluster.store_files import wait_tidy
@@ -203,6 +205,9 @@ def test_the_size_of_the_log_is_limited_and_a_member_restarts_from_a_compacted_l
 
 
 def test_a_watch_receives_every_change_once_while_its_member_gets_a_snapshot(three: Cluster) -> None:
+    # The appends that are in flight reach the follower when it continues, so the log must be compacted beyond them.
+    in_flight = RaftConfig(id=1, random=random.Random()).max_inflight_messages
+    puts = in_flight + 200
     follower = a_follower(three)
     with three.client(follower) as client, Stream(follower.endpoint) as stream:
         stream.create(key=b"k", range_end=b"l")
@@ -211,18 +216,17 @@ def test_a_watch_receives_every_change_once_while_its_member_gets_a_snapshot(thr
         stream.next()
         follower.signal(signal.SIGSTOP)
         try:
-            # More than the messages in flight to the follower, of which there are at most 256.
-            for number in range(1, 600):
+            for number in range(1, puts):
                 client.put("k", str(number))
             for member in three.serving_members():
-                wait_compacted(member, 500)
+                wait_compacted(member, in_flight + 100)
         finally:
             follower.signal(signal.SIGCONT)
         wait_log(follower, INSTALLED)
-        last = client.put("k", "600")
+        last = client.put("k", str(puts))
         received = [event for answer in stream.until(last) for event in answer.events]
     assert [event.kv.mod_revision for event in received] == list(range(first + 1, last + 1))
-    assert [int(event.kv.value) for event in received] == list(range(1, 601))
+    assert [int(event.kv.value) for event in received] == list(range(1, puts + 1))
 
 
 def logged_at(member: Process, words: str) -> float:
