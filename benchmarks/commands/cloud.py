@@ -2,6 +2,7 @@
 
 Disks and links are slowed from outside the servers. That needs root and Linux 5.19. The servers take turns, each run
 has a new cluster, and the table has the medians. A round of all scenarios takes about four minutes.
+Progress and missed targets are printed to stderr.
 """
 
 import argparse
@@ -11,7 +12,8 @@ import tempfile
 from pathlib import Path
 
 from benchmarks.argument_types import count, some_of
-from benchmarks.reports.cloud import HEADER, rows
+from benchmarks.reports import page
+from benchmarks.reports.cloud import COLUMNS, misses, rows
 from benchmarks.runner import cloud
 from benchmarks.scenarios.cloud import SCENARIOS
 from benchmarks.servers.contenders import COMPILED, ETCD, FORMS, missing, versions
@@ -29,6 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--scale", type=float, default=1.0, help="factor for the duration of loads and the amount of data (1)")
     add("--forms", choices=FORMS, default=COMPILED.name, help="the form of raftkv (compiled)")
     add("--json", type=Path, help="file for all figures of every run")
+    page.add_write_flag(parser)
 
 
 def main(options: argparse.Namespace) -> int:
@@ -38,9 +41,9 @@ def main(options: argparse.Namespace) -> int:
         print(absent, file=sys.stderr)
         return 2
     results, status = {}, 0
+    table: list[list[str]] = []
     with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as base:
         machine = describe(Path(base), versions(contenders))
-        print(*(f"- {name}: {value}" for name, value in machine.items()), "", HEADER, sep="\n")
         runner = cloud.Cloud(Path(base), options.scale)
         for scenario in options.scenarios:
             try:
@@ -51,7 +54,9 @@ def main(options: argparse.Namespace) -> int:
                 continue
             etcd, raftkv = zip(*rounds, strict=True)
             results[scenario] = {"etcd": etcd, "raftkv": raftkv}
-            print(*rows(scenario, etcd, raftkv), sep="\n", flush=True)
+            table += rows(scenario, etcd, raftkv)
+            print(f"{scenario}: {'; '.join(misses(scenario, etcd, raftkv)) or 'done'}", file=sys.stderr)
+    page.publish("cloud", page.table(COLUMNS, table), machine, options)
     if options.json:
         document = {"command": options.command_line, "machine": machine, "scenarios": results}
         options.json.write_text(json.dumps(document, indent=1) + "\n")

@@ -1,6 +1,6 @@
 """Measure what thousands of clients cost, each with a connection, a lease and a watch.
 
-Without options, this prints the table of the targets. Each mode has its own size and steps, which options override:
+Each mode has its own size and steps, which options override:
   tls        3,000 agents with client certificates: join, rest, fanout, list
   json       500 agents of the JSON gateway: join, fanout, list
   passwords  150 agents with one password: join, restart
@@ -8,15 +8,18 @@ Without options, this prints the table of the targets. Each mode has its own siz
 
 import argparse
 import dataclasses
+import itertools
 import shlex
 import shutil
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from benchmarks.argument_types import count, counts, some_of
 from benchmarks.reports import fleet as reports
+from benchmarks.reports import page
 from benchmarks.runner.fleet import Plan, Run, measure, modes
 from benchmarks.servers.contenders import ETCD, FORMS, missing, versions
 from tests.support.load import go_client
@@ -58,9 +61,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--seconds", type=float, help="duration of fanout (10)")
     add("--rest-seconds", type=float, help="duration of rest; more than a third of the TTL (20)")
     add("--flags", type=shlex.split, default=[], help="further flags of the members, such as --flags='--bcrypt-cost 8'")
-    add("--sweep", type=Path, metavar="SVG", help="plot 100 to 10,000 agents with TLS, at one update a second")
+    add_one = parser.add_mutually_exclusive_group().add_argument
+    add_one("--rounds", type=count, default=1, help="runs of each mode on each server (1)")
+    add_one("--sweep", type=Path, metavar="SVG", help="plot 100 to 10,000 agents with TLS, at one update a second")
     add("--profile", type=Path, metavar="DIRECTORY", help="keep a `perf record` of the members for each step")
     add("--json", type=Path, default=ROOT / "build" / "fleet.json", help="file for all results (build/fleet.json)")
+    page.add_write_flag(parser)
 
 
 def plans(options: argparse.Namespace) -> list[Plan]:
@@ -103,24 +109,22 @@ def main(options: argparse.Namespace) -> int:
     runs: list[Run] = []
     with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as base:
         machine = describe(Path(base), versions(contenders))
-        for plan in planned:
-            for contender in contenders:
-                runs.append(measure(plan, contender, Path(base), options.flags, options.profile))
-                reports.write_json(runs, options.json, machine, options.command_line)
-    print(f"`{options.command_line}`", "", *(f"- {name}: {value}" for name, value in machine.items()), sep="\n")
-    _report(runs, options.sweep)
+        for plan, _, contender in itertools.product(planned, range(options.rounds), contenders):
+            runs.append(measure(plan, contender, Path(base), options.flags, options.profile))
+            reports.write_json(runs, options.json, machine, options.command_line)
+    page.publish("fleet", _report(runs), machine, options)
+    if options.sweep:
+        reports.write_plot(runs, options.sweep)
     return int(any(run.problems() for run in runs))
 
 
-def _report(runs: list[Run], plot: Path | None) -> None:
-    """Print a table, or one for each size if a mode has several, and the problems."""
+def _report(runs: list[Run]) -> Iterator[str]:
+    """Yield the lines of a table, or of one for each size if a mode has several, and the problems."""
     sizes = dict.fromkeys(run.plan.workload.agents for run in runs if run.plan.mode == runs[0].plan.mode)
     for size in sizes:
-        shown = [run for run in runs if len(sizes) == 1 or run.plan.workload.agents == size]
-        heading = ["", f"{size:,} agents:"] if len(sizes) > 1 else []
-        print(*heading, "", *reports.markdown(shown), sep="\n")
+        if len(sizes) > 1:
+            yield f"\n{size:,} agents:\n"
+        yield from reports.markdown([run for run in runs if len(sizes) == 1 or run.plan.workload.agents == size])
     for run in runs:
         for problem in run.problems():
-            print(f"\n{run.server}, {run.plan.mode}, {run.plan.workload.agents:,} agents: {problem}")
-    if plot:
-        reports.write_plot(runs, plot)
+            yield f"\n{run.server}, {run.plan.mode}, {run.plan.workload.agents:,} agents: {problem}"

@@ -1,15 +1,18 @@
 """Measure workloads with two large sizes, such as watchers and roles, for etcd and raftkv.
 
 Each runs on a new cluster. The table has the members' CPU time, and that of raftkv's longest event loop iteration.
-Figures that miss their target are bold.
+Progress and missed targets are printed to stderr.
 """
 
 import argparse
 import sys
 import tempfile
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from statistics import median
 
-from benchmarks.argument_types import some_of
+from benchmarks.argument_types import count, some_of
+from benchmarks.reports import page
 from benchmarks.runner.pairs import Cost, measure
 from benchmarks.servers.contenders import COMPILED, ETCD, FORMS, missing, versions
 from raftkv.system import resources
@@ -19,7 +22,7 @@ from tests.support.pairs.world import Pair
 
 EXAMPLES = ("--cases quiet-resume,old-ranges,added-roles", "--forms plain --scale 0.1")
 MAX_HOLD_MS = 100
-COLUMNS = ("case", "workload", "etcd, ms", "raftkv, ms", "ratio", "longest iteration, ms", "elections: etcd, raftkv")
+COLUMNS = ("case", "workload", *page.COMPARISON, "longest iteration", "elections: etcd, raftkv")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -28,6 +31,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--cases", type=some_of(list(PAIRS)), default=list(PAIRS), help=f"some of {', '.join(PAIRS)} (all)")
     add("--scale", type=float, default=1.0, help="factor for both sizes of each case (1)")
     add("--forms", choices=FORMS, default=COMPILED.name, help="the form of raftkv (compiled)")
+    add("--rounds", type=count, default=1, help="runs of each case on each server (1)")
+    page.add_write_flag(parser)
 
 
 def main(options: argparse.Namespace) -> int:
@@ -37,30 +42,34 @@ def main(options: argparse.Namespace) -> int:
         print(absent, file=sys.stderr)
         return 2
     resources.raise_file_limit()
+    rows = []
     with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as base:
-        for name, value in describe(Path(base), versions(contenders)).items():
-            print(f"- {name}: {value}")
-        print(f"\n| {' | '.join(COLUMNS)} |\n{'|---' * len(COLUMNS)}|")
+        machine = describe(Path(base), versions(contenders))
         for name in options.cases:
             pair = PAIRS[name].scaled(options.scale)
-            etcd, raftkv = (measure(pair, contender, Path(base)) for contender in contenders)
-            failures = [cost.failure for cost in (etcd, raftkv) if cost.failure]
-            cells = f"`{name}`", pair.title.format(pair.first, pair.second), *(failures or _figures(pair, etcd, raftkv))
-            print(f"| {' | '.join(cells)} |", flush=True)
+            rounds = [[measure(pair, contender, Path(base)) for contender in contenders] for _ in range(options.rounds)]
+            etcd, raftkv = zip(*rounds, strict=True)
+            failures = [cost.failure for cost in etcd + raftkv if cost.failure]
+            title = pair.title.format(pair.first, pair.second)
+            rows.append([f"`{name}`", title, *(failures[:1] or _figures(etcd, raftkv))])
+            print(f"{name}: {'; '.join(failures or _misses(pair, etcd, raftkv)) or 'done'}", file=sys.stderr)
             failed = failed or bool(failures)
+    page.publish("pairs", page.table(COLUMNS, rows), machine, options)
     return int(failed)
 
 
-def _figures(pair: Pair, etcd: Cost, raftkv: Cost) -> list[str]:
-    ratio = raftkv.cpu_ms / etcd.cpu_ms
+def _figures(etcd: Sequence[Cost], raftkv: Sequence[Cost]) -> list[str]:
     return [
-        f"{etcd.cpu_ms:,.0f}",
-        f"{raftkv.cpu_ms:,.0f}",
-        _marked(f"{ratio:.2f}", missed=ratio > pair.target),
-        _marked(f"{raftkv.hold_ms:,.0f}", missed=raftkv.hold_ms > MAX_HOLD_MS),
-        _marked(f"{etcd.elections}, {raftkv.elections}", missed=raftkv.elections > 0),
+        *page.compared([cost.cpu_ms for cost in etcd], [cost.cpu_ms for cost in raftkv], "ms"),
+        f"{max(cost.hold_ms for cost in raftkv):,.0f} ms",
+        f"{sum(cost.elections for cost in etcd)}, {sum(cost.elections for cost in raftkv)}",
     ]
 
 
-def _marked(text: str, *, missed: bool) -> str:
-    return f"**{text}**" if missed else text
+def _misses(pair: Pair, etcd: Sequence[Cost], raftkv: Sequence[Cost]) -> Iterator[str]:
+    if median(cost.cpu_ms for cost in raftkv) > pair.target * median(cost.cpu_ms for cost in etcd):
+        yield f"more than {pair.target:g} times etcd's CPU time"
+    if any(cost.hold_ms > MAX_HOLD_MS for cost in raftkv):
+        yield f"an iteration of more than {MAX_HOLD_MS} ms"
+    if any(cost.elections for cost in raftkv):
+        yield "an election"

@@ -4,7 +4,6 @@ Progress is printed to stderr. benchmarks/README.md describes each workload.
 """
 
 import argparse
-import os
 import sys
 import tempfile
 from collections.abc import Callable
@@ -12,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.argument_types import count, counts, loads, some_of
-from benchmarks.reports import json_file, plots, summary, table
+from benchmarks.reports import json_file, page, plots, summary, table
 from benchmarks.runner.archive import ARCHIVE, measure_archive
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.phases import CLI, FAN_OUT, NAMES, PYTHON, RESTART, measure
@@ -67,9 +66,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="measure 1 to 1,024 requests in flight, and write SVG plots here",
     )
     parser.add_argument("--summary", type=Path, metavar="FILE", help="draw all ratios to etcd in one SVG bar chart")
-    parser.add_argument(
-        "--write", action="store_true", help="write the tables of storage and archive to benchmarks/README.md"
-    )
+    page.add_write_flag(parser)
     storage = parser.add_argument_group(
         "storage workload",
         "It runs with the last of --forms and the first of --tls, and ignores --load to --let-sleep.\n"
@@ -116,7 +113,6 @@ def main(arguments: argparse.Namespace) -> int:
     with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=arguments.dir) as name:
         directory = Path(name).resolve()
         properties = describe(directory, versions(plan.contenders))
-        properties["load average before"] = f"{os.getloadavg()[0]:.2f}"
         storage: list[Cell] = []
         cells: list[Cell] = []
         complete = False
@@ -128,10 +124,7 @@ def main(arguments: argparse.Namespace) -> int:
             for work, run in workloads.items():
                 if work in plan.works and (rows := run(plan, _workload(arguments), directory)):
                     storage += rows
-                    storage_text = table.storage_markdown(rows, properties, command)
-                    print(storage_text, end="\n\n", flush=True)
-                    if arguments.write:
-                        table.write_readme(work, storage_text)
+                    page.publish(work, [*table.storage_table(rows), ""], properties, arguments)
             properties["CPUs"] = "may sleep" if arguments.let_sleep else "kept awake"
             cells.extend(measure(plan, directory))
             complete = True

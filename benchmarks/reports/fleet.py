@@ -1,4 +1,4 @@
-"""The results of the fleet workload: a table of its targets, a plot by the number of agents, and JSON."""
+"""The results of the fleet workload: a table, a plot by the number of agents, and JSON."""
 
 import dataclasses
 import json
@@ -9,7 +9,7 @@ from typing import NamedTuple
 from matplotlib.figure import Figure
 from matplotlib.ticker import LogLocator
 
-from benchmarks.reports.table import number
+from benchmarks.reports import page
 from benchmarks.runner.fleet import Run
 from benchmarks.servers.contenders import ETCD
 from tests.support.load.fleet import Result
@@ -34,18 +34,19 @@ LIST = Measure("list", "ms", lambda result: result.cpu_us / 1000)
 PAUSE = Measure("list", "ms", lambda result: result.writes.max_ms)
 RETURN = Measure("restart", "s", lambda result: result.cpu_seconds)
 
-ROWS: tuple[tuple[str, str, dict[Measure, float]], ...] = (
-    ("tls", "CPU time per agent when all list at once", {LIST: 0.33}),
-    ("tls", "longest pause of another client's writes meanwhile", {PAUSE: 0.25}),
-    ("tls", "CPU time for an agent to join", {JOIN: 0.7}),
-    ("tls", "CPU time at rest, per renewal, with a TTL of {0.ttl} s", {RENEWAL: 0.5}),
-    ("tls", "CPU time per event, at {0.rate} updates/s", {EVENT: 0.5}),
-    ("tls", "p99 of the delay of those events", {DELAY: 0.25}),
-    ("tls", "anonymous memory after the join", {MEMORY: 0.5}),
-    ("json", "JSON gateway, {0.agents:,} agents: CPU time per event; per list", {EVENT: 0.5, LIST: 0.33}),
-    ("passwords", "{0.agents:,} agents with one password: CPU time to return after a restart", {RETURN: 0.1}),
+ROWS = (
+    ("tls", "CPU time per agent when all list at once", LIST),
+    ("tls", "longest pause of another client's writes meanwhile", PAUSE),
+    ("tls", "CPU time for an agent to join", JOIN),
+    ("tls", "CPU time at rest, per renewal, with a TTL of {0.ttl} s", RENEWAL),
+    ("tls", "CPU time per event, at {0.rate} updates/s", EVENT),
+    ("tls", "p99 of the delay of those events", DELAY),
+    ("tls", "anonymous memory after the join", MEMORY),
+    ("json", "JSON gateway, {0.agents:,} agents: CPU time per event", EVENT),
+    ("json", "JSON gateway, {0.agents:,} agents: CPU time per list", LIST),
+    ("passwords", "{0.agents:,} agents with one password: CPU time to return after a restart", RETURN),
 )
-"""The mode, the title and the measures of each row, with the highest ratio to etcd that raftkv aims for."""
+"""The mode, the title and the measure of each row."""
 PANELS = {
     "CPU time for an agent to join": JOIN,
     "CPU time at rest": REST,
@@ -58,18 +59,20 @@ PANELS = {
 
 def markdown(runs: Sequence[Run]) -> list[str]:
     """Return the lines of a table with each row that was measured. A step that does not count has no ratio."""
-    servers = sorted(dict.fromkeys(run.server for run in runs), key=lambda server: server == ETCD.name)
-    compared = servers[:-1] if ETCD.name in servers else []
-    table = [["measurement", *servers, *(f"{server} ÷ etcd" for server in compared), "target"]]
-    table.append(["---"] * len(table[0]))
-    for mode, title, targets in ROWS:
-        own = {run.server: run for run in runs if run.plan.mode == mode}
-        if own and (measures := [one for one in targets if one.step in own[servers[0]].plan.steps]):
-            cells = [[_figure(own[server], one) for one in measures] for server in servers]
-            cells += [[_ratio(own[server], own[ETCD.name], one) for one in measures] for server in compared]
-            cells += [[f"{targets[one]}" for one in measures]]
-            table.append([title.format(own[servers[0]].plan.workload), *map("; ".join, cells)])
-    return [f"| {' | '.join(row)} |" for row in table]
+    servers = sorted(dict.fromkeys(run.server for run in runs), key=lambda server: server != ETCD.name)
+    beside_etcd = servers[0] == ETCD.name and len(servers) == 2
+    rows = []
+    for mode, title, measure in ROWS:
+        own = [run for run in runs if run.plan.mode == mode and measure.step in run.plan.steps]
+        if not own:
+            continue
+        figures = [_figures([run for run in own if run.server == server], measure) for server in servers]
+        if beside_etcd and all(figures):
+            cells = page.compared(figures[0], figures[1], measure.unit)
+        else:
+            cells = [page.median(values, measure.unit) if values else "INVALID" for values in figures]
+        rows.append([title.format(own[0].plan.workload), *cells])
+    return page.table(["measurement", *(page.COMPARISON if beside_etcd else servers)], rows)
 
 
 def _valid(run: Run, measure: Measure) -> float | None:
@@ -77,15 +80,10 @@ def _valid(run: Run, measure: Measure) -> float | None:
     return None if result is None or run.problems(measure.step) else measure.read(result)
 
 
-def _figure(run: Run, measure: Measure) -> str:
-    if (result := run.result(measure.step)) is None:
-        return "FAILED"
-    return f"{number(measure.read(result))} {measure.unit}{' (INVALID)' * bool(run.problems(measure.step))}"
-
-
-def _ratio(run: Run, base: Run, measure: Measure) -> str:
-    figure, reference = _valid(run, measure), _valid(base, measure)
-    return f"**{figure / reference:.2f}**" if figure is not None and reference else "none"
+def _figures(runs: Sequence[Run], measure: Measure) -> list[float]:
+    """Return the figure of each run, or nothing if one of them does not count."""
+    valid = [figure for run in runs if (figure := _valid(run, measure)) is not None]
+    return valid if len(valid) == len(runs) else []
 
 
 def write_plot(runs: Sequence[Run], path: Path) -> None:

@@ -13,8 +13,6 @@ from benchmarks.servers.contenders import ETCD
 from tests.support.etcd_build import VERSION
 from tests.support.load.plots import NO_METADATA, STYLES, decorate, reproducible
 
-RATE_UNITS = ("/s", "of the peak")
-"""The units in which more is better."""
 WORSE_COLOUR, BETTER_COLOUR = STYLES[0][0], STYLES[1][0]
 
 
@@ -64,4 +62,4 @@ def _label(cell: Cell) -> str:
 def _factor(cell: Cell) -> float:
     """Return how many times better raftkv is. The ratios of times and sizes are inverted."""
     ratio = cell.ratios[cell.kinds[-1]]
-    return ratio if cell.unit in RATE_UNITS else 1 / ratio
+    return ratio if cell.is_rate else 1 / ratio

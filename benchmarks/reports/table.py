@@ -3,59 +3,35 @@
 import statistics
 from collections.abc import Iterable
 
+from benchmarks.reports import page
 from benchmarks.runner.cell import Cell
-from tests.support.paths import ROOT
-
-README = ROOT / "benchmarks" / "README.md"
+from benchmarks.servers.contenders import ETCD
 
 
 def markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
     """Return the command, the properties of the machine, and a table of the results."""
-    lines = [*_heading(machine, command), f"- CPU time of other processes: {_others(cells)}"]
+    lines = [*page.heading(machine, command), f"CPU time of other processes: {_others(cells)}"]
     # Cells that compare other things, such as clients, get a table of their own.
     for kinds in dict.fromkeys(cell.kinds for cell in cells):
         lines += ["", *_table([cell for cell in cells if cell.kinds == kinds])]
     return "\n".join(lines)
 
 
-def storage_markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
-    """Return the command, the properties of the machine, and a workload's results."""
-    kinds = cells[0].kinds
-    head = ["measurement", "cluster", *kinds]
-    if len(kinds) > 1:
-        head += [f"{kinds[1]} ÷ {kinds[0]}"]
-    lines = [*_heading(machine, command), "", f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
-    for cell in cells:
-        row = [cell.title, f"{cell.cluster}, {cell.load}", *_figures_and_ratio(cell)]
-        lines.append(f"| {' | '.join(row)} |" + " |" * (len(head) - len(row)))
-    return "\n".join(lines)
+def storage_table(cells: list[Cell]) -> list[str]:
+    """Return the lines of a table of the storage workload, or of that with an archive."""
+    first, *others = kinds = cells[0].kinds
+    beside_etcd = first == ETCD.name and others
+    columns = page.COMPARISON if beside_etcd else (*kinds, *(f"{kind} ÷ {first}" for kind in others))
 
+    def results(cell: Cell) -> list[str]:
+        if cell.failure is not None:
+            return [_failed(cell.failure)]
+        if beside_etcd:
+            return page.compared(cell.figures[first], cell.figures[kinds[1]], cell.unit, more_is_better=cell.is_rate)
+        return [*(_figure(cell, kind) for kind in kinds), *(f"{ratio:.2f}" for ratio in cell.ratios.values())]
 
-def write_readme(work: str, text: str) -> None:
-    """Replace the table of a workload in README.md, which is between two marker comments.
-
-    Raises:
-        ValueError: the markers are missing.
-    """
-    markers = f"<!-- {work}: begin -->", f"<!-- {work}: end -->"
-    head, begin, rest = README.read_text().partition(markers[0])
-    _, end, tail = rest.partition(markers[1])
-    if not begin or not end:
-        raise ValueError(f"{README} has no {' … '.join(markers)}")
-    README.write_text(f"{head}{begin}\n{text}\n{end}{tail}")
-
-
-def _heading(machine: dict[str, str], command: str) -> list[str]:
-    return [f"`{command}`", "", *(f"- {name}: {value}" for name, value in machine.items())]
-
-
-def _figures_and_ratio(cell: Cell) -> Iterable[str]:
-    if cell.failure is not None:
-        yield _failed(cell.failure)
-        return
-    yield from (_figure(cell, kind) for kind in cell.kinds)
-    for ratio in cell.ratios.values():
-        yield f"**{ratio:.2f}**"
+    rows = ([cell.title, f"{cell.cluster}, {cell.load}", *results(cell)] for cell in cells)
+    return page.table(["measurement", "cluster", *columns], rows)
 
 
 def _failed(reason: str) -> str:
@@ -63,8 +39,7 @@ def _failed(reason: str) -> str:
 
 
 def _figure(cell: Cell, kind: str) -> str:
-    unit = "/s" if cell.unit == "/s" else f" {cell.unit}"
-    return f"{number(cell.median(kind))}{unit}{_remarks(cell, kind)}"
+    return page.median(cell.figures[kind], cell.unit) + _remarks(cell, kind)
 
 
 def _others(cells: list[Cell]) -> str:
@@ -82,11 +57,8 @@ def _table(cells: list[Cell]) -> Iterable[str]:
     head = ["members", "TLS", "work", "load", first, *ratios, "CPU µs", "p50 ms", "p99 ms"]
     yield "Microbenchmarks. Ratios above 1 are better for rates, and ratios below 1 for times and memory."
     yield f"The last three columns show {' / '.join(cells[0].kinds)}.\n"
-    yield f"| {' | '.join(head)} |"
-    yield "|---" * len(head) + "|"
-    for cell in cells:
-        row = [str(cell.members), "on" if cell.tls else "off", cell.title, cell.load, *_results(cell)]
-        yield f"| {' | '.join(row)} |" + " |" * (len(head) - len(row))
+    rows = ([str(cell.members), "on" if cell.tls else "off", cell.title, cell.load, *_results(cell)] for cell in cells)
+    yield from page.table(head, rows)
 
 
 def _results(cell: Cell) -> Iterable[str]:
@@ -95,16 +67,15 @@ def _results(cell: Cell) -> Iterable[str]:
         return
     yield _figure(cell, cell.kinds[0])
     for kind, ratio in cell.ratios.items():
-        yield f"**{ratio:.2f}**{_remarks(cell, kind)}"
+        yield f"**{ratio:.2f}**{page.spread(cell.figures[kind])}{_remarks(cell, kind)}"
     yield _medians(cell.cpu.values())
     for percentile in (0, 1):
         yield _medians([run[percentile] for run in runs] for runs in cell.latency_ms.values())
 
 
 def _remarks(cell: Cell, kind: str) -> str:
-    """Return half the range of an engine's results, relative to their median, and what may have distorted them."""
-    figures = cell.figures[kind]
-    text = f" ±{(max(figures) - min(figures)) / 2 / cell.median(kind):.0%}" if len(figures) > 1 else ""
+    """Return what may have distorted an engine's results."""
+    text = ""
     if cell.elections.get(kind):
         text += f" ({cell.elections[kind]} elections)"
     if cell.saturated[kind]:
@@ -113,9 +84,4 @@ def _remarks(cell: Cell, kind: str) -> str:
 
 
 def _medians(series: Iterable[list[float]]) -> str:
-    return " / ".join(number(statistics.median(values)) for values in series if values)
-
-
-def number(value: float) -> str:
-    """Return a figure with about three significant digits."""
-    return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
+    return " / ".join(page.number(statistics.median(values)) for values in series if values)

@@ -87,6 +87,11 @@ class Cell:
         """The size of the clusters and their TLS setting, such as `3 members, TLS`."""
         return f"{self.members} member{'s' * (self.members > 1)}{', TLS' * self.tls}"
 
+    @property
+    def is_rate(self) -> bool:
+        """Whether a larger result is better."""
+        return self.unit in ("/s", "of the peak")
+
     def median(self, kind: str) -> float:
         """Return the median of an engine's results."""
         return statistics.median(self.figures[kind])

@@ -35,8 +35,8 @@ def test_the_fleet_workload_fills_its_table_and_plot(tmp_path: Path, capfd: pyte
     command = "-m", "benchmarks", "fleet", "--seconds=0.2", "--rest-seconds=0.1", f"--json={figures}"
     assert python(*command, "--servers=etcd,plain", "--agents=3", "--ttl=24", "--flags=--bcrypt-cost=4") == 0
     _, _, *rows = (line for line in capfd.readouterr().out.splitlines() if line.startswith("|"))
-    assert len(rows) == 9
-    assert all("**" in row for row in rows), "each row has a ratio"
+    assert len(rows) == 10
+    assert all(float(row.split(" | ")[3]) >= 0 for row in rows), "each row has a ratio"
     assert len(json.loads(figures.read_text())["runs"]) == 6
     assert python(*command, "--servers=etcd", "--agents=2,4", f"--sweep={plot}") == 0
     assert "CPU time per event" in plot.read_text()
@@ -46,9 +46,10 @@ def test_the_fleet_workload_fills_its_table_and_plot(tmp_path: Path, capfd: pyte
 @pytest.mark.etcd
 def test_a_pair_is_measured_on_both_servers(capfd: pytest.CaptureFixture[str]) -> None:
     assert python("-m", "benchmarks", "pairs", "--forms=plain", "--cases=watched-deletion", "--scale=0.1") == 0
-    _, title, *figures, elections = capfd.readouterr().out.splitlines()[-1].strip("| ").split(" | ")
+    _, title, *figures, ahead, longest, elections = capfd.readouterr().out.splitlines()[-1].strip("| ").split(" | ")
     assert "5,000 keys" in title
-    assert all(float(figure.strip("*").replace(",", "")) > 0 for figure in figures)
+    assert all(float(figure.removesuffix(" ms").replace(",", "")) > 0 for figure in (*figures, longest))
+    assert float(figures[2]) <= 1 if ahead == "raftkv" else float(figures[2]) >= 1
     assert elections == "0, 0"
 
 

@@ -20,12 +20,19 @@ def describe(directory: Path, versions: Mapping[str, str]) -> dict[str, str]:
     return {
         "machine": f"{processors}, {_memory()}, Linux {platform.release()}",
         "disk": f"{_filesystem(directory)}, fdatasync of {RECORD_BYTES} B {_sync_us(directory):.0f} µs (median)",
+        "load average before": f"{os.getloadavg()[0]:.2f}",
         "date": time.strftime("%Y-%m-%d"),
         **versions,
-        "commit": _first_line("git", "describe", "--always", "--dirty") or "unknown",
+        "commit": _commit(),
         "Python": platform.python_version(),
         "h2load": _first_line("h2load", "--version").removeprefix("h2load "),
     }
+
+
+def _commit() -> str:
+    """Return the commit of the code. Tables and plots that an earlier benchmark has written do not make it dirty."""
+    changed = _first_line("git", "status", "--porcelain", "--untracked-files=no", "--", ":!*.md", ":!*.svg")
+    return (_first_line("git", "rev-parse", "--short", "HEAD") or "unknown") + ("-dirty" if changed else "")
 
 
 def _memory() -> str:
