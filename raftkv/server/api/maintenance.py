@@ -16,6 +16,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import caller
 from raftkv.server.api.memory_queue import MemoryQueue
 from raftkv.server.api.messages import decode, encode
+from raftkv.store.auth.permissions import ROOT
 from raftkv.store.engine.segment_file import in_chunks
 from raftkv.system.budget import Holding
 from raftkv.transport.grpc import Context
@@ -143,8 +144,9 @@ class MaintenanceService:
 
         Raises:
             Overloaded: other snapshots are being sent, and memory stays short.
+            PermissionDenied: the caller has lost the role root since the call began.
         """
-        memory = self._replica.memory
+        memory, auth = self._replica.memory, self._replica.state.auth
         # One backup always works.
         if self._snapshots and not memory.has_room(SNAPSHOT_BYTES):
             await self._waiting.wait(lambda: not self._snapshots or memory.has_room(SNAPSHOT_BYTES))
@@ -154,6 +156,8 @@ class MaintenanceService:
         try:
             async with contextlib.aclosing(self._snapshot_responses()) as responses:
                 async for response in responses:
+                    if auth.enabled and not auth.has_role(caller(context).user, ROOT):
+                        raise errors.PermissionDenied
                     yield response
         finally:
             self._snapshots -= 1

@@ -8,6 +8,7 @@ from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import caller
 from raftkv.store.mvcc import RangeStream
+from raftkv.store.mvcc.interval import interval
 from raftkv.transport.grpc import Context
 
 _STREAM_RANGE_RESPONSE: Final = field_tag(rpc_pb2.RangeStreamResponse, "range_response")
@@ -21,7 +22,7 @@ async def range_stream(
     Args:
         replica: the replica whose store is read.
         wanted: the validated request.
-        context: the call, whose caller needs read permission for the range.
+        context: the call, whose caller needs read permission for the range until the last response.
         max_bytes: the limit on the keys and values in one response.
     """
     if not wanted.serializable:
@@ -30,6 +31,11 @@ async def range_stream(
         replica.state.authorizer.check_range(caller(context), wanted)
     header = replica.status.header()
     stream = RangeStream(replica.state.store, wanted, max_bytes)
-    while not (part := await replica.scheduler.run(stream.next_part)).last:
+    while True:
+        part = await replica.scheduler.run(stream.next_part)
+        if replica.state.auth.enabled:
+            replica.state.auth.recheck_read(caller(context).user, interval(wanted.key, wanted.range_end))
+        if part.last:
+            break
         yield bytes_field(_STREAM_RANGE_RESPONSE, part.body)
     yield bytes_field(_STREAM_RANGE_RESPONSE, header + part.body)

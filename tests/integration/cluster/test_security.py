@@ -1,6 +1,7 @@
 """What passwords, withdrawn access, strangers, users without permissions and web pages can do to a real member."""
 
 import base64
+import contextlib
 import http.client
 import queue
 import time
@@ -146,6 +147,29 @@ def test_a_waiter_who_may_no_longer_write_does_not_get_its_turn(member, root, pa
         root.delete("/ann/lock/1")
         assert waiting.details() == errors.PermissionDenied.TEXT
     until(lambda: not root.get(f"/ann/lock/{lease.id:x}"), "ann has left the queue")
+
+
+@pytest.mark.parametrize("path", ["/etcdserverpb.KV/RangeStream", "/etcdserverpb.Maintenance/Snapshot"])
+def test_a_download_outlives_its_password_but_not_its_role_or_user(member, root, path):
+    for number in range(40):
+        root.put(f"/large/{number}", bytes(200_000))
+    request = pb.RangeRequest(key=b"/large/", range_end=b"/large0").SerializeToString()
+
+    def code_after(user, change):
+        root.auth.grant_role(user, "root")
+        # The flow-control window stays small, so the member has to wait for this client.
+        with grpc.insecure_channel(member.endpoint, [("grpc.http2.bdp_probe", 0)]) as channel:
+            download = channel.unary_stream(path)(request, timeout=CALL_SECONDS, metadata=as_user(member, user))
+            next(download)
+            change()
+            with contextlib.suppress(grpc.RpcError):
+                list(download)
+            return download.code()
+
+    password = pb.AuthUserChangePasswordRequest(name="reader", password="another")
+    assert code_after("reader", lambda: root.call(rpcs.USER_CHANGE_PASSWORD, password)) is OK
+    assert code_after("ann", lambda: root.auth.revoke_role("ann", "root")) is grpc.StatusCode.PERMISSION_DENIED
+    assert code_after("ann", lambda: root.auth.delete_user("ann")) is grpc.StatusCode.PERMISSION_DENIED
 
 
 # Logs
