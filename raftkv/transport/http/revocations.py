@@ -2,6 +2,8 @@
 
 OpenSSL's own check is not used, because it refuses every certificate whose CA has no current list, where etcd serves
 it. As in etcd, the signatures and dates of the lists are ignored: the file is trusted like the CA file.
+
+A file that is cut between two lists looks valid. So a list stays in force until another of the same issuer replaces it.
 """
 
 import asyncio
@@ -9,6 +11,7 @@ import logging
 import ssl
 import sys
 import warnings
+from collections import Counter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -33,6 +36,10 @@ class _Serial(NamedTuple):
     """The issuer's name; None if any list may revoke this number."""
 
 
+_Lists = dict[tuple[str, int], set[_Serial]]
+"""The entries of each list, by the name of its issuer and its position among the lists with that name."""
+
+
 class Revocations:
     """The lists in one file, and the open connections that they have admitted."""
 
@@ -44,7 +51,8 @@ class Revocations:
         """
         self._path = path
         self._stamp = stamp(path)
-        self._revoked = _read(path)
+        self._lists = _read(path)
+        self._revoked = _entries(self._lists)
         self._problem = ""
         """Why the last reload failed. It is logged only once."""
         self._chains: dict[asyncio.Transport, list[_Serial]] = {}
@@ -76,32 +84,42 @@ class Revocations:
         if found == self._stamp:
             return
         try:
-            self._revoked = _read(self._path)
+            lists = _read(self._path)
         except ValueError as error:
             if str(error) != self._problem:
                 self._problem = str(error)
                 logger.warning("%s; still using the previous list", error)
             return
         self._stamp, self._problem = found, ""
+        self._lists |= lists
+        self._revoked = _entries(self._lists)
+        if {one.number for one in self._revoked} != {one.number for one in _entries(lists)}:
+            issuers = "; ".join(sorted(issuer for issuer, _ in self._lists.keys() - lists.keys()))
+            logger.warning("%s lacks a list of %s; still using the previous list until a restart", self._path, issuers)
         ended = [one for one, chain in self._chains.items() if self._refusal(chain) and not one.is_closing()]
         logger.info("reloaded the revocation list %s, which closes %d connections", self._path, len(ended))
         for transport in ended:
             transport.abort()
 
 
-def _read(path: Path) -> set[_Serial]:
+def _entries(lists: _Lists) -> set[_Serial]:
+    return set().union(*lists.values())
+
+
+def _read(path: Path) -> _Lists:
     """Return the entries of all lists in a file, each with and without its issuer."""
     from cryptography import x509
 
     try:
         data = path.read_bytes()
         in_pem = [x509.load_pem_x509_crl(_PEM_BEGIN + block) for block in data.split(_PEM_BEGIN)[1:]]
-        return {
-            _Serial(entry.serial_number, issuer)
-            for entries in in_pem or [x509.load_der_x509_crl(data)]
-            for issuer in (entries.issuer.rfc4514_string(), None)
-            for entry in entries
-        }
+        lists: _Lists = {}
+        seen: Counter[str] = Counter()
+        for entries in in_pem or [x509.load_der_x509_crl(data)]:
+            name = entries.issuer.rfc4514_string()
+            lists[name, seen[name]] = {_Serial(one.serial_number, issuer) for one in entries for issuer in (name, None)}
+            seen[name] += 1
+        return lists
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise ValueError(f"cannot read the certificate revocation list {path}: {reason}") from error
@@ -138,5 +156,7 @@ def _verified_chain(connection: ssl.SSLObject) -> list[bytes]:
     if sys.version_info >= (3, 13):
         return connection.get_verified_chain()
     # Older versions have this method only under a private name. They get only security fixes, so it will stay there.
+    # No public name can replace it: `getpeercert` returns only the leaf, and the CA file lacks the intermediate CAs
+    # that the other side presents, so a revoked one would pass.
     chain = connection._sslobj.get_verified_chain()  # type: ignore[attr-defined]
     return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain]

@@ -68,19 +68,32 @@ async def test_a_revoked_ca_is_refused_although_the_client_does_not_present_it(w
         assert await ask(server, ann) == "refused"
 
 
-@pytest.mark.parametrize("kept_bytes", [None, 0, -100], ids=["missing", "empty", "cut in the second list"])
-async def test_an_unreadable_list_keeps_the_last_good_one(world, caplog, kept_bytes):
+@pytest.mark.parametrize(
+    "cut_before",
+    [None, b"nowhere", b"-----BEGIN", b"BEGIN X509", b"-----END"],
+    ids=["missing", "empty", "between the lists", "in a header", "in the second list"],
+)
+async def test_an_unreadable_list_keeps_the_last_good_one(world, caplog, cut_before):
     (_, ann), (bobs, bob) = world.client(world.east, "ann"), world.client(world.west, "bob")
     world.publish(world.root.revoke(), world.west.revoke(bobs))
     async with serving(world.tls) as server:
-        if kept_bytes is None:
+        if cut_before is None:
             world.lists.unlink()
         else:
-            world.lists.write_bytes(world.lists.read_bytes()[:kept_bytes])
+            world.lists.write_bytes(world.lists.read_bytes().rpartition(cut_before)[0])
         assert [await ask(server, one) for one in (ann, bob)] == ["ann", "refused"]
         assert caplog.text.count("still using the previous list") == 1
-        world.publish(world.root.revoke())
+        world.publish(world.west.revoke())
         assert await ask(server, bob) == "bob"
+        assert caplog.text.count("still using the previous list") == 1
+
+
+async def test_a_missing_list_does_not_delay_the_others(world):
+    (anns, ann), (bobs, bob) = world.client(world.east, "ann"), world.client(world.west, "bob")
+    world.publish(world.east.revoke(), world.west.revoke(bobs))
+    async with serving(world.tls) as server:
+        world.publish(world.east.revoke(anns))
+        assert [await ask(server, one) for one in (ann, bob)] == ["refused", "refused"]
 
 
 async def test_a_revocation_closes_open_connections_but_a_renewal_does_not(world):
