@@ -163,7 +163,7 @@ def connect(
 
     api = ReplicaApi(
         consensus=core.consensus,
-        admission=Admission(core.state.auth, core.consensus, persistence.quota, runtime.scheduler),
+        admission=Admission(core.state, core.consensus, persistence.quota, runtime.scheduler),
         state=core.state,
         status=requests.status,
         reader=requests.reader,

@@ -1,6 +1,6 @@
 """Permissions compared with etcd: both servers have the same users and roles, and get the same random requests.
 
-The responses and errors must be equal.
+The responses and errors must be equal, except that a user who may write no key cannot revoke the leases of others.
 """
 
 from collections import Counter
@@ -134,6 +134,11 @@ class Pair:
         expected = allowed(self.granted[user], request, attached)
         path = PATHS[type(request)]
         ours = self.servers[1].call(user, path, request)
+        may_write = any(one.permType != Permission.READ for one in self.granted[user])
+        if isinstance(request, pb.LeaseRevokeRequest) and request.ID in LEASES and not may_write:
+            assert ours == errors.PermissionDenied.TEXT
+            self.outcomes[ours] += 1
+            return
         theirs = self.servers[0].call(user, path, request)
         for answer in (theirs, ours):
             if not isinstance(answer, str):

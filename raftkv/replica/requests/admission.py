@@ -8,13 +8,15 @@ may write no key. All of this only decides whether to propose, so it cannot chan
 import asyncio
 from functools import partial
 
+from raftkv import errors
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.consensus import Consensus
 from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.entries import Proposal
-from raftkv.store.auth import AuthStore, Caller
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.auth import Caller
 from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.auth.permissions import ROOT
 from raftkv.store.cooperative import finish
@@ -32,21 +34,22 @@ REFILL_SECONDS = 60.0
 class Admission:
     """Decides whether a client's request is proposed."""
 
-    def __init__(self, auth: AuthStore, consensus: Consensus, quota: Quota, scheduler: ReadScheduler) -> None:
+    def __init__(self, state: ReplicatedState, consensus: Consensus, quota: Quota, scheduler: ReadScheduler) -> None:
         """Create the checks of one replica.
 
         Args:
-            auth: the users and roles, which are only read.
+            state: the users, roles and leases, which are only read.
             consensus: proposes requests, and catches up before a refusal.
             quota: knows how much room the store has.
             scheduler: runs the checks of transactions.
         """
-        self._auth = auth
+        self._auth = state.auth
+        self._leases = state.leases
         self._consensus = consensus
         self._quota = quota
         self._scheduler = scheduler
         # The keys of leases are left to the final check, because they could change between the steps of this one.
-        self._authorizer = Authorizer(auth, lambda lease: (), lambda lease: (EVERYTHING, None))
+        self._authorizer = Authorizer(state.auth, lambda lease: (), lambda lease: (EVERYTHING, None))
         self._allowances: dict[tuple[str, int], TokenBucket] = {}
         """Bytes that may still be proposed, by user and the size of the allowance."""
         self._pending_grants = 0
@@ -79,7 +82,7 @@ class Admission:
 
         Raises:
             UserEmpty, AuthOldRevision, PermissionDenied: applying it would fail with this error.
-            StatusError: the caller may write no key, and has reached a limit.
+            StatusError: the caller may write no key, and has reached a limit or revokes a lease that is not its own.
         """
         try:
             await self._check(proposal)
@@ -101,7 +104,17 @@ class Admission:
             finish(check())
         permissions = self._auth.user_permissions(user)
         if not (permissions.root or permissions.write):
+            if proposal.operation == "lease_revoke":
+                self._check_creator(proposal.request.ID, user)
             self._limit(proposal, user, NO_PERMISSION_BYTES if permissions.empty else READER_BYTES)
+
+    def _check_creator(self, lease_id: int, user: str) -> None:
+        """Protect a lease until its first key does. Otherwise any user could make the put of that key fail."""
+        lease = self._leases.get(lease_id)
+        if lease is None:
+            raise errors.LeaseNotFound
+        if lease.creator != user:
+            raise errors.PermissionDenied
 
     def _limit(self, proposal: Proposal, user: str, allowed_bytes: int) -> None:
         if proposal.operation == "lease_grant" and not self._quota.can_spare_leases(self._pending_grants + 1):

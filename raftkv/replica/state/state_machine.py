@@ -9,6 +9,7 @@ An entry may delete a million keys, or compare values on a cold disk, so it is a
 """
 
 import struct
+import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -180,7 +181,6 @@ class ReplicatedState:
         self._load()
         short: dict[str, Callable[[Any], bytes | None]] = {
             "compaction": lambda request: store.compact(request.revision),
-            "lease_grant": self._grant_lease,
             "lease_checkpoints": self._checkpoint_leases,
             "member_attributes": membership.publish,
             "cluster_version_confirmation": self._confirm_cluster_version,
@@ -207,6 +207,7 @@ class ReplicatedState:
             "put": lambda proposal: store.write_put(proposal.request),
             "delete_range": lambda proposal: store.write_delete_range(proposal.request),
             "txn": lambda proposal: store.write_txn(proposal.request),
+            "lease_grant": lambda proposal: _finished(self._grant_lease(proposal)),
             "lease_revoke": lambda proposal: leases.revoke(proposal.request.ID),
             "lease_expiry": lambda proposal: self._expire_leases(proposal.request),
             "alarm": lambda proposal: _finished(self.alarms.apply_proposal(proposal.message, membership.removed)),
@@ -357,8 +358,9 @@ class ReplicatedState:
         if self._is_current(marker.term):
             self.store.set_meta(TIMELINE_MARKER, marker.SerializeToString())
 
-    def _grant_lease(self, request: rpc_pb2.LeaseGrantRequest) -> bytes:
-        lease = self.leases.grant(request.ID, request.TTL)
+    def _grant_lease(self, proposal: Proposal) -> bytes:
+        lease = self.leases.grant(proposal.request.ID, proposal.request.TTL)
+        lease.creator = sys.intern(proposal.message.caller.user)
         self._results.lease_granted(lease.ttl)
         return _GRANT_ID + varint(lease.id) + _GRANT_TTL + varint(lease.ttl)
 

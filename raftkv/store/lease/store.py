@@ -12,7 +12,7 @@ newest version of every key names its lease.
 
 import struct
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from raftkv import errors
@@ -43,6 +43,8 @@ class Lease(AttachedKeys):
     """Number of the grant in this cluster. A lease id can be reused, a serial cannot."""
     deadline: int = 0
     """The checkpoint: when the lease expires by the lease clock; 0: none since the last renewal."""
+    creator: str = field(default="", compare=False)
+    """The user who asked for the lease. It is not stored, so it must never affect the result of a log entry."""
 
     def remaining_ttl(self, clock: int) -> int:
         """Return the time that the checkpoint leaves at this reading of the lease clock; 0: there is no checkpoint."""

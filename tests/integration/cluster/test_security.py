@@ -29,6 +29,7 @@ from tests.support.zygote import raftctl
 
 OK = grpc.StatusCode.OK
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
+REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 
 
 @pytest.fixture
@@ -246,11 +247,11 @@ def test_a_denied_request_does_not_reach_the_log(member, root, user):
 
 
 def test_requests_that_need_no_permission_cannot_fill_the_log(member):
+    padded, roleless = pb.LeaseRevokeRequest(ID=7), as_user(member, "roleless")
     # A value is an unknown field of this request.
-    padded, roleless = pb.PutRequest(value=bytes(10_000)), as_user(member, "roleless")
-    assert codes(member.endpoint, "/etcdserverpb.Lease/LeaseRevoke", padded, 1, roleless) == {
-        grpc.StatusCode.UNAVAILABLE: 1
-    }
+    padded.MergeFromString(pb.PutRequest(value=bytes(10_000)).SerializeToString())
+    assert codes(member.endpoint, GRANT, pb.LeaseGrantRequest(ID=7, TTL=1000), 1, roleless) == {OK: 1}
+    assert codes(member.endpoint, REVOKE, padded, 1, roleless) == {grpc.StatusCode.UNAVAILABLE: 1}
     assert 0 < codes(member.endpoint, GRANT, pb.LeaseGrantRequest(TTL=1000), 300, roleless)[OK] < 200
 
 
@@ -262,6 +263,17 @@ def test_only_users_who_may_write_can_fill_the_store_with_leases(member, root):
     assert found[OK] < 300
     assert codes(member.endpoint, GRANT, grant, 2000, as_user(member, "ann")) == {OK: 2000}
     root.put("still", "writable")
+
+
+@pytest.mark.parametrize("user", ["roleless", "reader"])
+def test_a_user_who_may_not_write_revokes_only_its_own_leases(member, user):
+    with client_of(member, "ann") as ann, client_of(member, user) as other:
+        for lease_id, client in enumerate((ann, other), 1):
+            client.call(rpcs.LEASE_GRANT, pb.LeaseGrantRequest(ID=lease_id, TTL=1000))
+        for lease_id, code in ((1, grpc.StatusCode.PERMISSION_DENIED), (2, OK), (3, grpc.StatusCode.NOT_FOUND)):
+            revoke = pb.LeaseRevokeRequest(ID=lease_id)
+            assert codes(member.endpoint, REVOKE, revoke, 1, as_user(member, user)) == {code: 1}
+        ann.put("/ann/a", "", lease=1)
 
 
 # Web pages, and other users of the machine

@@ -66,7 +66,7 @@ class Member:
         self.leases = SimpleNamespace(min_ttl_seconds=2, unused_id=lambda: 1)
         self.consensus = self.status = self.quota = self
         self.prepare = self.proposals.prepare
-        self.admission = Admission(self.state.auth, self, self, self.scheduler)
+        self.admission = Admission(self.state, self, self, self.scheduler)
 
     def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
         return self.submit(self.prepare(operation, request, caller))
