@@ -70,8 +70,12 @@ def record_call(log: AuditLog, path: str, context: Context, request: bytes, outc
     fields: Fields = {"omitted_bytes": len(request)} if is_cut else request_fields(kind, request)
     log.add({**call, "request": fields, **outcome} if fields else {**call, **outcome})
     if "truncated" in fields and kind is rpc_pb2.TxnRequest and outcome["code"] not in _REFUSALS:
-        common = {**call, "stage": "writes", **outcome}
-        log.add_in_thread(lambda: ({**common, "request": some} for some in all_writes(request)), len(request))
+        record_writes(log, call | outcome, request)
+
+
+def record_writes(log: AuditLog, common: Fields, txn: bytes) -> None:
+    """Add lines with all writes of an encoded transaction. Each begins with the fields in `common`."""
+    log.add_in_thread(lambda: ({**common, "stage": "writes", "request": some} for some in all_writes(txn)), len(txn))
 
 
 def with_audit(

@@ -150,9 +150,14 @@ class AuditLog:
         self._idle = asyncio.Event()
         self._idle.set()
 
+    @property
+    def blocked(self) -> bool:
+        """Whether the file cannot be written, or the buffer is full."""
+        return self._failing or self._waiting_bytes > self._max_waiting_bytes
+
     def admits(self) -> bool:
         """Return whether a call that must be recorded may begin. If not, it is counted as refused."""
-        if self._failing or self._waiting_bytes > self._max_waiting_bytes:
+        if self.blocked:
             self._refused += 1
             return False
         return True
@@ -161,9 +166,13 @@ class AuditLog:
         """Return whether a source may add another rationed line. If not, the line is counted as suppressed."""
         if self._rations.setdefault(source, TokenBucket(BURST_LINES, 1 / RATION_SECONDS)).take(self._clock()):
             return True
+        self.suppress(source)
+        return False
+
+    def suppress(self, source: str) -> None:
+        """Count a line of a source that is left out."""
         self._suppressed[source] += 1
         self._summary = self._summary or asyncio.get_running_loop().call_later(RATION_SECONDS, self._summarize)
-        return False
 
     def _summarize(self) -> None:
         self.add({"event": "suppressed", "lines": dict(self._suppressed)})

@@ -1,13 +1,20 @@
-"""Writes the changes of membership that arrive at the peer port to the audit log."""
+"""Writes the changes that arrive at the peer port to the audit log.
+
+These are changes of membership, and the proposals that followers forward. A leader's entries and snapshots repeat
+changes that it has recorded, so only the beginning of their streams gets a line. Streams are never refused: one full
+disk must not stop the cluster.
+"""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 
-from raftkv.pb import peer_pb2
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import GO_NAMES, Code
-from raftkv.server.api.audit import AUDIT_LOG_FAILING, record_call, status_code
-from raftkv.server.api.audit_fields import Fields
+from raftkv.raft import Propose
+from raftkv.server.api.audit import AUDIT_LOG_FAILING, record_call, record_writes, status_code
+from raftkv.server.api.audit_fields import Fields, message_fields
 from raftkv.server.api.audit_log import AuditLog
-from raftkv.transport.grpc import Context, Method
+from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.peer import paths
 from raftkv.transport.peer.authentication import claimed_sender
 
@@ -24,14 +31,18 @@ _CODES: dict[str, Callable[[bytes], int]] = {
 }
 """For each audited method, a function that returns the status that its response reports."""
 _MAY_HAVE_CHANGED = (Code.OK, Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED)
+_STREAMS = (paths.MESSAGES, paths.SNAPSHOT, paths.VOTE)
+"""The streams that can carry entries or a store."""
 
 
 def with_peer_audit(methods: Mapping[str, Method], log: AuditLog) -> dict[str, Method]:
-    """Return the peer port's methods by path, with an interceptor on those that change the membership."""
-    return {path: _audited(path, method, log) if path in _CODES else method for path, method in methods.items()}
+    """Return the peer port's methods by path, with an interceptor on those that carry changes."""
+    calls = {path: _audited_call(path, methods[path], log) for path in _CODES}
+    streams = {path: _audited_stream(path, methods[path], log) for path in _STREAMS}
+    return {**methods, **calls, **streams}
 
 
-def _audited(path: str, method: Method, log: AuditLog) -> Method:
+def _audited_call(path: str, method: Method, log: AuditLog) -> Method:
     async def unary(request: bytes, context: Context) -> bytes:
         if not log.admits():
             raise AUDIT_LOG_FAILING
@@ -48,3 +59,42 @@ def _audited(path: str, method: Method, log: AuditLog) -> Method:
             record_call(log, path, context, request, outcome, source="" if code in _MAY_HAVE_CHANGED else "peers")
 
     return Method.unary(unary)
+
+
+def _audited_stream(path: str, method: Method, log: AuditLog) -> Method:
+    async def stream(requests: Requests, context: Context) -> bytes:
+        call: Fields = {"method": path, "remote": context.peer, "member": f"{claimed_sender(context):x}"}
+        # A member in repair polls for votes, which must not use up the lines of the other streams.
+        if log.take_ration(path):
+            log.add({**call, "stage": "begin"})
+        context.observe_requests(partial(_record_forwarded, log, call))
+        response: bytes = await method.handler(requests, context)
+        return response
+
+    return Method(method.kind, stream, method.calls, method.max_receive_bytes, method.limited)
+
+
+def _record_forwarded(log: AuditLog, call: Fields, message: Propose, code: Code) -> None:
+    for data in message.data:
+        for proposal in log_pb2.Batch.FromString(data).proposals:
+            if log.blocked:
+                log.suppress("forwarded")
+            elif not _is_routine(proposal) or log.take_ration("forwarded checks"):
+                _record_proposal(log, call, proposal)
+
+
+def _is_routine(proposal: log_pb2.Proposal) -> bool:
+    """Return whether a health check may have made this proposal."""
+    lists_alarms = proposal.HasField("alarm") and proposal.alarm.action == rpc_pb2.AlarmRequest.GET
+    return lists_alarms or proposal.HasField("log_in")
+
+
+def _record_proposal(log: AuditLog, call: Fields, proposal: log_pb2.Proposal) -> None:
+    operation = proposal.WhichOneof("operation")
+    line: Fields = {**call, "operation": operation}
+    if proposal.caller.user:
+        line["user"] = proposal.caller.user
+    fields = message_fields(getattr(proposal, operation)) if operation else {}
+    log.add({**line, "stage": "message", "request": fields})
+    if "truncated" in fields:
+        record_writes(log, line, proposal.txn.SerializeToString())

@@ -336,7 +336,7 @@ class PeerTransport:
             # because an outgoing one may still be refused after it has connected.
             logger.info("established TCP streaming connection with remote peer %x", sender)
         caller = _Caller(sender, context.peer, announcement(context), claimed_history(context), bulk)
-        reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, caller)))
+        reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, caller, context)))
         self._incoming[reader] = caller
         self._route_responses()
         if sender in self._streams and not bulk:
@@ -373,7 +373,7 @@ class PeerTransport:
             for reader in readers:
                 reader.cancel()
 
-    def _take_batch(self, batch: bytes, caller: _Caller) -> None:
+    def _take_batch(self, batch: bytes, caller: _Caller, context: Context) -> None:
         sender, address = caller.member, caller.address
         self.received_bytes[sender] += len(batch)
         try:
@@ -389,8 +389,10 @@ class PeerTransport:
             logger.error("malformed messages from member %x at %s: %s", sender, address, error)
             raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed message batch") from error
         for message in messages:
-            if type(message) is Propose and sender in self._streams:
-                self._streams[sender].forwarded_at = time.monotonic()
+            if type(message) is Propose:
+                context.report_request(message, Code.OK)
+                if sender in self._streams:
+                    self._streams[sender].forwarded_at = time.monotonic()
         if messages:
             self._on_messages(*messages)
 

@@ -23,7 +23,7 @@ from raftkv.transport.peer import paths
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO
 from tests.integration.cluster.audit_log import await_line, lines, of
 from tests.integration.cluster.http_pages import get
-from tests.support.processes import CALL_SECONDS, cluster, free_ports
+from tests.support.processes import CALL_SECONDS, Cluster, cluster, free_ports
 from tests.support.users import CHEAP, PASSWORD, call, client_of, set_up, token_of
 from tests.support.zygote import raftctl
 
@@ -194,6 +194,44 @@ def test_changes_from_peers_are_audited(member, root, tmp_path):
     await_line(tmp_path / "audit", of("ChangeMembers", member="b", request={"add": add}, code="OK"))
     codes(address, paths.REJOIN, peer_pb2.RejoinRequest(name="x", cluster_id=header.cluster_id), 1)
     await_line(tmp_path / "audit", of("Rejoin", request={"name": "x"}, code="FailedPrecondition"))
+
+
+def test_forwarded_writes_are_audited_but_never_refused(tmp_path):
+    audit = tmp_path / "audit"
+    with Cluster(tmp_path, 2, *CHEAP) as running:
+        leader, follower = running.members
+        leader.set_flag("--audit-log", str(audit))
+        running.start()
+        with client_of(follower) as client:
+            set_up(client)
+        nested = [{"success": [{"request_put": {"key": b"%d/%d" % (a, b)}} for b in range(50)]} for a in range(50)]
+        with client_of(follower, "root") as root:
+
+            def write_as_follower():
+                before = root.call(rpcs.STATUS, pb.StatusRequest())
+                if before.leader == before.header.member_id:
+                    (other,) = (one.id for one in root.admin.members() if one.id != before.leader)
+                    root.call(rpcs.MOVE_LEADER, pb.MoveLeaderRequest(targetID=other))
+                    return None
+                root.put("key", "a secret")
+                root.call(rpcs.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name="ann", password="a secret"))
+                header = root.call(rpcs.TXN, pb.TxnRequest(success=[{"request_txn": one} for one in nested])).header
+                return f"{header.member_id:x}" if header.raft_term == before.raftTerm else None
+
+            sender = until(write_as_follower, "a follower has forwarded the writes", CALL_SECONDS)
+            await_line(audit, of("Messages", member=sender, stage="begin"))
+            await_line(audit, of("Messages", member=sender, user="root", operation="put", request={"key": "key"}))
+            await_line(audit, of("Messages", operation="user_change_password", request={"name": "ann"}))
+            assert len(await_line(audit, of("Messages", stage="writes"))["request"]["success"]) == 2500
+
+            (tmp_path / "full").symlink_to("/dev/full")
+            (tmp_path / "full").rename(audit)
+            until(lambda: write_as_follower() and "cannot write the audit" in leader.log(), "the disk is full")
+            until(write_as_follower, "the leader still accepts forwarded writes")
+            audit.unlink()
+            until(lambda: "the audit log works again" in leader.log(), "the disk has space")
+        leader.stop()
+        assert any(line.get("lines", {}).get("forwarded") for line in lines(audit))
 
 
 def test_strangers_flood_no_log_and_hide_no_user(member, root, tmp_path):
