@@ -18,6 +18,7 @@ from raftctl.kubernetes.compression import decompress
 from raftctl.kubernetes.yaml import dump
 from raftkv.client._core.tls import ClientTls
 from tests.support.certificates import Authority
+from tests.support.control_plane import ControlPlane
 from tests.support.folders import manage, sole_member
 from tests.support.kubernetes import AMBIGUOUS_TEXTS, ApiServer, Object
 from tests.support.processes import START_SECONDS, Cluster
@@ -95,15 +96,15 @@ def server(kubernetes: Kubernetes, request: pytest.FixtureRequest) -> ApiServer:
     return found
 
 
-def test_a_server_works_with_generated_credentials(tmp_path: Path) -> None:
+def test_kube_apiserver_works_with_generated_credentials(tmp_path: Path) -> None:
     with sole_member(tmp_path) as root:
         assert manage(tmp_path, "grant", "kubernetes", "--root").status == 0
         files = {"cafile": "ca.crt", "certfile": "tls.crt", "keyfile": "tls.key"}
         flags = [f"--etcd-{flag}={tmp_path}/users/kubernetes/{name}" for flag, name in files.items()]
-        server = ApiServer(tmp_path / "server", Authority(tmp_path / "pki"), root.endpoints[0], *flags)
-        with server.running():
-            assert server.call("POST", DEFINITIONS, DEFINITION)[0] == 201
-        assert root.count("/registry/")
+        plane = ControlPlane(tmp_path / "plane", (tmp_path / "users/kubernetes/endpoints").read_text().strip())
+        with plane.api_server(*flags):
+            plane.kubectl("create", "namespace", "shop")
+        assert root.get("/registry/namespaces/shop")
 
 
 def test_resources_are_created_patched_listed_and_deleted(server: ApiServer, request: pytest.FixtureRequest) -> None:

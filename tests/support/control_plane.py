@@ -113,7 +113,7 @@ class ControlPlane(Kubectl):
             "current-context": "test",
         }
         self.config.write_text(json.dumps(config))
-        servers = ",".join(f"http://{endpoint}" for endpoint in endpoints.split(","))
+        servers = ",".join(one if "://" in one else f"http://{one}" for one in endpoints.split(","))
         self._api_flags = (
             *(f"--etcd-servers={servers}", f"--bind-address={address}", f"--secure-port={port}"),
             *(f"--tls-cert-file={certificate}", f"--tls-private-key-file={key}", f"--token-auth-file={tokens}"),
