@@ -78,11 +78,9 @@ def fill(client: Client, keys: int, lease: int) -> None:
         txn(client, pb.TxnRequest(success=[nested([pb.RequestOp(request_put=put) for put in puts])]))
 
 
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("keys", [10_000, pytest.param(MILLION, marks=pytest.mark.soak)])
-@pytest.mark.parametrize("how", ["range", "lease"])
-def test_deleting_many_keys_delays_no_heartbeat_and_is_atomic(tmp_path: Path, how: str, keys: int) -> None:
-    with cluster(tmp_path, 3) as three:
+def delete_atomically(directory: Path, how: str, keys: int) -> int:
+    """Check that all keys vanish in one revision and one term. Return the number of heartbeats that were late."""
+    with cluster(directory, 3) as three:
         with three.client() as client:
             lease = client.lease(3600).id if how == "lease" else 0
             fill(client, keys, lease)
@@ -112,5 +110,17 @@ def test_deleting_many_keys_delays_no_heartbeat_and_is_atomic(tmp_path: Path, ho
             assert {(event.type, event.kv.mod_revision) for event in events} == {(Event.DELETE, revision + 1)}
             flush(leader)
             assert term_of(client) == term
-            # With few keys, a late heartbeat would only show that the machine is busy.
-            assert keys < MILLION or late_heartbeats(leader) == late
+            return late_heartbeats(leader) - late
+
+
+@pytest.mark.parametrize("how", ["range", "lease"])
+def test_deleting_many_keys_is_atomic_and_causes_no_election(tmp_path: Path, how: str) -> None:
+    delete_atomically(tmp_path, how, 10_000)
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("how", ["range", "lease"])
+def test_deleting_a_million_keys_delays_no_heartbeat(tmp_path: Path, how: str) -> None:
+    """This needs an idle machine. tests/unit/replica/test_iteration_work.py bounds the same work without a clock."""
+    assert delete_atomically(tmp_path, how, MILLION) == 0

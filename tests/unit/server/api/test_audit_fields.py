@@ -3,6 +3,8 @@
 import json
 
 import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from google.protobuf.message_factory import GetMessages
 
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -26,10 +28,15 @@ def test_no_request_reveals_a_secret(path: str) -> None:
         assert f"<{name}>" in recorded
 
 
-@pytest.mark.parametrize("secret", sorted(SECRETS))
-def test_no_secret_field_is_recorded(secret: str) -> None:
-    assert secret not in audit_fields._RECORDED
-    assert secret not in audit_fields._NESTED
+@pytest.mark.parametrize("name", sorted(SECRETS))
+@pytest.mark.parametrize("nested", [False, True], ids=["text", "message"])
+def test_a_new_request_does_not_reveal_a_field_with_the_name_of_a_secret(name: str, nested: bool) -> None:
+    file = FileDescriptorProto(name="new.proto", syntax="proto3")
+    fields = file.message_type.add(name="NewRequest").field
+    fields.add(name="key", number=1, type="TYPE_STRING")
+    fields.add(name=name, number=2, **({"type_name": ".NewRequest"} if nested else {"type": "TYPE_STRING"}))
+    request = GetMessages([file])["NewRequest"](key="k", **{name: {"key": "s3cret"} if nested else "s3cret"})
+    assert message_fields(request) == {"key": "k"}
 
 
 def test_all_operations_of_a_transaction_are_recorded() -> None:

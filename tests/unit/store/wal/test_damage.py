@@ -188,7 +188,7 @@ def test_the_mark_is_durable_before_the_tail_is_erased(operations: int) -> None:
         assert start(disk)[1].recovering
 
 
-def test_the_mark_stays_until_the_recovery_ends_and_the_losses_for_good() -> None:
+def test_restarts_keep_the_count_of_losses_and_do_not_end_a_recovery() -> None:
     disk = disk_of(torn(), rebooted=True)
     wal, _ = start(disk)
     wal.write([wal.encode((5, 0, 1), [Entry(5, 2, EntryKind.NORMAL, b"again")])])
