@@ -19,18 +19,21 @@ UV_PIP = UV_INDEX_URL="$(INDEX)" $(BIN)/uv pip install --quiet --system-certs --
 install = $(UV_PIP) $(1) 2>/dev/null || $(PIP) $(1)
 
 # The folders of each test suite. Those with the longest files come first, so that all workers finish together.
-# The packages are listed for their doctests.
+# The packages are listed for their doctests. Each test that is not marked soak is in one of fast, slow and real.
 SUITE := fast
-SEARCHES := tests/simulation/search tests/simulation/model
-TESTS.fast := tests/simulation tests/unit raftkv cli/raftctl
-TESTS.slow := $(SEARCHES) tests/interop tests/packaging tests/integration
+FAST_CLUSTER := tests/integration/partition/test_majority.py
+TESTS.fast := $(FAST_CLUSTER) tests/simulation tests/unit raftkv cli/raftctl
+TESTS.slow := tests/simulation tests/unit
+# Only the unit tests of gRPC are repeated on the compiled wheel.
+TESTS.real := tests/interop tests/packaging tests/integration $(if $(COMPILED),tests/unit/transport/grpc)
 TESTS.all := tests raftkv cli/raftctl
 TESTS.soak := tests
 TESTS.portable := $(addprefix tests/unit/,raft store/mvcc store/lease store/watch store/auth client) \
 	$(patsubst %,tests/integration/client/test_%.py,keys txn watch lease lock failover)
 # Tests of real processes often wait, so it takes four workers to keep two cores busy. Soak tests measure, and run alone.
-OPTIONS.fast := -n 2 $(addprefix --ignore=,$(SEARCHES))
-OPTIONS.slow := -n 4
+OPTIONS.fast := -n 2 -m 'not slow and not soak'
+OPTIONS.slow := -n 2 -m 'slow and not soak'
+OPTIONS.real := -n 4 --ignore=$(FAST_CLUSTER)
 OPTIONS.all := -n 4
 OPTIONS.soak := -n 0 -q -s -m soak
 OPTIONS.portable := -n 2
@@ -51,8 +54,8 @@ lab: $(RUNS) ## watch and break a cluster in the browser (ARGS='--members 5')
 	@exec $(BIN)/raftkv lab $(ARGS)
 
 # The tests of a file run in order on one worker. Paths in ARGS replace the folders of the suite.
-test: $(READY) ## run the tests that need only Python (SUITE=slow|all|soak|portable, ARGS=tests/unit/raft)
-	$(if $(TESTS.$(SUITE)),,$(error unknown SUITE '$(SUITE)': use fast, slow, all, soak or portable))
+test: $(READY) ## run the fast tests, which need only Python (SUITE=slow|real|all|soak|portable, ARGS=PATH)
+	$(if $(TESTS.$(SUITE)),,$(error unknown SUITE '$(SUITE)': use fast, slow, real, all, soak or portable))
 	@$(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder -o testpaths='$(TESTS.$(SUITE))' \
 		--junit-xml=build/junit/$(SUITE)$(if $(COMPILED),-compiled).xml $(OPTIONS.$(SUITE)) $(ARGS)
 

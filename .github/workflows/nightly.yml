@@ -50,7 +50,7 @@ jobs:
       # Each night has its own 30,000 consecutive seeds. `raftkv sim --seed N` reproduces a failure.
       - run: make sim COMPILED=1 PYTHON=python3.13 ARGS="--first ${{ github.run_number }}${{ matrix.part }}0000 --seeds 10000 --max-beyond-repair 0.03"
 
-  # All fast tests on the compiled wheel, with new examples from Hypothesis.
+  # The unit and simulation tests on the compiled wheel, with new examples from Hypothesis.
   compiled:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
@@ -60,6 +60,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.11"}
       - run: make test COMPILED=1 PYTHON=python3.11 ARGS=--hypothesis-profile=search
+      - run: make test SUITE=slow COMPILED=1 PYTHON=python3.11 ARGS="--hypothesis-profile=search --ignore=tests/simulation/search --ignore=tests/simulation/model"
 
   # This runs at night, because a new advisory must not fail an unrelated commit.
   vulnerabilities:

@@ -39,6 +39,6 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
       - run: docker build --tag raftkv .
-      - run: make test SUITE=slow PYTHON=python3.13 ARGS=tests/interop/test_compose.py
+      - run: make test SUITE=real PYTHON=python3.13 ARGS=tests/interop/test_compose.py
       - run: make test SUITE=soak PYTHON=python3.13 ARGS=tests/interop/test_compose.py
       - run: make partition COMPOSE=1

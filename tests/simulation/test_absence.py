@@ -131,6 +131,7 @@ def test_a_former_leader_with_uncommitted_entries_needs_no_snapshot(absence: Abs
     assert absence.come_back() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutated", [False, pytest.param(True, marks=pytest.mark.plain_python("replaces a method"))])
 def test_replaced_entries_are_not_sent(absence: Absence, mutated: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = absence.cluster

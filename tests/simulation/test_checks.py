@@ -184,6 +184,7 @@ def other_change(simulation: Simulation) -> None:
     simulation.cluster.run_for(1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "violation"),
     [
@@ -289,6 +290,7 @@ def stray_file(simulation: Simulation) -> None:
     machine.disk.create(f"{machine.data_dir.store}/stray", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "violation"),
     [
@@ -375,6 +377,7 @@ def lagging_watcher(simulation: Simulation) -> None:
     simulation.cluster.client_loop.run_in(simulation.clients.watch, 100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "violation"),
     [
@@ -529,6 +532,7 @@ def changes_never_uploaded(simulation: Simulation) -> None:
     archivers(simulation).bucket.stored.update(BaseBackup("f" * 16, RestorePoint(1, 1, 1), parts=1).names)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "violation"),
     [

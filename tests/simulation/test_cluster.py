@@ -45,6 +45,7 @@ def test_acknowledged_writes_survive_a_power_failure_of_all_members(cluster: Sim
         assert get(cluster, 1, b"key%d" % number) == b"value%d" % number
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_writes_continue_within_two_election_timeouts_of_the_leaders_power_failure(seed: int) -> None:
     options = Options(seed=seed)
@@ -66,6 +67,7 @@ def test_writes_continue_within_two_election_timeouts_of_the_leaders_power_failu
         cluster.close()
 
 
+@pytest.mark.slow
 def test_split_votes_are_rare_although_ticks_are_in_phase() -> None:
     """Two of three members start at the same instant and need each other's votes. With timeouts of whole ticks, they
     would tie in one election of ten."""
@@ -166,6 +168,7 @@ cluster.close()
 """
 
 
+@pytest.mark.slow
 def test_equal_seeds_have_equal_events_under_any_hash_seed() -> None:
     outcomes = set()
     for hash_seed in ("1", "77"):

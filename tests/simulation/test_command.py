@@ -20,6 +20,7 @@ def _signals() -> Iterator[None]:
     signal.signal(signal.SIGTERM, before)
 
 
+@pytest.mark.slow
 def test_neither_the_hash_seed_nor_the_number_of_processes_changes_the_events() -> None:
     """tests/packaging/compiled/test_wheels.py compares more and longer runs under two hash seeds."""
     found = []
@@ -51,6 +52,7 @@ Other()
 """
 
 
+@pytest.mark.slow
 def test_only_the_failures_of_killed_tasks_are_hidden() -> None:
     printed = python(FAILURES_WHILE_FREEING).stderr
     assert "other object" in printed
@@ -92,6 +94,7 @@ command.sim(["--seconds", "1", "--nodes", "1", "--faults", "none", *sys.argv[1:]
 """
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("replaces a method")
 @pytest.mark.parametrize(
     ("method", "error"), [("__init__", "OSError"), ("recover", "KeyError"), ("recover", "CancelledError")]
@@ -153,6 +156,7 @@ command.sim(["--seconds", "1", "--jobs", "1", "--faults", "none", *sys.argv[1:]]
 """
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("replaces a method")
 def test_a_search_that_is_terminated_reports_its_results_and_how_to_continue() -> None:
     done = python(LONG_SEARCH, "--seeds", "30000")
@@ -163,6 +167,7 @@ def test_a_search_that_is_terminated_reports_its_results_and_how_to_continue() -
     assert "to continue: raftkv sim --first 4 --seeds 29997 --seconds 1.0 --faults none" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("replaces a method")
 @pytest.mark.parametrize(("share", "status"), [("0.5", 0), ("0.4", 1)])
 def test_the_share_of_runs_beyond_repair_can_be_limited(share: str, status: int) -> None:
@@ -170,6 +175,7 @@ def test_the_share_of_runs_beyond_repair_can_be_limited(share: str, status: int)
     assert (done.returncode, json.loads(done.stdout)["beyond_repair_share"]) == (status, 0.5), done.stderr
 
 
+@pytest.mark.slow
 def test_a_trace_shows_roles_messages_faults_and_requests() -> None:
     done = sim("--seed", "5", "--seconds", "5", "--trace", "--faults", "isolation")
     assert done.returncode == 0
@@ -184,6 +190,7 @@ def test_a_trace_shows_roles_messages_faults_and_requests() -> None:
         assert re.search(pattern, done.stdout), pattern
 
 
+@pytest.mark.slow
 def test_the_garbage_of_killed_members_prints_nothing() -> None:
     done = sim("--seed", "1", "--seconds", "5", "--faults", "crash,lost-volume,damaged-pair")
     assert done.returncode == 0

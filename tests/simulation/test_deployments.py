@@ -108,11 +108,13 @@ os._exit(0)
 """
 
 
+@pytest.mark.slow
 def test_a_few_seeds_enter_every_state() -> None:
     done = python(PRINT_STATES)
     assert set(done.stdout.split()) == {state.value for state in State}, done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, len(SCENARIOS), MAX_SCENARIOS))
 def test_scenarios_pass_and_repeat_exactly(first: int) -> None:
     faults, digests = ",".join(list(SCENARIOS)[first : first + MAX_SCENARIOS]), set()

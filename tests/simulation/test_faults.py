@@ -11,6 +11,7 @@ from tests.simulation.searching import sim
 STAGED = [kind for kind, method in FAULTS.items() if method in vars(StagedFaults).values()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", STAGED)
 def test_every_check_passes_under_a_staged_fault(kind: str) -> None:
     elections = 0.0
@@ -24,6 +25,7 @@ def test_every_check_passes_under_a_staged_fault(kind: str) -> None:
     assert elections > 3
 
 
+@pytest.mark.slow
 def test_every_check_passes_under_all_faults_together() -> None:
     """In a process of its own, which takes the unfinished transfers of killed members with it."""
     done = sim("--seeds", "8", "--first", "0", "--faults", "all", "--seconds", "6", "--jobs", "1")

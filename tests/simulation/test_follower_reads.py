@@ -62,6 +62,7 @@ def all_lose_power_and_the_commit_index(cluster: SimulatedCluster, leader: int, 
     return read(cluster, follower)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("mutated", [False, pytest.param(True, marks=pytest.mark.plain_python("replaces a method"))])
 @pytest.mark.parametrize(

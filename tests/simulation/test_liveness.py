@@ -76,6 +76,7 @@ def test_two_damaged_members_that_still_serve_are_no_excuse(simulation: Simulati
     assert not excuse(simulation.cluster)
 
 
+@pytest.mark.slow
 def test_a_cluster_that_commits_entries_but_refuses_puts_has_not_recovered(simulation: Simulation) -> None:
     cluster = simulation.cluster
     request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=min(cluster.members), alarm=rpc_pb2.NOSPACE)
@@ -99,6 +100,7 @@ def test_a_broken_invariant_is_not_excused(simulation: Simulation) -> None:
         simulation.recover()
 
 
+@pytest.mark.slow
 def test_a_cluster_without_a_majority_passes_the_checks_of_safety(busy: Simulation) -> None:
     destroy_store(busy.cluster, 0)
     destroy_store(busy.cluster, 1)
@@ -107,6 +109,7 @@ def test_a_cluster_without_a_majority_passes_the_checks_of_safety(busy: Simulati
     busy.finish()
 
 
+@pytest.mark.slow
 def test_a_cluster_with_a_valid_alarm_passes_the_checks_of_safety(busy: Simulation) -> None:
     # Between two consistency checks, so that no member is compared before the others have changed.
     busy.cluster.run_for(1.0)

@@ -174,6 +174,7 @@ def test_a_leader_is_elected_although_no_survivor_knows_that_a_move_is_committed
     put(cluster, moved, b"a", b"1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moved", [0, 1], ids=["leader", "follower"])
 @pytest.mark.parametrize("through", [0, 1, 2], ids=["through the leader", "through a follower", "through another one"])
 def test_an_update_succeeds_promptly_before_the_member_has_moved(
@@ -231,6 +232,7 @@ def served(cluster: SimulatedCluster, machine: int, request: rpc_pb2.RangeReques
     return len(rpc_pb2.RangeResponse.FromString(response).kvs) == 1
 
 
+@pytest.mark.slow
 def test_every_check_passes_while_members_change() -> None:
     done = sim("--seeds", "6", "--seconds", "20", "--faults", "crash,isolation,member-changes", "--jobs", "1")
     result = json.loads(done.stdout)

@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from dataclasses import replace
 
+import pytest
+
 from raftkv.tools.simulation.faults import KINDS, plan_faults
 from raftkv.tools.simulation.options import RECORDED_SEEDS, REJOINS, Options, draw
 
@@ -56,6 +58,7 @@ FEATURES: dict[str, Callable[[Options], bool]] = {
 """Whether a run has each feature."""
 
 
+@pytest.mark.slow
 def test_seeds_have_each_feature_often_but_not_always() -> None:
     drawn = [draw(RECORDED_SEEDS + seed, kinds=KINDS) for seed in range(1, 1001)]
     found = {name: sum(map(has, drawn)) / len(drawn) for name, has in FEATURES.items()}

@@ -47,6 +47,7 @@ def measure(round_trip: float, *, on_leader: bool, pause: float, rounds: int = 4
         return statistics.mean(durations) / round_trip, (cluster.network.sent - sent) / len(durations)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [0.01, 0.1, 1.0])
 @pytest.mark.parametrize(("on_leader", "limit"), [(True, 1.1), (False, 1.1)])
 def test_reads_over_long_links_do_not_wait_for_earlier_rounds(on_leader: bool, limit: float, pause: float) -> None:

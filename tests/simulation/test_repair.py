@@ -105,6 +105,7 @@ def await_repairs(cluster: SimulatedCluster, count: int) -> None:
     assert [get(cluster, number, b"key") for number in range(3)] == [VALUE] * 3
 
 
+@pytest.mark.slow
 def test_lasting_damage_is_repaired_and_every_check_passes() -> None:
     done = sim("--seeds", "6", "--seconds", "8", "--jobs", "1", "--faults", ",".join(sorted(REPAIRS)))
     assert done.returncode == 0, done.stdout
@@ -191,6 +192,7 @@ def test_a_long_outage_of_all_disks_leaves_no_member_damaged(quiet: SimulatedClu
     assert quiet.stops == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("successes", range(8))
 def test_one_failed_read_at_a_start_costs_no_file(
     quiet: SimulatedCluster, caplog: pytest.LogCaptureFixture, successes: int
@@ -281,6 +283,7 @@ def test_a_member_stays_if_a_voter_that_it_counted_on_is_removed_while_it_transf
     put(quiet, 0, b"other", b"1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unreadable_seconds", [0, 1, 20])
 def test_a_new_voter_starts_while_a_repair_needs_it(quiet: SimulatedCluster, unreadable_seconds: int) -> None:
     """Its first start needs an answer from both other voters, and the repair needs it for a majority."""
@@ -360,6 +363,7 @@ def test_the_operator_returns_a_volume_although_the_vote_of_a_member_in_repair_e
         await_repairs(cluster, 1)
 
 
+@pytest.mark.slow
 @replaces_methods
 def test_a_store_without_the_confirmed_hash_is_refused(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
@@ -570,6 +574,7 @@ def check_heals(simulation: Simulation, mutant: str | None, repairs: int = 1) ->
 # A voter needs a snapshot from a damaged store
 
 
+@pytest.mark.slow
 @with_and_without("does-not-fetch-values")
 def test_entries_that_only_a_damaged_store_holds_reach_the_others(mutant: str | None, simulation: Simulation) -> None:
     """No entry can be committed before member 0 has sent a snapshot, and its repair needs an entry."""
@@ -626,6 +631,7 @@ def test_a_write_without_any_intact_copy_is_beyond_repair_and_is_not_dropped(sim
     assert [get(cluster, number, b"acknowledged") for number in range(3)] == [LAST_VALUE] * 3
 
 
+@pytest.mark.slow
 @with_and_without("does-not-fetch-values")
 def test_a_damaged_leader_transfers_leadership_to_an_intact_voter(mutant: str | None, simulation: Simulation) -> None:
     """Member 2 needs a snapshot. The leader could fetch the damaged value, but does not depend on that."""
@@ -650,6 +656,7 @@ def leave_member_2_behind(cluster: SimulatedCluster) -> None:
     cluster.run_for(5.0)
 
 
+@pytest.mark.slow
 @with_and_without("does-not-fetch-values")
 def test_two_damaged_members_together_send_a_snapshot_to_the_third(mutant: str | None, simulation: Simulation) -> None:
     """Member 2 has neither of the damaged values, and each of the others has one."""
@@ -668,6 +675,7 @@ def scrub(machine: Machine) -> None:
     process.loop.create_task(process.replica.components.scrubber.run(interval_seconds=0.5, bytes_per_second=1e9))
 
 
+@pytest.mark.slow
 @with_and_without("damaged-leaders-take-turns")
 def test_two_members_with_the_same_damaged_value_keep_their_leader(mutant: str | None, simulation: Simulation) -> None:
     """They keep serving. Member 2 gets its snapshot once a client has overwritten the value, and has compacted."""
@@ -708,6 +716,7 @@ def tear_log(cluster: SimulatedCluster, *, only_on_member_0: bool) -> None:
     assert running(cluster.machines[1]).replica.node.recovering
 
 
+@pytest.mark.slow
 @with_and_without("members-in-repair-do-not-vote")
 def test_a_member_in_repair_votes(mutant: str | None, simulation: Simulation) -> None:
     tear_log(simulation.cluster, only_on_member_0=False)
@@ -731,6 +740,7 @@ def test_a_member_in_repair_votes_once_its_unreadable_list_is_deleted(
     check_heals(simulation, None)
 
 
+@pytest.mark.slow
 @with_and_without("members-in-repair-keep-their-entries")
 def test_a_member_in_repair_gives_a_candidate_the_entries_that_only_its_log_holds(
     mutant: str | None, simulation: Simulation
@@ -751,6 +761,7 @@ def test_a_vote_during_a_repair_is_durable_when_it_counts(mutant: str | None, si
     assert (voted == (leader.replica.node.term, leader.replica.node.id)) == (mutant is None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damaged", [False, True])
 def test_a_member_in_repair_records_the_candidate_as_a_known_peer(simulation: Simulation, damaged: bool) -> None:
     """A damaged list must stay damaged, so that the next start replaces it with all members."""

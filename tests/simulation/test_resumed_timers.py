@@ -97,6 +97,7 @@ def live_at_random(seed: int, nodes: int) -> None:
             app.start(attaches=rng.random() < 0.8, resumes=rng.random() < 0.9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "nodes"), [(1, 1), (2, 1), (3, 1), (4, 1), (5, 3)])
 def test_no_lease_ends_early(seed: int, nodes: int) -> None:
     live_at_random(seed, nodes)
@@ -114,6 +115,7 @@ def test_a_stamp_that_is_older_than_a_renewal_is_found(monkeypatch: pytest.Monke
         live_at_random(1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("pause", [5.0, 33.0])
 def test_idle_time_counts_for_leases_and_compaction(how: str, pause: float) -> None:
@@ -127,6 +129,7 @@ def test_idle_time_counts_for_leases_and_compaction(how: str, pause: float) -> N
         assert 60 // pause <= store.revision - store.compacted_revision <= 150 / pause
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("nodes", "how", "seconds", "runs"),
     [(1, "stop", 0.5, 22), (1, "kill", 0.5, 35), (1, "reboot", 2.5, 7), (3, "stop", 3.2, 4), (3, "kill", 2.5, 7)],

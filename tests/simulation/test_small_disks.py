@@ -96,6 +96,7 @@ def promote(cluster: SimulatedCluster, leader: Machine, member: int) -> None:
     call(cluster, leader.number, "/etcdserverpb.Cluster/MemberPromote", request)
 
 
+@pytest.mark.slow
 def test_every_check_passes_with_small_disks_rejoins_and_repairs() -> None:
     done = sim("--seeds", "5", "--seconds", "6", "--jobs", "1", "--faults", "small-disk,lost-volume,lasting-damage")
     assert done.returncode == 0, done.stdout
@@ -120,6 +121,7 @@ def test_a_full_learner_gets_no_entries_raises_no_alarm_and_is_not_promoted(clus
     assert get(cluster, learner.number, b"key") == VALUE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["restart", "new leader"])
 def test_a_full_learner_is_not_promoted_before_its_disk_is_known(cluster: SimulatedCluster, event: str) -> None:
     leader, successor, _ = roles(cluster)
@@ -152,6 +154,7 @@ def test_the_leader_forgets_the_capacity_of_a_learner_that_is_down(cluster: Simu
     assert not replica(leader).node.followers()[member].has_capacity
 
 
+@pytest.mark.slow
 def test_a_learner_that_refuses_its_snapshot_is_not_promoted_and_holds_no_log(cluster: SimulatedCluster) -> None:
     leader = roles(cluster)[0]
     # So that the learner has more than 90% of the log.

@@ -53,6 +53,7 @@ def change_initial_members(cluster: SimulatedCluster, fate: str) -> None:
             cluster.run_for(6.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fate", ["removed", "moved"])
 def test_a_first_start_does_not_wait_for_voters_that_are_gone(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, fate: str
@@ -88,6 +89,7 @@ def test_a_removed_member_stops_although_the_leader_has_its_url(cluster: Simulat
     assert cluster.run_until(lambda: cluster.machines[2].running is None, 30.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("fate", "unreached"), [("removed", (1, 2)), ("moved", (0, 1, 2))])
 def test_the_search_for_witnesses_does_not_wait_for_voters_that_are_gone(
     cluster: SimulatedCluster, fate: str, unreached: tuple[int, ...]

@@ -93,6 +93,7 @@ def start() -> Iterator[Start]:
         stage.cluster.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 4, 5])
 def test_a_stalled_leader_transfers_leadership_and_stays_a_follower(
     start: Start, nodes: int, caplog: pytest.LogCaptureFixture
@@ -116,6 +117,7 @@ def test_a_stalled_leader_transfers_leadership_and_stays_a_follower(
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
 def test_no_client_notices_a_short_stall_of_one_disk(start: Start, leads: bool) -> None:
     """The writers send several hundred batches, which the stalled member does not acknowledge."""
@@ -174,6 +176,7 @@ def test_a_leader_whose_store_alone_is_stalled_transfers_leadership_later(start:
     assert max(probe.stop() for probe in renewers) < 0.8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_renewals_continue_while_others_wait_for_the_log(start: Start, nodes: int) -> None:
     start(nodes).stall_all()
@@ -192,6 +195,7 @@ def test_a_large_flush_is_not_a_stall(start: Start) -> None:
     assert stage.elections() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.7, 1.0, 1.5, 3.0])
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_leadership_stays_where_it_is_when_all_disks_are_slow(
@@ -226,6 +230,7 @@ def test_a_stall_is_noticed_without_any_write_of_a_client(start: Start) -> None:
     assert max(probe.stop() for probe in renewers) < 0.8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_a_stalled_leader_stays_if_an_election_needs_an_idle_follower_that_is_stalled_too(
     start: Start, nodes: int
@@ -245,6 +250,7 @@ def test_a_stalled_leader_stays_if_an_election_needs_an_idle_follower_that_is_st
     assert stage.elections() == 0
 
 
+@pytest.mark.slow
 def test_leadership_does_not_follow_short_stalls_from_member_to_member(start: Start) -> None:
     stage = start()
     for _ in range(12):
@@ -253,6 +259,7 @@ def test_leadership_does_not_follow_short_stalls_from_member_to_member(start: St
     assert stage.elections() == 2
 
 
+@pytest.mark.slow
 def test_a_member_that_has_recovered_takes_over_from_a_long_stall(start: Start) -> None:
     stage = start()
     outages = []
@@ -265,6 +272,7 @@ def test_a_member_that_has_recovered_takes_over_from_a_long_stall(start: Start) 
     assert max(outages) < TRANSFER_SECONDS + 2.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "dead"), [(1, 0), (2, 0), (3, 1), (5, 2)])
 def test_a_stalled_leader_stays_if_an_election_needs_its_vote(
     start: Start, nodes: int, dead: int, caplog: pytest.LogCaptureFixture
@@ -282,6 +290,7 @@ def test_a_stalled_leader_stays_if_an_election_needs_its_vote(
     assert caplog.text.count("keeping leadership despite the stalled disk") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("which", range(4))
 def test_a_stalled_follower_is_not_chosen(start: Start, which: int) -> None:
     stage = start(5)
@@ -293,6 +302,7 @@ def test_a_stalled_follower_is_not_chosen(start: Start, which: int) -> None:
     assert stage.leader().number in stage.others
 
 
+@pytest.mark.slow
 def test_another_successor_is_chosen_if_the_first_one_dies(start: Start) -> None:
     stage = start(5)
 
@@ -310,6 +320,7 @@ def test_another_successor_is_chosen_if_the_first_one_dies(start: Start) -> None
     assert stage.leader().number in stage.others
 
 
+@pytest.mark.slow
 def test_transfers_that_keep_failing_become_rare(start: Start) -> None:
     """Each attempt blocks proposals for an election timeout."""
     stage = start()
@@ -352,6 +363,7 @@ def test_a_stalled_follower_knows_it_and_does_not_accept_leadership(start: Start
     assert not stage.replica(stalled).components.disk.problem
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_members_with_fast_disks_campaign_first(start: Start, seed: int) -> None:
     stage = start(5, seed)
@@ -370,6 +382,7 @@ def test_members_with_fast_disks_campaign_first(start: Start, seed: int) -> None
     assert not candidates
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_leader_is_elected_although_all_disks_are_slower_than_the_election_timeout(start: Start, seed: int) -> None:
     stage = start(3, seed)

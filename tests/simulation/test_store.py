@@ -28,6 +28,7 @@ def cluster() -> Iterator[SimulatedCluster]:
     cluster.close()
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("replaces methods")
 def test_small_limits_reach_the_rare_paths(monkeypatch: pytest.MonkeyPatch) -> None:
     seen: Counter[str] = Counter()

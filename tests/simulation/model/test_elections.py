@@ -15,7 +15,10 @@ RULES = re.findall(
 SLOW_TO_REFUTE = "IGNORES_REMOVED"
 """The rule that is not needed with up to four entries. Three suffice to show the need for the others."""
 
-pytestmark = pytest.mark.skipif(not (shutil.which("spin") and shutil.which("gcc")), reason="needs spin and gcc")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not (shutil.which("spin") and shutil.which("gcc")), reason="needs spin and gcc"),
+]
 
 
 def counterexample(directory: Path, *, optimize: bool = True, **settings: int) -> str:

@@ -1,1 +1,1 @@
-"""Searches through hundreds of seeds. They take minutes, so they belong to `make test SUITE=slow`."""
+"""Searches through hundreds of seeds. They take minutes, so they are all marked `slow`."""

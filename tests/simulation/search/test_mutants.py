@@ -10,7 +10,7 @@ from tests.simulation.mutants.consensus import GROWTH
 from tests.simulation.mutants.registry import Search
 from tests.simulation.searching import sim
 
-pytestmark = pytest.mark.plain_python("mutants replace methods")
+pytestmark = [pytest.mark.slow, pytest.mark.plain_python("mutants replace methods")]
 
 SEARCHES = [
     pytest.param(name, mutant.found_by, id=name, marks=[pytest.mark.soak] if mutant.found_by.soak else [])

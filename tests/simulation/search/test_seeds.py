@@ -10,6 +10,8 @@ import pytest
 
 from tests.simulation.searching import BOUND_SECONDS, sim, sim_with_a_bare_majority
 
+pytestmark = pytest.mark.slow
+
 FIRST_SEED = 10**9
 """Start of the fixed seeds, far above those of `make check` and of the nightly workflow."""
 MAX_BEYOND_REPAIR = 0.03

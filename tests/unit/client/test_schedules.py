@@ -46,6 +46,7 @@ def test_many_runs_in_the_future_leave_the_present_unused():
     assert runs([1, *range(10**8, 10**8 + 60 * MAX_SPANS, 30), 10_000])[-1] == 10_000
 
 
+@pytest.mark.slow
 def test_no_due_time_runs_twice_with_random_clocks():
     found = runs(random.Random(1).choices(range(20_000), k=2000), catch_up=3)
     assert len(found) == len(set(found)) > MAX_SPANS

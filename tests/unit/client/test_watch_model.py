@@ -129,6 +129,7 @@ class Reader:
         self._opening.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 @pytest.mark.loop("virtual")
 async def test_each_watch_delivers_its_history_exactly_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,6 +24,7 @@ def test_the_corpus_causes_no_errors(name: str) -> None:
         target.check(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_a_short_run(name: str) -> None:
     outcome = search(TARGETS[name], INPUTS, seed=1)

@@ -78,6 +78,7 @@ def test_every_message_can_be_pickled_and_copied() -> None:
                 assert (type(same), same) == (type(message), message)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("implementation", ["upb", "python"])
 def test_nothing_is_registered_in_the_default_pool(implementation: str) -> None:
     """In plain Python, protobuf's own builder would register the messages there, although their pool is private."""

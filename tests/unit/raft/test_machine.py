@@ -1,5 +1,6 @@
 """Raft with unreliable networks and crashes, in any order that hypothesis generates."""
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
@@ -96,7 +97,7 @@ class RaftMachine(RuleBasedStateMachine):
             self.group.recover()
 
 
-TestRaftMachine = RaftMachine.TestCase
+TestRaftMachine = pytest.mark.slow(RaftMachine.TestCase)
 TestRaftMachine.settings = settings(
     max_examples=100,
     stateful_step_count=60,

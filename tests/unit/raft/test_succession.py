@@ -37,6 +37,7 @@ def tick(group: Group, nodes: tuple[int, ...], ticks: int, dead: tuple[int, ...]
         settle_without(group, *dead)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 4, 5, 7])
 def test_only_the_first_in_order_becomes_a_candidate_whatever_the_order_of_events(size: int) -> None:
     for seed in range(60):

@@ -243,6 +243,7 @@ class Walk:
             self.group.network.insert(0, message)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, WALKS, 100))
 def test_walks(first: int) -> None:
     for number in range(first, first + 100):

@@ -85,6 +85,7 @@ def test_keys_are_private_and_unique_and_cas_last_ten_years() -> None:
         assert certificate(MEMBER / port / "ca.crt").not_valid_after_utc > in_days(3652)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [

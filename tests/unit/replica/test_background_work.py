@@ -198,6 +198,7 @@ async def member(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterato
         yield member
 
 
+@pytest.mark.slow
 async def test_a_prompt_watcher_stays_synced_beside_clients_that_do_not_read(member: Member) -> None:
     """The others use little memory, and hardly any of the bytes in flight, which writes need."""
     prompt, *stuck = (Reader(member, paused=number > 0) for number in range(6))
@@ -214,6 +215,7 @@ async def test_a_prompt_watcher_stays_synced_beside_clients_that_do_not_read(mem
     )
 
 
+@pytest.mark.slow
 async def test_a_watcher_catches_up_after_a_pause(member: Member) -> None:
     reader = Reader(member, paused=True)
     reader.watch(2)
@@ -224,6 +226,7 @@ async def test_a_watcher_catches_up_after_a_pause(member: Member) -> None:
     assert not member.replica.api.hub.count().unsynced
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 async def test_watchers_at_any_positions_catch_up_in_bounded_steps(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
@@ -294,6 +297,7 @@ class JsonReader:
             self.revision = int(events[-1]["kv"]["mod_revision"])
 
 
+@pytest.mark.slow
 async def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(member: Member) -> None:
     await member.iterate(3)
     reader = JsonReader(Gateway(member.app, max_receive_bytes=1 << 20))
@@ -302,6 +306,7 @@ async def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(member:
     reader.call.cancel()
 
 
+@pytest.mark.slow
 async def test_json_watchers_that_exceed_the_budget_do_not_starve_a_later_one(tmp_path: Path) -> None:
     async with running(tmp_path, LOADS["large transactions"]) as member:
         gateway = Gateway(member.app, max_receive_bytes=1 << 20)
@@ -362,6 +367,7 @@ async def test_json_watchers_share_a_conversion_and_need_no_task(
             client.transport.abort()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(http2: bool, tmp_path: Path) -> None:
     async with running(tmp_path, Load(1, 1, 20_000)) as member:
@@ -385,6 +391,7 @@ async def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(
         client.transport.abort()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("load", [Load(100, 1, 10), Load(4, 128, 10)], ids=str)
 async def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_path: Path) -> None:
     async with running(tmp_path, load) as member:
@@ -400,6 +407,7 @@ async def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_p
             assert not store.compacting
 
 
+@pytest.mark.slow
 async def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
     load = Load(2, 128, 10)
     async with running(tmp_path, load) as member:
@@ -412,6 +420,7 @@ async def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> N
             assert len(leases) <= 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("puts", "budgets"), [(0, 1), (64, 3), (400, 5)])
 async def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets: int, tmp_path: Path) -> None:
     steps = count()
@@ -430,6 +439,7 @@ async def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets
     assert budgets / 2 < next(steps) / 40 <= budgets + 0.1
 
 
+@pytest.mark.slow
 async def test_a_follower_that_falls_behind_applies_before_its_watchers_catch_up(tmp_path: Path) -> None:
     load = Load(500, 1, 1000)
     put = log_pb2.Proposal(put=pb.PutRequest(key=b"k1", value=bytes(load.value_bytes)))

@@ -102,6 +102,7 @@ async def test_a_snapshot_ends_the_flush_that_waits_for_the_log(tmp_path: Path) 
     assert generations(tmp_path) == {"manifest", "2"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flushing", [False, True])
 @pytest.mark.parametrize("differs", [False, True])
 async def test_a_shutdown_completes_the_log_and_then_flushes(tmp_path: Path, flushing: bool, differs: bool) -> None:

@@ -160,6 +160,7 @@ async def new_world(directory: Path, seed: int, *, filled: bool = True) -> World
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_ranges_of_every_shape(tmp_path: Path, seed: int) -> None:
     world = await new_world(tmp_path, seed)
@@ -177,6 +178,7 @@ async def test_many_small_ranges_at_once(tmp_path: Path) -> None:
     await world.check(world.kv.range, request, calls=200)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("writes", [False, True])
 async def test_transactions_that_compare_or_read_many_keys(tmp_path: Path, seed: int, writes: bool) -> None:
@@ -201,6 +203,7 @@ async def test_transactions_that_compare_or_read_many_keys(tmp_path: Path, seed:
     await world.check(world.kv.txn, pb.TxnRequest(success=[*write, many]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: int) -> None:
     def put(number: int) -> pb.RequestOp:
@@ -225,6 +228,7 @@ async def test_validation_and_permissions_of_large_transactions(tmp_path: Path, 
     await world.check(world.kv.txn, pb.TxnRequest(failure=[deletes] * 2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["delete_range", "txn", "lease_revoke"])
 async def test_deleting_all_keys_beside_a_watcher(tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # With these budgets, one full batch of events would exceed the limit.
@@ -259,6 +263,7 @@ async def test_other_requests_with_large_fields(tmp_path: Path) -> None:
             await world.check(handler, request)
 
 
+@pytest.mark.slow
 async def test_reads_of_leases_and_elections(tmp_path: Path) -> None:
     world = await new_world(tmp_path, 0)
     world.log_in()

@@ -56,6 +56,7 @@ def test_imports_in_one_direction_are_accepted(tmp_path: Path) -> None:
     assert (done.returncode, "2 kept, 0 broken" in done.stdout) == (0, True), done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sources", CYCLES.values(), ids=CYCLES)
 def test_a_cycle_is_refused(tmp_path: Path, sources: dict[str, str]) -> None:
     done = lint(tmp_path, sources, "module-cycles", "package-cycles")

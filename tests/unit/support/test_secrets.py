@@ -98,6 +98,7 @@ def test_log_records_of_the_test_process_are_searched(caplog: pytest.LogCaptureF
     assert "correct horse" in found_secrets()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [raftctl, zygote.raftctl])
 def test_the_stderr_of_raftctl_is_searched(run: Any) -> None:
     assert run("s3cret").status
@@ -111,6 +112,7 @@ def test_harmless(): logging.warning("harmless")
 """
 
 
+@pytest.mark.slow
 def test_a_test_that_reveals_a_secret_fails(tmp_path: Path) -> None:
     (tmp_path / "test_planted.py").write_text(PLANTED)
     command = (sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", "--rootdir", str(tmp_path), str(tmp_path))

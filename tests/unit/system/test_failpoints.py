@@ -30,6 +30,7 @@ def test_failpoints_are_activated_by_name() -> None:
         parse("a=panic")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("item", ["a=delay(-1)", "a=delay", "=exit"])
 def test_a_member_refuses_a_malformed_failpoint(item: str, tmp_path: Path) -> None:
     env = {**os.environ, "RAFTKV_FAILPOINTS": item}

@@ -59,6 +59,7 @@ def test_a_block_of_the_first_format_stays_readable() -> None:
     ) == [b"hello"]
 
 
+@pytest.mark.slow
 def test_every_flipped_bit_is_noticed(encoder: BlockEncoder) -> None:
     data = encoder.encode_object("object", [b"one", b"two"])
     decoder = BlockDecoder([PRIVATE])

@@ -134,6 +134,7 @@ def shorten(world: World, name: str) -> None:
     world.bucket.objects[name] = rewritten(world, name, lambda one: one.entries.pop() and None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [remove, flip, exchange, alienate, shorten])
 @pytest.mark.parametrize("target", [Target(), Target(revision=10)])
 async def test_an_error_names_a_usable_restore_point(

@@ -111,6 +111,7 @@ async def test_an_archive_that_was_emptied_gets_a_new_base_backup(tmp_path: Path
         world.check_restores()
 
 
+@pytest.mark.slow
 async def test_an_idle_cluster_is_covered_by_few_objects(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.write(1)
@@ -198,6 +199,7 @@ async def test_a_burst_does_not_wait_for_a_long_interval(tmp_path: Path) -> None
         assert (world.status.gaps, world.status.base_backups) == (0, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interval", [0.5, 29, 45])
 async def test_pauses_between_uploads_lie_between_the_interval_and_the_promised_silence(
     tmp_path: Path, interval: float

@@ -29,6 +29,7 @@ async def can_restore_by_time(world: World) -> bool:
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_seconds_with_a_clock_a_year_ahead_do_no_harm(tmp_path: Path, restarts: bool) -> None:
     world = World(tmp_path, retention_seconds=7 * 86_400, maintenance_seconds=2, base_backup_seconds=30)

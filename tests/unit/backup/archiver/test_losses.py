@@ -10,6 +10,7 @@ from raftkv.backup.archiver import Problem
 from tests.unit.backup.archive.world import World
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("returns", [False, True])
 @pytest.mark.parametrize("kind", ["-base-", "-changes-"])
 @pytest.mark.loop("virtual")

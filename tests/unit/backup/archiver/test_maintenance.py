@@ -12,6 +12,7 @@ from tests.unit.backup.archive.world import DAY_US, World
 pytestmark = pytest.mark.loop("virtual")
 
 
+@pytest.mark.slow
 async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: Path) -> None:
     async with World(tmp_path, retention_seconds=40) as world:
         for _ in range(8):
@@ -80,6 +81,7 @@ async def test_a_new_leader_makes_room_in_an_archive_that_is_too_full_for_a_base
         world.check_restores()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "expires"), [(1.2, False), (4, True)])
 async def test_only_the_time_that_markers_record_counts_across_restarts(
     tmp_path: Path, seconds: float, expires: bool

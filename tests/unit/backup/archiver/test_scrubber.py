@@ -90,6 +90,7 @@ async def test_reads_are_paced_and_nothing_is_claimed_before_the_last(tmp_path: 
         assert min(later - earlier for earlier, later in pairwise(reads)) >= 5.999
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["-base-", "-changes-"])
 async def test_storage_that_damages_everything_gets_ever_fewer_base_backups(tmp_path: Path, kind: str) -> None:
     def damage(operation: str, name: str) -> None:

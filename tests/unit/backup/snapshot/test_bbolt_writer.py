@@ -41,6 +41,7 @@ def used_pages(database: Database, root: int) -> Iterator[int]:
             waiting += [pages.BUCKET_HEADER.unpack(value)[0] for value in buckets]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_every_key_can_be_read_and_every_page_is_used_once(seed: int, tmp_path: Path) -> None:
     buckets = random_buckets(random.Random(seed))
@@ -59,6 +60,7 @@ def test_values_of_a_few_kilobytes_need_little_padding(tmp_path: Path) -> None:
     assert (tmp_path / "db").stat().st_size < 1.15 * 1000 * 4200
 
 
+@pytest.mark.slow
 def test_writing_takes_the_memory_of_a_few_pages() -> None:
     def buckets() -> Iterator[tuple[bytes, Iterator[tuple[bytes, bytes]]]]:
         yield b"key", ((b"%08d" % number, b"v" * 100) for number in range(100_000))

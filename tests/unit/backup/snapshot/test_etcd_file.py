@@ -70,6 +70,7 @@ def result_or_none(work: Callable[[], T]) -> T | None:
         return None
 
 
+@pytest.mark.slow
 @settings(SETTINGS, max_examples=400)
 @given(st.lists(st.tuples(st.integers(0, len(VALID) - 1), st.integers(0, 7)), min_size=1, max_size=8))
 def test_a_damaged_file_without_a_hash_is_rejected_or_well_formed(tmp_path: Path, bits: list[tuple[int, int]]) -> None:
@@ -88,6 +89,7 @@ def test_a_damaged_file_without_a_hash_is_rejected_or_well_formed(tmp_path: Path
         result_or_none(file.summary)
 
 
+@pytest.mark.slow
 @settings(SETTINGS, max_examples=200)
 @given(st.integers(3, len(VALID) // 4096 - 1), st.data())
 def test_damaged_page_headers(tmp_path: Path, page: int, data: st.DataObject) -> None:

@@ -112,6 +112,7 @@ def test_every_bucket_matches_etcd(store: Store, written: Callable[[], Path]) ->
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_a_written_store_can_be_read_back_unchanged(seed: int, store: Store, written: Callable[[], Path]) -> None:
     leases = LeaseStore(store)

@@ -36,6 +36,7 @@ def test_objects_of_a_cluster_match_kubectl(value: bytes, shown: Any) -> None:
     assert encode(shown, value) == value
 
 
+@pytest.mark.slow
 def test_every_kind_matches_kubectl() -> None:
     assert len(EVERY_KIND) > 300
     for value, text in EVERY_KIND:

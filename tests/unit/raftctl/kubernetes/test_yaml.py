@@ -58,6 +58,7 @@ def test_every_value_is_read_back(dump: Dump, read: Callable[[bytes], Any]) -> N
         assert read(dump(value).encode()) == value
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(AMBIGUOUS_TEXTS) | st.text(max_size=3), max_size=4).map("".join))
 def test_any_string_is_read_back(dump: Dump, text: str) -> None:
     assert load(dump({text: [text]}).encode()) == {text: [text]}

@@ -48,6 +48,7 @@ async def test_an_occasional_change_is_delivered_in_steps_without_a_pause(tmp_pa
         assert sent == len(streams)
 
 
+@pytest.mark.slow
 async def test_sustained_changes_share_responses(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         streams = [prompt_stream(member) for _ in range(STREAMS)]
@@ -60,6 +61,7 @@ async def test_sustained_changes_share_responses(tmp_path: Path) -> None:
         assert responses * WRITE_COST <= (1.2 + BURST_SECONDS) * COST_PER_SECOND
 
 
+@pytest.mark.slow
 async def test_slow_writes_leave_time_for_other_work(tmp_path: Path) -> None:
     clock, write_seconds = asyncio.get_running_loop().time, 0.0002
     async with follower(tmp_path) as member:

@@ -186,6 +186,7 @@ async def test_many_or_large_puts_are_spread_over_iterations(
         assert await most_per_iteration(member, lambda: member.store.counts.puts) <= most
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("proposal", [REVOKE, put(b"k0", lease=LEASE)], ids=["revocation", "put"])
 @pytest.mark.parametrize("forbidden", [False, True])
 async def test_the_keys_of_a_lease_are_authorized_over_several_iterations(

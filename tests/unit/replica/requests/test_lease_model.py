@@ -164,6 +164,7 @@ class Run:
             assert contents(member.store) == contents(world.leader.store)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_lease_expires_early_and_all_expire(seed: int) -> None:
     run = Run(seed)

@@ -114,6 +114,7 @@ names = st.sets(st.sampled_from(NAMES), min_size=1)
 lists = st.builds(entries, names, st.sampled_from(["http", "https"]))
 
 
+@pytest.mark.slow
 @given(names, st.lists(st.tuples(lists, st.sets(st.sampled_from(NAMES)), st.integers(1, 9), st.booleans())), lists)
 def test_any_lists_failures_and_rejoins_keep_the_quorum_and_the_last_list_is_reached(
     first: set[str], runs: list[tuple[list[Member], set[str], int, bool]], last: list[Member]

@@ -81,6 +81,7 @@ REQUESTS = (
 STEPS = st.sampled_from([0, 0, 0, 1, 2, "wait", "wait", "finish", "compact", "delete", b"a", b"k", b"k007", b"l"])
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, min_size=10, max_size=40))
 async def test_each_response_is_the_state_at_a_moment_of_its_call(steps: list[Any]) -> None:
     def own_read(store: Store, request: pb.RangeRequest) -> bytes | None:

@@ -2,6 +2,7 @@
 
 import tracemalloc
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -28,6 +29,7 @@ responses = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(responses)
 def test_both_conversions_agree(response: rpc_pb2.WatchResponse) -> None:
     expected = encode(response)

@@ -280,6 +280,7 @@ def _large_responses() -> list[Message]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(3), ids=["range", "txn", "lease"])
 def test_a_large_response_is_converted_in_chunks(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The JSON encoder holds the interpreter lock, so each call stops the event loop."""

@@ -136,6 +136,7 @@ def jwt_tokens(setting: str, now: float = NOW) -> JwtTokens:
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 def test_tokens_of_every_method_can_be_verified(method: str, keys: Callable[[str], tuple[str, str]]) -> None:
     private, public = keys(method)
@@ -209,6 +210,7 @@ def test_a_token_signed_with_another_method_or_key_is_invalid(keys: Callable[[st
         assert tokens.caller(token) is None
 
 
+@pytest.mark.slow
 @given(token=st.one_of(st.text(), st.from_regex(r"[\w-]+\.[\w-]+\.[\w-]*")))
 def test_any_text_can_be_parsed_as_a_jwt(token: str) -> None:
     secret = b"a secret of at least sixty-four bytes, the minimum length for HS512"
@@ -272,6 +274,7 @@ def test_a_password_that_bcrypt_would_truncate_is_refused() -> None:
         passwords.hash_password("x" * 73, 4)
 
 
+@pytest.mark.slow
 def test_a_member_without_jwt_does_not_import_its_modules() -> None:
     """Importing them would make up a seventh of the start time."""
     script = "import sys, raftkv.main, raftkv.server.member; print(*sys.modules)"

@@ -45,6 +45,7 @@ def check_columns(store: Store) -> None:
                 assert segment.fields(row) == (kv.key, kv.create_revision, kv.version, kv.lease)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_a_store_of_chains_reads_like_one_that_is_never_flushed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed >= 12:

@@ -50,6 +50,7 @@ def test_a_compressed_column_has_the_same_values(runs: list[tuple[int, int, int]
         assert list(column[rows]) == values[rows]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [2500, 12_500])
 def test_random_updates_take_less_memory_than_in_etcd(keys: int) -> None:
     rng, disk = random.Random(1), FaultyDisk()

@@ -123,6 +123,7 @@ def operations_of(kind: type[Scenario]) -> list[tuple[str, int]]:
     return [(name, names[:at].count(name)) for at, name in enumerate(names)]
 
 
+@pytest.mark.slow
 @SCENARIOS
 @pytest.mark.parametrize("ending", ["crash", "kill"])
 def test_an_interruption_at_any_operation_leaves_one_flush(kind: type[Scenario], ending: str) -> None:
@@ -138,6 +139,7 @@ def test_an_interruption_at_any_operation_leaves_one_flush(kind: type[Scenario],
     assert completed
 
 
+@pytest.mark.slow
 @SCENARIOS
 def test_an_io_error_at_any_operation_is_reported_and_leaves_one_flush(kind: type[Scenario]) -> None:
     for seed, (name, after) in enumerate(operations_of(kind)):

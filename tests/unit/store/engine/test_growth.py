@@ -66,6 +66,7 @@ def test_a_small_call_does_not_pay_for_a_large_store(prepare: Callable[[Store, i
     assert_grows_with_sum(cost, 2, 1024)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("segment_records", [16, 1000])
 def test_an_old_version_among_many_is_found_in_few_hops(segment_records: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "SEGMENT_RECORDS", segment_records)

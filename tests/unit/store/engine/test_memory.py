@@ -46,6 +46,7 @@ def update(store: Store, keys: int, puts_per_revision: int) -> None:
             store.flush()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("traced")
 @pytest.mark.parametrize(
     ("keys", "puts_per_revision", "max_bytes"), [(260, 1, 17), (260, 128, 18), (5000, 128, 60), (10**9, 128, 115)]

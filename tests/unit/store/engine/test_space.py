@@ -80,6 +80,7 @@ def previous_values(store: Store) -> list[bool]:
     return [event.HasField("prev_kv") for event in pb.WatchResponse.FromString(b"".join(encoded)).events]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps_before_restart", [None, 0, 3, 1000])
 @pytest.mark.parametrize(
     ("keys", "size", "kept"),

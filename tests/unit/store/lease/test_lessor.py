@@ -336,6 +336,7 @@ def test_each_call_handles_a_limited_number_of_renewed_leases(world: World, kind
     assert unfinished == [True, False, False]
 
 
+@pytest.mark.slow
 def test_leases_revoked_early_leave_no_memory() -> None:
     member = World(1).leader
     tracemalloc.start()

@@ -38,6 +38,7 @@ def test_a_compaction_step_respects_its_limit(keys: int, limit: int, removed: in
     assert steps <= 2000 // limit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_changes_between_compaction_steps_lose_no_readable_revision(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)

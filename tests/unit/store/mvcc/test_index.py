@@ -73,6 +73,7 @@ def test_no_insertion_copies_the_whole_index() -> None:
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("versions", "deleted_every"), [(100_000, 0), (20_000, 2)])
 def test_an_old_version_of_a_hot_key_is_found_in_few_hops(versions: int, deleted_every: int) -> None:
     store = Store(Backend())

@@ -270,6 +270,7 @@ class Pair:
         self.txn(request)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_store_matches_the_model(seed: int) -> None:
     pair = Pair(seed)

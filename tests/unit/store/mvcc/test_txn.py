@@ -47,6 +47,7 @@ def run_in_general(store: Store, request: rpc_pb2.TxnRequest) -> bytes:
     return b"".join(response)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("revision", [1, (1 << 14) - 50, (1 << 28) - 50, (1 << 56) - 50])
 def test_compare_and_put_is_checked_and_applied_like_any_transaction(revision: int) -> None:
     fast, general, requests = Store(Backend()), Store(Backend()), Requests(revision)

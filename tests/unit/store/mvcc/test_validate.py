@@ -101,6 +101,7 @@ def written(ops: list[pb.RequestOp]) -> tuple[set[bytes], list[tuple[bytes, byte
     return puts, deletes
 
 
+@pytest.mark.slow
 def test_duplicate_keys_are_found_as_by_comparing_all_pairs() -> None:
     rng, refused = random.Random(1), 0
     for _ in range(3000):

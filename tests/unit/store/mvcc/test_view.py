@@ -102,6 +102,7 @@ def without_writes(request: pb.TxnRequest, requests: Requests) -> pb.TxnRequest:
     return request
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_reads_of_every_shape_do_not_show_changes_between_steps(seed: int) -> None:
     pair = Pair(seed)
@@ -125,6 +126,7 @@ def test_large_values_end_a_batch_early(store: Store) -> None:
     assert [kv.key for kv in pb.RangeResponse.FromString(b"".join(response)).kvs] == [b"k%04d" % n for n in range(10)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["NONE", "ASCEND", "DESCEND"])
 @pytest.mark.parametrize("limit", [1, 10, 700])
 def test_sorting_by_key_reads_only_the_values_within_the_limit(order: str, limit: int) -> None:

@@ -63,6 +63,7 @@ def test_a_group_may_be_cut_at_any_byte() -> None:
         assert start(disk)[1].repaired is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [100, 9000, 2 * SEGMENT_BYTES], ids=["small", "large", "in a new segment"])
 def test_kills_in_any_step_of_a_write_and_of_the_next_starts_begin_no_recovery(size: int) -> None:
     cut_writes = 0

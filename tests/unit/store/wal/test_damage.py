@@ -68,6 +68,7 @@ def faults(rng: random.Random, states: list[Files], path: str) -> Iterator[tuple
             yield f"stale or zeroed block at {at}", data[:at] + old + data[at + BLOCK_BYTES :]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 30))])
 def test_no_fault_in_one_file_goes_unnoticed(seed: int) -> None:
     rng = random.Random(seed)

@@ -319,6 +319,7 @@ LIMITS = settings(
 )
 
 
+@pytest.mark.slow
 def test_the_log_keeps_all_acknowledged_records() -> None:
     run_state_machine_as_test(WalMachine, settings=LIMITS)
 

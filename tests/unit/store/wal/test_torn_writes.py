@@ -110,6 +110,7 @@ def test_a_log_truncated_within_its_header_is_refused_or_empty(tmp_path: Path) -
     assert found == ["refused"] * 79 + ["empty"] * 25
 
 
+@pytest.mark.slow
 @LIMITS
 @given(made=groups())
 def test_written_groups_are_read_back(made: Groups, tmp_path_factory: pytest.TempPathFactory) -> None:
@@ -118,6 +119,7 @@ def test_written_groups_are_read_back(made: Groups, tmp_path_factory: pytest.Tem
     assert read(directory) == (replay(made), (len(made), 7, len(made)), None)
 
 
+@pytest.mark.slow
 @LIMITS
 @given(made=groups(), data=st.data())
 def test_a_torn_last_group_is_removed(
@@ -144,6 +146,7 @@ def test_a_torn_last_group_is_removed(
     assert read(directory)[:2] == (entries, state), "a repaired log must stay the same"
 
 
+@pytest.mark.slow
 @LIMITS
 @given(made=groups(), data=st.data())
 def test_a_flipped_bit_is_detected(made: Groups, data: st.DataObject, tmp_path_factory: pytest.TempPathFactory) -> None:
@@ -170,6 +173,7 @@ def test_a_flipped_bit_is_detected(made: Groups, data: st.DataObject, tmp_path_f
     assert (entries, state) == (replay(made), (len(made), 7, len(made)))
 
 
+@pytest.mark.slow
 @LIMITS
 @given(made=groups(), data=st.data())
 def test_a_truncated_file_is_repaired_or_refused(
@@ -197,6 +201,7 @@ def test_a_truncated_file_is_repaired_or_refused(
     assert read(directory)[:2] == (entries, state), "a repaired log must stay the same"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", range(0, SECTOR_BYTES, 8))
 def test_a_write_without_its_shared_first_sector_is_removed(size: int, tmp_path: Path) -> None:
     """Only the sector that it shares with the previous write is missing; its marker is on disk."""

@@ -209,6 +209,7 @@ def test_an_interrupted_first_start_can_be_repeated(operations: int) -> None:
         assert restart(disk) == ((0, 0), None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["power failure", "kill", "failed sync"])
 @pytest.mark.parametrize("in_vote", range(7))
 def test_a_vote_survives_a_crash_in_its_write_and_another_in_the_repair(first: str, in_vote: int) -> None:

@@ -53,6 +53,7 @@ def work_of_a_change(directory: Path, watchers: int, start: int) -> tuple[int, i
         return applying, delivering // watchers
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("counts lines of Python")
 def test_the_work_of_a_change_is_linear_and_does_not_delay_the_next(tmp_path: Path) -> None:
     few, many = work_of_a_change(tmp_path, 1000, 0), work_of_a_change(tmp_path, 40_000, 0)

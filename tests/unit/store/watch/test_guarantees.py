@@ -308,6 +308,7 @@ def test_a_distant_watcher_does_not_delay_a_close_one(world: World, monkeypatch:
     world.settle()
 
 
+@pytest.mark.slow
 def test_the_queue_of_a_paused_reader_is_bounded(world: World) -> None:
     client, quick = world.client(), world.client()
     for each in (client, quick):

@@ -43,6 +43,7 @@ def test_the_index_matches_a_linear_search() -> None:
     assert not index.match(b"a")
 
 
+@pytest.mark.slow
 def test_a_lookup_compares_few_intervals() -> None:
     """Among 20,000 overlapping intervals."""
     comparisons = 0
@@ -102,6 +103,7 @@ SPANS: list[Callable[[bytes], tuple[bytes, bytes]]] = [
 """The same key for all watchers; then a key, a prefix, an interval and an unbounded interval for each."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unsynced", [False, True])
 @pytest.mark.parametrize("span", SPANS)
 def test_a_watcher_costs_at_most_two_kilobytes(

@@ -205,5 +205,6 @@ Watching.TestCase.settings = settings(
 )
 
 
+@pytest.mark.slow
 class TestWatching(Watching.TestCase):
     """The state machine, with tiny limits."""

@@ -51,6 +51,7 @@ def revision_of(client: Client) -> int:
     return client.range("nothing").revision
 
 
+@pytest.mark.slow
 def test_a_watcher_is_created_receives_events_and_is_canceled(stream: Stream, client: Client) -> None:
     now = revision_of(client)
     stream.create(key=b"k", prev_kv=True)
@@ -73,6 +74,7 @@ def test_a_watcher_is_created_receives_events_and_is_canceled(stream: Stream, cl
     assert canceled.header.raft_term > 0
 
 
+@pytest.mark.slow
 def test_the_end_of_a_lease_deletes_its_keys_in_one_response(stream: Stream, client: Client) -> None:
     """At one revision, in key order and with previous values, whether the lease is revoked or expires."""
     stream.create(key=b"leased/", range_end=b"leased0", prev_kv=True)
@@ -162,6 +164,7 @@ def test_an_invalid_request_ends_the_stream(endpoint: str) -> None:
         assert error.value.code() is grpc.StatusCode.INTERNAL
 
 
+@pytest.mark.slow
 def test_paused_readers_delay_nobody_and_use_little_memory(running: Cluster, client: Client) -> None:
     """200 MB for ten paused clients: the member must not keep it in memory, and must deliver all of it later."""
     endpoint = running.endpoints
@@ -188,6 +191,7 @@ def test_paused_readers_delay_nobody_and_use_little_memory(running: Cluster, cli
             assert versions == list(range(1, 102))
 
 
+@pytest.mark.slow
 def test_no_event_follows_the_progress_that_covers_it_under_load(running: Cluster) -> None:
     """With progress requests between writes, on a stream that reads and on one that pauses."""
     endpoint = running.endpoints

@@ -129,6 +129,7 @@ class Chaos:
         self.world.install(other)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_clients_and_snapshots_between_steps_lose_nothing(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -214,6 +215,7 @@ def test_a_revision_that_fits_no_message_cancels_its_watcher(
     assert "code = ResourceExhausted" in reasons(wide)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("synced", [True, False])
 def test_a_huge_revision_takes_small_steps_and_arrives_whole(cold: World, synced: bool) -> None:
     costs: list[int] = []

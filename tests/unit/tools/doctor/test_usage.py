@@ -3,6 +3,7 @@
 import tracemalloc
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -48,6 +49,7 @@ def test_every_entry_has_the_sums_of_its_keys(sizes: dict[bytes, int], prefix: b
     check(tallied(sizes, prefix, 3, top), tallied(sizes, prefix, 3, 1000), folder=True)
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_keys() -> None:
     tally = Tally(b"")
     tracemalloc.start()

@@ -188,6 +188,7 @@ async def test_a_client_that_disconnects_cancels_the_handler(asgi: bool) -> None
             await asyncio.wait_for(service.cancelled.wait(), 90)
 
 
+@pytest.mark.slow
 async def test_thousands_of_streams_at_once(asgi: bool) -> None:
     streams = 3000
     async with serving(asgi) as (_, channel):

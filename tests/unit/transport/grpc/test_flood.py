@@ -56,6 +56,7 @@ async def flood(priority: Priority) -> AsyncIterator[tuple[ServerLoad, Account]]
     assert (ledger.waiting.calls, ledger.waiting.size_bytes, ledger.total_bytes) == (0, 0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("priority", [Priority.SMALL, Priority.URGENT], ids=["page", "renewal among deletions"])
 @pytest.mark.loop("virtual")
 async def test_another_connection_is_served(priority: Priority) -> None:

@@ -106,6 +106,7 @@ async def serving() -> AsyncIterator[tuple[Service, HttpServer]]:
         await server.stop()
 
 
+@pytest.mark.slow
 async def test_a_stopping_server_sends_goaway_ends_streams_and_finishes_unary_calls() -> None:
     async with serving() as (service, server), connect(server.address) as wire:
         stream = await talking(wire)
@@ -122,6 +123,7 @@ async def test_a_stopping_server_sends_goaway_ends_streams_and_finishes_unary_ca
         assert wire.goaways[-1].last_stream_id == unary, "later calls can be repeated elsewhere"
 
 
+@pytest.mark.slow
 async def test_a_stopped_server_refuses_connections_and_closes_idle_ones() -> None:
     async with serving() as (_, server), connect(server.address) as wire:
         await is_alive(wire)

@@ -166,6 +166,7 @@ async def converse(wire: Wire, stream: int, count: int) -> None:
         await wire.ping()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [65_535, LARGE_WINDOW], ids=["small windows", "large windows"])
 async def test_a_huge_response_does_not_delay_other_streams(size: int) -> None:
     async with wired(window(size), max_send_bytes=HUGE) as (_, wire):

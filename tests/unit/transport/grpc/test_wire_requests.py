@@ -40,6 +40,7 @@ def grpc_status(answer: Answer) -> tuple[int, str]:
     return answer.status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [ECHO, TALK, TOTAL])
 @pytest.mark.parametrize(
     ("body", "extra", "code", "text"),
@@ -197,6 +198,7 @@ async def test_an_authority_that_is_not_valid_in_a_uri_is_accepted(authority: st
     assert (await ask(ECHO, message(b"hi"), authority=authority)).messages == [b"hi"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("extra", [[(f"x-{n}", "y") for n in range(500)], [("x-big", "y" * 60_000)]])
 async def test_many_large_headers_are_accepted(extra: Headers) -> None:
     assert (await ask(ECHO, message(b"hi"), extra)).messages == [b"hi"]

@@ -412,6 +412,7 @@ async def test_a_client_that_does_not_read_is_not_read() -> None:
     assert any(f.stream == 100_001 for f in client.received())
 
 
+@pytest.mark.slow
 async def test_unread_responses_pause_reading() -> None:
     app = App(plain(b""))
     client = Client(app)

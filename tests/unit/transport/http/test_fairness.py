@@ -122,6 +122,7 @@ async def test_the_first_read_of_a_connection_has_a_small_budget() -> None:
                 await run_iterations(1)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(socket, "TCP_INFO"), reason="only Linux tells")
 @pytest.mark.parametrize("reset", [False, True])
 async def test_requests_of_a_disconnected_client_do_not_start(reset: bool) -> None:

@@ -36,6 +36,7 @@ FRAMES = st.one_of(
 QUICK = settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
 
 
+@pytest.mark.slow
 @QUICK
 @given(st.lists(FRAMES, max_size=30))
 @pytest.mark.deadline(90)
@@ -43,6 +44,7 @@ async def test_random_frames(said: list[bytes]) -> None:
     await converse(said)
 
 
+@pytest.mark.slow
 @QUICK
 @given(st.lists(FRAMES, max_size=12), st.randoms(use_true_random=False))
 @pytest.mark.deadline(90)
@@ -109,6 +111,7 @@ async def test_mutated_conversations(seed: int) -> None:
         await converse([mutated(data, rng)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_mutated_http1_requests(seed: int) -> None:
     rng = random.Random(seed)

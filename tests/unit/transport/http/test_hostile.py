@@ -54,6 +54,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FLOODS)
 async def test_a_flood_does_not_affect_others(name: str) -> None:
     app = App()
@@ -70,6 +71,7 @@ async def test_a_flood_does_not_affect_others(name: str) -> None:
         assert app.ended >= 21
 
 
+@pytest.mark.slow
 async def test_many_streams_with_closed_windows() -> None:
     app = App(plain(b"x" * 1000))
     async with serving(app) as server, connect(server) as wild:
@@ -86,6 +88,7 @@ async def test_many_streams_with_closed_windows() -> None:
         assert not connection._streams
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [b"", b"PRI * HT", b"\r\n"])
 async def test_ghsa_6vch_q96h_7gc3_a_silent_connection_is_closed(first: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 0.2)
@@ -127,6 +130,7 @@ async def half_open(server: HttpServer, stack: contextlib.AsyncExitStack, count:
     return halves
 
 
+@pytest.mark.slow
 async def test_ghsa_6vch_q96h_7gc3_an_incomplete_handshake_is_closed(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
         with monkeypatch.context() as patch:
@@ -136,6 +140,7 @@ async def test_ghsa_6vch_q96h_7gc3_an_incomplete_handshake_is_closed(tls: Tls, m
         assert (await ask_securely(server, secure(tls))).endswith(b"ok\r\n0\r\n\r\n")
 
 
+@pytest.mark.slow
 async def test_ghsa_6vch_q96h_7gc3_a_thousand_incomplete_handshakes_delay_no_other(
     tls: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,6 +180,7 @@ def client_hello(context: ssl.SSLContext) -> bytes:
     return outgoing.read()
 
 
+@pytest.mark.slow
 async def test_clients_that_fall_silent_in_their_slots_cannot_keep_others_out(
     tls: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -189,6 +195,7 @@ async def test_clients_that_fall_silent_in_their_slots_cannot_keep_others_out(
         assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
 
 
+@pytest.mark.slow
 async def test_real_clients_wait_and_never_displace_each_other(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
     monkeypatch.setattr(handshakes, "SILENT_SECONDS", 3600.0)
@@ -351,6 +358,7 @@ async def test_an_attack_at_most_triples_the_latency_of_others(name: str, tls: T
     assert sorted(found)[1] <= 3
 
 
+@pytest.mark.slow
 async def test_a_thousand_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     # The first connection is silent until the last one is open, which takes long on a busy machine.
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", WAIT_SECONDS)
@@ -368,6 +376,7 @@ async def test_a_thousand_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     assert app.ended == 1001
 
 
+@pytest.mark.slow
 async def test_a_stopping_server_does_not_wait_for_a_client_that_never_reads() -> None:
     app = App(plain(b"x" * (1 << 20)))
     server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=0.5)

@@ -65,6 +65,7 @@ class Pair:
         return found is not None
 
 
+@pytest.mark.slow
 def test_encoded_headers() -> None:
     for seed in range(500):
         rng, encoder, pair = random.Random(seed), hpack.Encoder(), Pair()

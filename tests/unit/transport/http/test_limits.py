@@ -35,6 +35,7 @@ HALF_FRAME = frames.FRAME_HEADER.pack(0, 100, frames.PING, 0, 0) + b"half"
 HALF_HEADERS = frames.frame(frames.HEADERS, 0, 1, b"\x82")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("begun", "more"),
     [
@@ -275,6 +276,7 @@ WATCHES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WATCHES)
 @pytest.mark.loop("virtual")
 async def test_the_keepalives_of_real_clients_are_allowed_for_a_day(name: str) -> None:

@@ -61,12 +61,14 @@ async def stuck_entries() -> AsyncIterator[tuple[Host, Host, Proxy]]:
         await asyncio.gather(a.stop(), b.stop())
 
 
+@pytest.mark.slow
 async def test_a_heartbeat_passes_entries_that_the_kernel_has_taken() -> None:
     async with stuck_entries() as (a, b, _):
         a.send(heartbeat(1, 2))
         await b.until(lambda: b.received == [heartbeat(1, 2)])
 
 
+@pytest.mark.slow
 async def test_a_stuck_connection_for_entries_is_replaced_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "PONG_SECONDS", 0.01)
     async with stuck_entries() as (a, b, proxy):
@@ -79,6 +81,7 @@ async def test_a_stuck_connection_for_entries_is_replaced_alone(monkeypatch: pyt
         assert (proxy.connections, a.down) == (3, [])
 
 
+@pytest.mark.slow
 async def test_a_dead_peer_is_down_although_its_entries_are_still_on_their_way() -> None:
     async with stuck_entries() as (a, b, _):
         b.down.clear()

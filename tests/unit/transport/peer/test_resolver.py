@@ -58,6 +58,7 @@ async def test_the_previous_addresses_are_used_only_while_a_lookup_is_slow(
         await addresses("peer")
 
 
+@pytest.mark.slow
 @pytest.mark.loop("asyncio", "uvloop")
 async def test_a_silent_address_is_not_waited_for_and_is_tried_last_afterwards(
     names: NameServer, monkeypatch: pytest.MonkeyPatch

@@ -114,6 +114,7 @@ async def test_a_lasting_refusal_is_not_followed_by_reports_of_a_connection(
     assert [text.partition(" to member 2")[0] for text in caplog.messages] == ["connected", "no stream"]
 
 
+@pytest.mark.slow
 async def test_each_new_reason_for_a_missing_stream_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     def logged(reason: str) -> list[int]:
         lines = [(record.levelno, record.getMessage()) for record in caplog.records]

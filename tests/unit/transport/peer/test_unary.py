@@ -122,6 +122,7 @@ async def test_concurrent_calls_share_a_connection_and_end_in_any_order() -> Non
         assert peer.connections == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("window", [100, 1 << 16])
 @pytest.mark.loop("asyncio", "uvloop")
 async def test_large_requests_and_responses_respect_flow_control(window: int) -> None:
