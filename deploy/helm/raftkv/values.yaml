@@ -41,6 +41,8 @@ allowPlaintext: false
 tls:
   client:
     secretName: ""
+    # Give pod N its own key, from the Secret `secretName`-N. A pod gets a new key only when it is replaced.
+    perPod: false
     # Admit only clients with a certificate from ca.crt.
     requireCertificates: true
     # Refuse the certificates that the key crl.pem lists.
@@ -48,6 +50,7 @@ tls:
   peer:
     # Members always require certificates from each other.
     secretName: ""
+    perPod: false
     # Give the members the certificates, but keep http. This is the first step in turning peer TLS on or off later.
     prepareOnly: false
     revocationList: false

@@ -18,7 +18,7 @@ needs_helm = pytest.mark.skipif(HELM is None, reason="helm is not installed")
 CHART = ROOT / "deploy/helm/raftkv"
 GUIDE = ROOT / "docs/guides/kubernetes-deployment.md"
 NAMESPACE = "store"
-TLS = {port: {"secretName": f"{port}-secret", "revocationList": True} for port in ("client", "peer")}
+TLS = {port: {"secretName": f"{port}-secret", "perPod": True, "revocationList": True} for port in ("client", "peer")}
 EVERYTHING: dict[str, Any] = {
     "image": {"repository": "registry.example.com/raftkv", "tag": "7", "pullSecrets": ["registry"]},
     "members": 5,

@@ -77,12 +77,35 @@ class Pod:
                 found[one["name"]] = self._local(_expand(value, found))
         return found
 
+    def _mount(self, mount: Any, variables: dict[str, str]) -> None:
+        """Create a mount. As in Kubernetes, projected files follow their Secrets, but a subpath does not."""
+        volumes = {one["name"]: one for one in self._pods.spec["template"]["spec"]["volumes"]}
+        files = {
+            item["path"]: self._pods.directory / source["secret"]["name"] / item["key"]
+            for source in volumes.get(mount["name"], {}).get("projected", {}).get("sources", ())
+            for item in source["secret"]["items"]
+        }
+        target = self.path(mount["mountPath"])
+        if "subPathExpr" in mount:
+            shutil.copy(files[_expand(mount["subPathExpr"], variables)], target)
+        elif not target.exists():
+            target.mkdir()
+            for path, file in files.items():
+                (target / path).parent.mkdir(exist_ok=True)
+                (target / path).symlink_to(file)
+
+    def private_keys(self) -> set[bytes]:
+        """Return the private keys that the container can read, outside its data."""
+        mounts = [local for path, local in self._mounts().items() if path not in ("/data", "/backup", "/tmp")]
+        contents = {file.read_bytes() for mount in mounts for file in (mount, *mount.rglob("*")) if file.is_file()}
+        return {one for one in contents if b"PRIVATE KEY" in one}
+
     def start(self) -> None:
         """Start the container with an empty log."""
         container, variables = self._pods.container, self._variables(self._pods.container)
         assert container["command"] == ["raftkv"]
-        for directory in self._mounts().values():
-            directory.mkdir(exist_ok=True)
+        for mount in container["volumeMounts"]:
+            self._mount(mount, variables)
         (self.path("/data") / "lost+found").mkdir(exist_ok=True)
         arguments = [self._local(_expand(argument, variables)) for argument in container["args"]]
         with self._log.open("wb") as log:

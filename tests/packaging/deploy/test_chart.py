@@ -40,7 +40,7 @@ def settings(objects: list[Any]) -> Config:
     assert container["command"] == ["raftkv"]
     (record,) = (one["data"] for one in objects if one["metadata"]["name"] == "raftkv-members")
     variables = {"RAFTKV_INITIAL_CLUSTER": record["initialCluster"]}
-    return parse([argument.replace("$(POD_NAME)", "raftkv-0") for argument in container["args"]], variables)
+    return parse([re.sub(r"\$\((POD_NAME|TLS_POD)\)", "raftkv-0", one) for one in container["args"]], variables)
 
 
 def test_the_defaults_keep_a_quorum() -> None:
@@ -134,8 +134,10 @@ def test_only_a_new_installation_must_allow_plaintext() -> None:
 def test_secrets_from_elsewhere_need_no_revocation_list() -> None:
     config = settings(render(allowPlaintext=False, tls={"client": {"secretName": "a"}, "peer": {"secretName": "b"}}))
     assert (config.client_crl_file, config.peer_crl_file) == ("", "")
+    assert (config.key_file, config.peer_cert_file) == ("/tls/client/tls.key", "/tls/peer/tls.crt")
     config = settings(render(tls=TLS))
-    assert (config.client_crl_file, config.peer_crl_file) == ("/tls/client/crl.pem", "/tls/peer/crl.pem")
+    assert config.client_crl_file == "/tls/client/raftkv-0/crl.pem"
+    assert config.peer_crl_file == "/tls/peer/raftkv-0/crl.pem"
 
 
 def test_the_chart_passes_lint_with_the_values_of_the_guide() -> None:

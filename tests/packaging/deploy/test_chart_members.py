@@ -59,10 +59,11 @@ def check_waiting(pods: Sequence[Pod]) -> None:
 
 
 def create_secrets(directory: Path) -> ClientTls:
-    """Create both Secrets from a member's folder, and return root's credentials."""
-    folders = prepare(directory / "folders", "pods=127.0.0.1")
+    """Create each pod's Secrets from its folder, and return root's credentials."""
+    folders = prepare(directory / "folders", ",".join(f"raftkv-{ordinal}=127.0.0.1" for ordinal in range(3)))
     for port in ("client", "peer"):
-        (directory / f"{port}-secret").symlink_to(folders / "members/pods" / port)
+        for ordinal in range(3):
+            (directory / f"{port}-secret-{ordinal}").symlink_to(folders / f"members/raftkv-{ordinal}" / port)
     return read_credentials(folders / "users/root")[1]
 
 
@@ -78,10 +79,21 @@ def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Pat
         until(lambda: len(voters(first, tls)) == 3 and "" not in voters(first, tls), "all members have names")
         before = voters(first, tls)
 
-        # The runbook's step for a stolen key of the pods needs no restart.
-        assert manage(tmp_path / "folders", "revoke", "pods", "--replace").status == 0
+        assert manage(tmp_path / "folders", "renew").status == 0
+        for pod in pods.all:
+            folder = tmp_path / "folders/members" / pod.name
+            assert pod.private_keys() == {key.read_bytes() for key in folder.rglob("tls.key")}
+            put(pod, "hello", tls)
+            until(lambda pod=pod: "reloaded the TLS files" in pod.log(), "the renewal needs no restart")
+
+        # The runbook's steps for a stolen key restart only its pod.
+        assert manage(tmp_path / "folders", "revoke", third.name, "--replace").status == 0
         closed = re.compile(r"peer\S*/crl.pem, which closes [1-9]")
         until(lambda: any(closed.search(pod.log()) for pod in pods.all), "the old key is refused", START_SECONDS)
+        put(first, "hello", tls)
+        third.kill()
+        third.start()
+        third.wait_for("readiness")
         for pod in pods.all:
             put(pod, "hello", tls)
 

@@ -58,7 +58,7 @@ spec:
             requests: {cpu: 50m, memory: 128Mi}
             limits: {cpu: 1, memory: 256Mi}
           {{- if $job.member }}
-          {{- include "raftkv.memberEnv" . | nindent 10 }}
+          {{- include "raftkv.memberEnv" (dict "root" .) | nindent 10 }}
           {{- else }}
           env:
             - name: RAFTCTL_ENDPOINTS
@@ -75,7 +75,7 @@ spec:
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}-members, key: podTemplate}
             {{- end }}
-            {{- include "raftkv.clientTLSEnv" . | nindent 12 }}
+            {{- include "raftkv.tlsEnv" (dict "root" .) | nindent 12 }}
           {{- end }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
@@ -83,6 +83,6 @@ spec:
       volumes:
         - name: tmp
           emptyDir: {}
-        {{- include "raftkv.tlsVolumes" $tls | nindent 8 }}
+        {{- include "raftkv.tlsVolumes" (dict "name" $name "tls" $tls "pods" 1) | nindent 8 }}
 {{- end }}
 {{- end }}

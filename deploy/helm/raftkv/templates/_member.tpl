@@ -5,6 +5,7 @@
 {{- $client := include "raftkv.scheme" .Values.tls.client -}}
 {{- $peer := include "raftkv.peerScheme" . -}}
 {{- $retention := .Values.compaction.retention -}}
+{{- $files := include "raftkv.tlsFiles" .Values.tls | fromYaml -}}
 - --name=$(POD_NAME)
 # The root of the volume belongs to root, and may hold lost+found.
 - --data-dir=/data/raftkv
@@ -22,23 +23,23 @@
 - --auto-compaction-retention={{ ternary $retention (int64 $retention) (kindIs "string" $retention) }}
 - --quota-backend-bytes={{ int64 .Values.quotaBytes }}
 {{- if .Values.tls.client.secretName }}
-- --cert-file=/tls/client/tls.crt
-- --key-file=/tls/client/tls.key
+- --cert-file={{ $files.client.folder }}/tls.crt
+- --key-file={{ $files.client.key }}
 {{- if .Values.tls.client.requireCertificates }}
-- --trusted-ca-file=/tls/client/ca.crt
+- --trusted-ca-file={{ $files.client.folder }}/ca.crt
 - --client-cert-auth=true
 {{- if .Values.tls.client.revocationList }}
-- --client-crl-file=/tls/client/crl.pem
+- --client-crl-file={{ $files.client.folder }}/crl.pem
 {{- end }}
 {{- end }}
 {{- end }}
 {{- if .Values.tls.peer.secretName }}
-- --peer-cert-file=/tls/peer/tls.crt
-- --peer-key-file=/tls/peer/tls.key
-- --peer-trusted-ca-file=/tls/peer/ca.crt
+- --peer-cert-file={{ $files.peer.folder }}/tls.crt
+- --peer-key-file={{ $files.peer.key }}
+- --peer-trusted-ca-file={{ $files.peer.folder }}/ca.crt
 - --peer-client-cert-auth=true
 {{- if .Values.tls.peer.revocationList }}
-- --peer-crl-file=/tls/peer/crl.pem
+- --peer-crl-file={{ $files.peer.folder }}/crl.pem
 {{- end }}
 {{- end }}
 {{- if .Values.backup.url }}
@@ -68,7 +69,9 @@
 {{- end }}
 {{- end }}
 
+{{/* The variables of a member. The argument is that of raftkv.tlsEnv. */}}
 {{- define "raftkv.memberEnv" -}}
+{{- with .root -}}
 {{- $name := include "raftkv.name" . -}}
 env:
   - name: POD_NAME
@@ -81,10 +84,10 @@ env:
   - name: RAFTKV_INITIAL_CLUSTER_STATE
     valueFrom:
       configMapKeyRef: {name: {{ $name }}-founded, key: initial-cluster-state, optional: true}
-  # The rest is for `kubectl exec`.
+  # RAFTCTL_… is for `kubectl exec`.
   - name: RAFTCTL_ENDPOINTS
     value: {{ include "raftkv.scheme" .Values.tls.client }}://$(POD_NAME).{{ include "raftkv.domain" . }}:2379
-  {{- include "raftkv.clientTLSEnv" . | nindent 2 }}
+  {{- include "raftkv.tlsEnv" $ | nindent 2 }}
   {{- with .Values.extraEnv }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
@@ -92,37 +95,6 @@ env:
 envFrom:
   - secretRef:
       name: {{ quote . }}
-{{- end }}
-{{- end }}
-
-{{/* The variables with which raftctl presents the members' own certificate. */}}
-{{- define "raftkv.clientTLSEnv" -}}
-{{- if .Values.tls.client.secretName -}}
-- {name: RAFTCTL_CACERT, value: /tls/client/ca.crt}
-{{- if .Values.tls.client.requireCertificates }}
-- {name: RAFTCTL_CERT, value: /tls/client/tls.crt}
-- {name: RAFTCTL_KEY, value: /tls/client/tls.key}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{/* The mounts and the volumes of the Secrets, given `tls` or a part of it. */}}
-{{- define "raftkv.tlsMounts" -}}
-{{- range $port, $tls := . }}
-{{- if $tls.secretName }}
-- {name: {{ $port }}-tls, mountPath: /tls/{{ $port }}, readOnly: true}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{- define "raftkv.tlsVolumes" -}}
-{{- range $port, $tls := . }}
-{{- if $tls.secretName }}
-- name: {{ $port }}-tls
-  secret:
-    secretName: {{ quote $tls.secretName }}
-    # 0440. The files belong to root and the fsGroup.
-    defaultMode: 288
 {{- end }}
 {{- end }}
 {{- end }}

@@ -85,7 +85,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 3
           {{- end }}
-          {{- include "raftkv.memberEnv" . | nindent 10 }}
+          {{- include "raftkv.memberEnv" (dict "root" . "pod" "$(POD_NAME)") | nindent 10 }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -107,7 +107,8 @@ spec:
       volumes:
         - name: tmp
           emptyDir: {}
-        {{- include "raftkv.tlsVolumes" .Values.tls | nindent 8 }}
+        {{- /* Always five, so that a resize restarts no pod. */}}
+        {{- include "raftkv.tlsVolumes" (dict "name" $name "tls" .Values.tls "pods" 5) | nindent 8 }}
         {{- with .Values.backup.claimName }}
         - name: backup
           persistentVolumeClaim:

@@ -29,6 +29,7 @@ spec:
         - name: RAFTCTL_USER
           valueFrom:
             secretKeyRef: {name: {{ $name }}-root, key: user, optional: true}
+        {{- include "raftkv.tlsEnv" (dict "root" .) | nindent 8 }}
       command: [raftctl]
       args:
         - endpoint
@@ -37,17 +38,9 @@ spec:
         # DNS may give an old address of a new pod, or none, for 30 s.
         - --dial-timeout=40s
         - --command-timeout=40s
-        {{- if $tls.secretName }}
-        - --cacert=/tls/client/ca.crt
-        {{- if $tls.requireCertificates }}
-        - --cert=/tls/client/tls.crt
-        - --key=/tls/client/tls.key
-        {{- end }}
+  {{- if $tls.secretName }}
       volumeMounts:
-        - {name: client-tls, mountPath: /tls/client, readOnly: true}
+        {{- include "raftkv.tlsMounts" (dict "client" $tls) | nindent 8 }}
   volumes:
-    - name: client-tls
-      secret:
-        secretName: {{ quote $tls.secretName }}
-        defaultMode: 288
+    {{- include "raftkv.tlsVolumes" (dict "name" $name "tls" (dict "client" $tls) "pods" 1) | nindent 4 }}
   {{- end }}

@@ -138,6 +138,21 @@ def test_a_secure_installation(new_release: contextlib.AbstractContextManager[Re
         )
         release.run("helm test raftkv")
 
+        processes = release.processes()
+        # A change of a pod makes its kubelet update the files at once.
+        store = "for folder" + commands("Install", 1).partition("for folder")[2]
+        release.run("raftctl cluster renew", store, "kubectl annotate pods --all renewed=yes")
+        for pod in ("raftkv-0", "raftkv-1", "raftkv-2"):
+            folder, inside = release.directory / "raftkv-cluster/members" / pod, f"kubectl exec {pod} --"
+            renewed, read = (folder / "client/tls.crt").read_text(), f"{inside} cat /tls/client/{pod}/tls.crt"
+            until(lambda read=read, renewed=renewed: release.run(read) == renewed, "it is renewed", SECONDS, pause=2)
+            assert release.run(f"{inside} cat /keys/peer") == (folder / "peer/tls.key").read_text()
+            assert release.run(f"{inside} grep -rl PRIVATE /tls /keys | sort").split() == ["/keys/client", "/keys/peer"]
+            release.run(f"{inside} raftctl auth status --command-timeout=120s")
+            assert "reloaded the TLS files" in release.run(f"kubectl logs {pod}")
+        release.run(UPGRADE)
+        assert release.processes() == processes
+
 
 def test_resizing(new_release: contextlib.AbstractContextManager[Release]) -> None:
     with new_release as release:
