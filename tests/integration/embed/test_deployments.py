@@ -140,7 +140,7 @@ def test_one_copy_becomes_three_which_restart_in_turn_and_are_replaced(root):
         attach("a", peers)
         until(lambda: "waiting to be added" in log_of(root / "b"), "the new copy waits")
         with pytest.raises(TimeoutError, match="call `reconcile` at a copy that is a member"):
-            member(root / "b", peers, "b", timeout=0.1).__enter__()
+            member(root / "b", peers, "b", timeout=1).__enter__()
         member(root / "a", peers).reconcile()
         assert names() == ["a", "b", "c"]
 
@@ -173,6 +173,7 @@ def test_a_worker_and_a_guest_find_a_long_path_again_after_its_directory_is_repl
     peers, data = three_peers(), root / ("long" * 30)
     b, c = (member(root / name, peers, name, wait_for_quorum=False) for name in "bc")
     with b, c, member(data, peers) as worker, member(data, attach_only=True) as guest:
+        until(lambda: all(runs_with(root / name, "") for name in "bc"), "the others are a quorum by themselves")
         worker.put("k", "v")
         data.rename(root / "lost")
         until(lambda: runs_with(data, ""), "the copy has rejoined")

@@ -27,6 +27,7 @@ from tests.integration.embed.observing import (
     wait_until_ended,
 )
 from tests.support.folders import manage, on_loopback, prepare
+from tests.support.lost_cluster import archived, shorten_silences
 from tests.support.processes import CALL_SECONDS
 from tests.support.uwsgi import uwsgi
 
@@ -115,21 +116,26 @@ class Customers:
         until(lambda: len(self.reports()) > reports, f"{stage}: the job runs")
 
 
-@pytest.mark.parametrize("servers", ["uwsgi gunicorn", pytest.param("gunicorn uwsgi", marks=pytest.mark.soak)])
-def test_a_django_application_needs_no_operator(root, tmp_path, servers):
+@pytest.mark.parametrize(
+    ("servers", "backup"),
+    [("uwsgi gunicorn", "archive"), pytest.param("gunicorn uwsgi", "snapshot", marks=pytest.mark.soak)],
+)
+def test_a_django_application_needs_no_operator(root, tmp_path, servers, backup):
     uwsgi()
     first, second = release(tmp_path / "first"), release(tmp_path / "second")
     three, _, fourth = on_loopback(*"abcd").rpartition(",")
     folders = prepare(tmp_path / "folders", three)
+    archive = f"file://{tmp_path}/archive"
+    archiving = [f"--backup-url={archive}", "--backup-verify=false"]
 
     def configure(copies, *flags, **options):
         for copy in copies:
-            copy.configure(folder=str(folders / "members" / copy.name), flags=flags, **options)
+            copy.configure(folder=str(folders / "members" / copy.name), flags=[*archiving, *flags], **options)
 
     with contextlib.ExitStack() as outer, contextlib.ExitStack() as stack:
         a, b, c, d = (Copy(root, name, server, stack) for name, server in zip("abcd", 2 * servers.split(), strict=True))
         customers = Customers(root, [a, b, c, d], outer)
-        a.configure(name="a")
+        a.configure(name="a", flags=archiving)
         a.deploy(first)
         customers.are_served("one copy", [a])
 
@@ -171,11 +177,17 @@ def test_a_django_application_needs_no_operator(root, tmp_path, servers):
         for copy in (a, b, d):
             copy.stop()
         with member(a.data, attach_only=True) as client:
+            # The backups must be complete. After this read, the member has all acknowledged writes.
+            archived(archive, client.range(prefix="orders/", limit=1).revision)
             client.admin.save_snapshot(tmp_path / "backup.db", timeout=CALL_SECONDS)
         for copy in (a, b, d):
             copy.stop_member()
             shutil.rmtree(copy.data)
-        restore = f"--restore-from={tmp_path}/backup.db", "--restore-start-revision=1000000"
+        shorten_silences(archive)
+        restore = {
+            "archive": [f"--restore-from={archive}"],
+            "snapshot": [f"--restore-from={tmp_path}/backup.db", "--restore-start-revision=1000000"],
+        }[backup]
         configure([a, b, d], *restore, "--initial-cluster-state=new", peers=peers)
         for copy in (a, b, d):
             copy.deploy(second)

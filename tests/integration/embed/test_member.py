@@ -55,6 +55,7 @@ def test_workers_that_start_at_once_share_one_member_until_the_last_one_leaves(r
             if number == 0:
                 until(lambda: sum(one.name == "raftkv-embed" for one in threading.enumerate()) == 1, "the others left")
                 assert client.count("worker/") == 6
+                until(lambda: "ready to serve client requests" in caplog.messages, "the member has published its name")
 
     with ThreadPoolExecutor(6) as pool:
         list(pool.map(work, range(6)))
@@ -235,7 +236,21 @@ def test_the_example_of_the_readme(root, capfd):
             until(lambda name=name: not RunDirectory.of(root / f"{name}.raftkv").problem("/version"), "the copy runs")
         until(lambda: reports() >= 2, "the job has run twice")
         assert [one.poll() for one in copies] == [None] * 3
-    assert len(set(printed)) == len(printed)
+        assert len(set(printed)) == len(printed)
+
+        with member(root / "a.raftkv", attach_only=True) as client:
+            leader = until(lambda: client.admin.status().leader_id, "there is a leader")
+            name = until(lambda: {one.id: one.name for one in client.admin.members()}[leader], "it has a name")
+        stopped = copies.pop("abc".index(name))
+        stopped.kill()
+        stopped.wait(CALL_SECONDS)
+        os.kill(supervisor_pid(root / f"{name}.raftkv"), signal.SIGKILL)
+        wait_until_ended(root / f"{name}.raftkv")
+        before = reports()
+        until(lambda: reports() >= before + 2, "the job goes on without the leader's copy")
+        assert [one.poll() for one in copies] == [None] * 2
+    # The killed copy may have printed a report that it did not complete.
+    assert len(set(printed[before:])) == len(printed[before:])
 
 
 def test_new_copies_found_no_second_cluster_whether_or_not_the_first_copy_runs(root):
