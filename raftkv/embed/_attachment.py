@@ -64,6 +64,8 @@ class Attachment:
         self._socket = socket
         self._recorded = launch
         """The launch that was last seen in the directory, in case that is lost."""
+        self._working: Launch | None = None
+        """Likewise, the last launch that has worked."""
         self._log = LogRelay(directory)
         self._lock: int | None = None
         """The descriptor with the shared lock. A forked child inherits it, and so is attached from its first moment."""
@@ -252,6 +254,7 @@ class Attachment:
                     continue
                 self._directory.note_use()
                 self._recorded = Launch.read(self._directory.launch) or self._recorded
+                self._working = Launch.read(self._directory.working) or self._working
                 self._ensure_supervisor()
                 self._relay()
             except Exception as error:
@@ -276,6 +279,8 @@ class Attachment:
             if held:
                 if self._launch is not None and not directory.launch.exists():
                     (launch or self._launch).write(directory.launch)
+                    if self._working is not None and len(peer_urls(self._working)) > 1:
+                        self._working.write(directory.working)
                 self._socket.reopen()
                 self._release()
                 self._take_lock()

@@ -10,6 +10,7 @@ from pathlib import Path
 from raftkv.supervision.process import ServerProcess, read_lines
 from raftkv.supervision.run_directory import Launch, RunDirectory, replace_text
 from raftkv.supervision.supervisor import Supervisor
+from raftkv.system import processes
 from raftkv.system.backoff import Backoff
 from raftkv.system.signals import SIGUSR1
 from raftkv.system.timeouts import STOP_SECONDS
@@ -21,7 +22,7 @@ TRIAL_SECONDS = 30.0
 MAX_OPENING_SECONDS = 600.0
 """Time that it has to open its data. With a large store, the old launch would be no faster."""
 FROZEN_PROBES = 5
-"""Number of consecutive probes that time out before a member counts as frozen. They take about 10 s."""
+"""Number of consecutive probes without a sign of life before a member counts as frozen. They take about 10 s."""
 _PROBE_INTERVAL_SECONDS = 2.0
 _FIRST_RESTART_SECONDS, _MAX_RESTART_SECONDS = 0.1, 10.0
 _CAUSE_BYTES = 16 << 10
@@ -43,20 +44,23 @@ class Rollout:
         """Whether the member was ready when it was asked. If not, a lack of readiness says nothing about `wanted`."""
         self._ready_pid = 0
         """The latest process that has become ready."""
-        self._probe_at, self._timeouts = 0.0, 0
+        self._probe_at, self._silent_probes, self._cpu_mark = 0.0, 0, ""
         self._start(wanted)
 
     def check(self) -> None:
-        """Do what is due. This may wait for one probe of the member."""
+        """Do what is due. This may wait for a few probes of the member."""
         recorded = Launch.read(self._directory.launch)
         if recorded is not None and recorded != self.wanted:
             self._ask_to_restart(recorded)
         if not self.member.running():
+            self._silent_probes = 0
             self._after_exit()
-        elif self._ready_pid == self.member.pid:
-            self._kill_if_frozen()
-        elif not self._directory.problem("/readyz"):
-            self._ready_pid, self._timeouts = self.member.pid, 0
+            return
+        self._kill_if_frozen()
+        if self._ready_pid == self.member.pid or self._silent_probes:
+            return
+        if not self._directory.problem("/readyz"):
+            self._ready_pid = self.member.pid
             self._record_success()
         elif self._is_on_trial() and self._was_ready and self._is_overdue():
             self._roll_back(f"it is not ready after {TRIAL_SECONDS:g} s")
@@ -128,10 +132,18 @@ class Rollout:
         if time.monotonic() < self._probe_at:
             return
         self._probe_at = time.monotonic() + _PROBE_INTERVAL_SECONDS
-        self._timeouts = self._timeouts + 1 if self._directory.problem("/version") == RunDirectory.TIMEOUT else 0
-        if self._timeouts >= FROZEN_PROBES:
+        self._silent_probes = self._silent_probes + 1 if self._is_silent() else 0
+        if self._silent_probes >= FROZEN_PROBES:
             logger.error("killing the member, because it does not respond")
             self.member.kill()
+
+    def _is_silent(self) -> bool:
+        problem = self._directory.problem("/version")
+        if self._ready_pid == self.member.pid:
+            return problem == RunDirectory.TIMEOUT
+        # A member that opens a large store may not respond either, but it computes.
+        before, self._cpu_mark = self._cpu_mark, processes.cpu_mark(self.member.pid)
+        return bool(problem and before) and before == self._cpu_mark
 
     def _record_success(self) -> None:
         if self._working != self._launch:

@@ -155,6 +155,19 @@ def is_stopped(pid: int) -> bool:
         return output_of("ps", "-o", "state=", "-p", str(pid)).strip().startswith("T")
 
 
+def cpu_mark(pid: int) -> str:
+    """Return a text that changes whenever a process has computed for about 10 ms; empty if that is unknown."""
+    if sys.platform == "linux":
+        try:
+            with open(f"/proc/{pid}/stat", "rb") as stat:
+                user_ticks, system_ticks = stat.read().rpartition(b")")[2].split()[11:13]
+        except OSError:
+            return ""
+        return str(int(user_ticks) + int(system_ticks))
+    else:
+        return output_of("ps", "-o", "time=", "-p", str(pid)).strip()
+
+
 def output_of(program: str, *arguments: str) -> str:
     """Return the output of a program of macOS. Ignore its exit status, which is 1 if it finds nothing."""
     import subprocess

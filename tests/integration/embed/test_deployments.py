@@ -180,6 +180,20 @@ def test_a_worker_and_a_guest_find_a_long_path_again_after_its_directory_is_repl
         assert worker.get("k").value == guest.get("k").value == b"v"
 
 
+def test_a_copy_that_was_rolled_back_rejoins_with_the_settings_that_work(root, caplog):
+    peers, data = three_peers(), root / "a"
+    b, c = (member(root / name, peers, name, wait_for_quorum=False) for name in "bc")
+    with b, c, member(data, peers) as client, socket.create_server(("127.0.0.1", 0)) as busy:
+        client.put("k", "v")
+        with member(data, peers, client_port=busy.getsockname()[1]):
+            pass
+        until(lambda: "last working settings" in caplog.text, "the worker has seen the rollback")
+        until(lambda: all(runs_with(root / name, "") for name in peers), "all copies are ready")
+        data.rename(root / "lost")
+        until(lambda: runs_with(data, ""), "the copy has rejoined")
+        assert client.get("k").value == b"v"
+
+
 def test_new_settings_are_tried_again_if_the_last_working_ones_fail_too(root):
     data, (old, new) = root / "data", free_ports(2)
     with member(data, client_port=old) as client:
