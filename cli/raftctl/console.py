@@ -13,6 +13,7 @@ from raftctl.session import session
 from raftkv.tools.console import connect, console_pages
 from raftkv.tools.console.site import bind, run_until_signal, serve
 from raftkv.tools.console.values import ObjectFormat
+from raftkv.tools.doctor.relays import list_members
 
 
 @click.command("console", cls=Command)
@@ -40,7 +41,7 @@ def console(*, listen: str, no_browser: bool) -> None:
     async def run() -> None:
         async with client:
             # Report a wrong endpoint or password in the terminal, where it can be corrected.
-            await client.admin.members()
+            await list_members(client)
             await serve(site, listener, browser=not no_browser)
 
     run_until_signal(run)

@@ -21,7 +21,7 @@ from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, Q, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 from raftkv.protocol.status import Code
-from raftkv.tools.doctor.relays import relayed_endpoints
+from raftkv.tools.doctor.relays import list_members, relayed_endpoints
 
 A = TypeVar("A", rpc_pb2.StatusResponse, rpc_pb2.HashKVResponse)
 
@@ -72,7 +72,7 @@ def find_targets(cluster: bool) -> list[Target]:
 async def _member_targets() -> list[Target]:
     async with session().async_client() as client:
         try:
-            members = await client.admin.members()
+            members = await list_members(client)
         except ClientError as error:
             raise Failure(f"--cluster: could not list the members: {text(error)}") from error
         relayed = await relayed_endpoints(client, members)

@@ -16,7 +16,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
 from raftkv.server.api.drain import KEEP_ALIVE, WATCH, ClientDrain, after_election, awaits_election, requires_leader
-from raftkv.server.api.local_calls import STATUS
+from raftkv.server.api.local_calls import RELAY, STATUS
 from raftkv.transport.grpc import Context, FramedMessages, Kind, Method, Response, respond_after
 
 
@@ -49,11 +49,11 @@ def end_without_leader(replica: ReplicaApi, context: Context) -> None:
 
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 """The path of a login, whose handler waits for a leader."""
-_LEARNER_METHODS = ("/etcdserverpb.Maintenance/Status", "/etcdserverpb.Maintenance/Snapshot")
+_LEARNER_METHODS = (STATUS, "/etcdserverpb.Maintenance/Snapshot", RELAY)
 
 
 def check_learner_support(path: str, request: bytes = b"") -> None:
-    """Raise NotSupportedForLearner for all methods except Status, Snapshot and serializable Range requests."""
+    """Raise NotSupportedForLearner for all methods except Status, Snapshot, Relay and serializable Range requests."""
     if path in _LEARNER_METHODS:
         return
     try:

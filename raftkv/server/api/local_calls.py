@@ -7,13 +7,14 @@ from raftkv.pb import rpc_pb2
 STATUS = "/etcdserverpb.Maintenance/Status"
 RANGE = "/etcdserverpb.KV/Range"
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
+RELAY = "/raftkvpb.Members/Relay"
 _LOCAL = frozenset(
     f"/etcdserverpb.{method}"
     for method in (
         *(f"Maintenance/{name}" for name in ("Status", "Snapshot", "Hash", "HashKV", "Defragment", "MoveLeader")),
         "Lease/LeaseLeases",
     )
-) | {"/raftkvpb.Members/Relay"}
+) | {RELAY}
 
 
 def is_local(path: str, message: bytes) -> bool:

@@ -1,6 +1,7 @@
 """raftkvpb.Members: changes the members to a list, and relays calls to them. etcd has no such service."""
 
 from raftkv.pb.members_pb2 import ReconcileRequest, RelayRequest, RelayResponse
+from raftkv.pb.rpc_pb2 import MemberListResponse
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import relay
 from raftkv.server.api.messages import decode
@@ -19,7 +20,10 @@ class MembersService:
         return [self._replica.status.header(revision=0), response.SerializeToString()]
 
     async def relay(self, request: bytes, context: Context) -> list[bytes]:
-        """Return another member's response to a call."""
+        """Return another member's response to a call. If the call names no member, list them."""
         call = decode(RelayRequest, request)
-        response = await relay.send(self._replica.peers, call, context) if call.member_id else b""
+        if call.member_id:
+            response = await relay.send(self._replica.peers, call, context)
+        else:
+            response = MemberListResponse(members=self._replica.state.membership.members).SerializeToString()
         return [self._replica.status.header(revision=0), RelayResponse(response=response).SerializeToString()]

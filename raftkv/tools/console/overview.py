@@ -8,7 +8,7 @@ from collections import Counter
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member, Status
 from raftkv.tools.console.site import Json
 from raftkv.tools.doctor import pages
-from raftkv.tools.doctor.relays import relayed_endpoints
+from raftkv.tools.doctor.relays import list_members, relayed_endpoints
 
 PROBE_SECONDS = 2.0
 """Time limit for each request to a member, so that a dead member does not hold up the whole overview."""
@@ -32,7 +32,7 @@ class Overview:
         Raises:
             ClientError: no member responds.
         """
-        listed = await self._client.admin.members()
+        listed = await list_members(self._client)
         relayed = await relayed_endpoints(self._client, listed)
         probes = await asyncio.gather(*map(self._probe, self._endpoints))
         by_id = {probe.get("id"): probe for probe in probes}

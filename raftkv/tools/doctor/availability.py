@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from raftkv.client._core.causes import NO_RESPONSE
 from raftkv.tools.doctor.facts import Facts, MemberFacts
+from raftkv.tools.doctor.relays import with_shared_loopback_url
 from raftkv.tools.doctor.remedies import Remedy, advise
 from raftkv.tools.doctor.report import Finding
 from raftkv.tools.doctor.wording import listed, plural
@@ -124,6 +125,17 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
             yield Finding("warning", code, [name], summary, evidence, advice, [_remove(one), add])
         else:
             yield Finding("critical", code, [name], summary, evidence, advise(remedy))
+
+
+def shared_urls(facts: Facts) -> Iterator[Finding]:
+    """Report members that respond to the doctor, but that other clients cannot find by their advertised URLs."""
+    sharing = with_shared_loopback_url([one.member for one in facts.members if one.seen.responds])
+    if len(sharing) > 1:
+        names = [one.name for one in sharing]
+        summary = f"{listed(names)} advertise the same loopback URL, which leads clients to at most one of them."
+        evidence = [f"{one.name} advertises {','.join(one.client_urls)}." for one in sharing]
+        advice = advise(Remedy.OPEN_CLIENT_URL)
+        yield Finding("warning", "unreachable", names, summary, evidence, advice, ["raftctl member list -w table"])
 
 
 def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:

@@ -27,7 +27,7 @@ from raftkv.tools.doctor.facts import (
     ReadProbe,
     Sample,
 )
-from raftkv.tools.doctor.relays import relayed_endpoints
+from raftkv.tools.doctor.relays import list_members, relayed_endpoints
 
 OBSERVE_SECONDS = 3.0
 """Default time for which the doctor samples the status, reads and metrics of each member."""
@@ -96,7 +96,7 @@ class Observer:
         Such an error does not end the diagnosis: logging in needs a quorum, but /metrics works without one.
         """
         try:
-            return sorted(await self._client.admin.members(), key=lambda member: member.name), None
+            return sorted(await list_members(self._client), key=lambda member: member.name), None
         except ClientError as error:
             passing = error.code in _PASSING or error.message == NotSupportedForLearner.TEXT
             if not passing or isinstance(error, errors.AuthFailed):

@@ -65,6 +65,7 @@ RULES = (
     data.differences,
     data.space,
     availability.silent_members,
+    availability.shared_urls,
     speed.disks,
     speed.unequal_disks,
     network.full_links,

@@ -11,30 +11,18 @@ from raftkv.client import AsyncClient, Client, ClientTls, NotConnected, Refused,
 from raftkv.embed import EmbeddedMember
 from raftkv.testing import until
 from raftkv.tools.console.overview import Overview
-from tests.integration.embed.observing import runs_with
+from tests.integration.embed.observing import member, runs_with, three_peers
 from tests.support.folders import on_loopback, prepare
 from tests.support.processes import CALL_SECONDS, Cluster
 from tests.support.raftctl import LONG_TIMEOUTS, raftctl
 from tests.support.users import CHEAP, PASSWORD, set_up
 
 
-class Copies:
-    """Three members. Only `a` serves other machines, and the sockets of the others are too long for any tool."""
+class Tools:
+    """The tools on the machine of one copy."""
 
-    def __init__(self, root, stack):
-        self.folders = prepare(root / "folders", on_loopback(*"abc"))
-        self.blocks = {name: stack.enter_context(contextlib.ExitStack()) for name in "abc"}
-        paths = {"a": root / "a", "b": root / ("b" * 100), "c": root / ("c" * 100)}
-        for name, data in paths.items():
-            options = {"grace": 0, "wait_for_quorum": False, "flags": CHEAP, "remote_clients": name == "a"}
-            self.blocks[name].enter_context(
-                EmbeddedMember.from_folder(self.folders / "members" / name, data, **options)
-            )
-        until(lambda: all(runs_with(data, "") for data in paths.values()), "all copies are ready")
-        self.endpoint = f"unix:{root}/a/embed/client.sock"
-        self.client = stack.enter_context(Client(self.endpoint, timeout=CALL_SECONDS))
-        until(lambda: all(one.name for one in self.client.admin.members()), "all members have published their names")
-        self.ids = {one.name: one.id for one in self.client.admin.members()}
+    def __init__(self, data):
+        self.endpoint = f"unix:{data}/embed/client.sock"
 
     def run(self, command):
         done = raftctl(*command.split(), f"--endpoints={self.endpoint}", "-w", "json", *LONG_TIMEOUTS)
@@ -45,6 +33,25 @@ class Copies:
         async with AsyncClient(self.endpoint, timeout=CALL_SECONDS) as client:
             shown = await Overview(client, [self.endpoint], None).overview()
         return [one["name"] for one in shown if "problem" not in one and one["requests"] is not None]
+
+
+class Copies(Tools):
+    """Three members. Only `a` serves other machines, and the sockets of the others are too long for any tool."""
+
+    def __init__(self, root, stack):
+        super().__init__(root / "a")
+        self.folders = prepare(root / "folders", on_loopback(*"abc"))
+        self.blocks = {name: stack.enter_context(contextlib.ExitStack()) for name in "abc"}
+        paths = {"a": root / "a", "b": root / ("b" * 100), "c": root / ("c" * 100)}
+        for name, data in paths.items():
+            options = {"grace": 0, "wait_for_quorum": False, "flags": CHEAP, "remote_clients": name == "a"}
+            self.blocks[name].enter_context(
+                EmbeddedMember.from_folder(self.folders / "members" / name, data, **options)
+            )
+        until(lambda: all(runs_with(data, "") for data in paths.values()), "all copies are ready")
+        self.client = stack.enter_context(Client(self.endpoint, timeout=CALL_SECONDS))
+        until(lambda: all(one.name for one in self.client.admin.members()), "all members have published their names")
+        self.ids = {one.name: one.id for one in self.client.admin.members()}
 
 
 @pytest.fixture
@@ -70,6 +77,21 @@ def test_tools_reach_every_copy_and_notice_a_stopped_one(copies):
     assert [one["endpoint"] for one in health if not one["health"]] == [f"{copies.endpoint}#member={copies.ids['c']:x}"]
     _, report = copies.run("doctor --observe 1s")
     assert [one["members"] for one in report["findings"] if one["code"] == "down"] == [["c"]], report
+
+
+def test_tools_work_at_a_copy_that_is_a_learner(root):
+    peers, tools = three_peers(), Tools(root / "b")
+    del peers["c"]
+    with member(root / "a", {"a": peers["a"]}):
+        pass
+    with member(root / "a", peers) as voter:
+        until(lambda: voter.admin.add_member(f"http://{peers['b']}", learner=True), "the learner is added")
+        with member(root / "b", peers, "b", wait_for_quorum=False):
+            until(lambda: asyncio.run(tools.shown_healthy()) == ["a", "b"], "the console shows both copies")
+            status, statuses = tools.run("endpoint status --cluster")
+            assert (status, len({one["Status"]["header"]["member_id"] for one in statuses})) == (0, 2)
+            _, report = tools.run("doctor --observe 1s")
+            assert [one["role"] for one in report["members"]] == ["leader", "learner"], report
 
 
 def test_remote_and_relayed_calls_need_their_credentials(copies):

@@ -144,6 +144,20 @@ def test_tolerated_failures(size: int, dead: int, tolerated: int) -> None:
     assert len(report.findings) == dead
 
 
+@pytest.mark.parametrize(
+    ("urls", "reported"),
+    [
+        (["http://localhost:2379"], True),
+        (["unix:///data/embed/client.sock", "http://127.0.0.1:2379"], False),
+        (["https://balancer:2379"], False),
+    ],
+)
+def test_only_embedded_members_may_share_a_loopback_url(world: World, urls: list[str], reported: bool) -> None:
+    for number in (1, 2):
+        world.members[number] = replace(world.members[number], client_urls=urls)
+    assert world.found() == ["warning unreachable m1 m2"] * reported
+
+
 def test_a_learner_is_no_problem_and_no_voter() -> None:
     world = World(4)
     world.members[4] = replace(world.members[4], is_learner=True)
