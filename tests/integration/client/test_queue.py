@@ -302,6 +302,14 @@ def test_a_silent_worker_holds_up_the_line_only_until_its_lease_ends(keys, proxy
         assert silent.result().value == b"b"
 
 
+def test_a_claim_that_times_out_behind_a_dead_worker_takes_a_waiting_job(keys, proxy, remote, queue):
+    keys.put(LINE + "dead", "", ttl=LONG)
+    assert remote.count() == 0
+    # The job arrives just before the read that only a worker in the line makes.
+    proxy.before(LINE.encode(), lambda: proxy.before(LINE.encode(), lambda: queue.put("a")))
+    assert remote.claim(ttl=LONG, timeout=2).value == b"a"
+
+
 @pytest.mark.parametrize("loss", ["lease", "key", "response"])
 def test_a_worker_that_has_lost_its_place_still_gets_a_job(keys, proxy, remote, queue, loss):
     with ThreadPoolExecutor() as pool:

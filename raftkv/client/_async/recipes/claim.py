@@ -110,6 +110,9 @@ class AsyncClaim:
                     events = [event for event in (await changes.next_batch()).events if event.revision > after]
                     if (predecessor and events) or _offers_work(events):
                         return _new_jobs(events)
+            if predecessor:
+                # The workers ahead may be dead, so only another read can tell that there is no job.
+                return []
         raise deadline.error(f"{self._title} had no job")
 
     async def _take(self, kind: type[A], candidates: list[Item[bytes]], timeout: float) -> A | None:
