@@ -25,6 +25,7 @@ from raftkv.protocol.status import Code, StatusError
 
 T = TypeVar("T")
 
+CLOSED = "the client is closed"
 MEMBER_LIST_SECONDS = 5.0
 """Time between requests for the member list, if the client follows it."""
 
@@ -54,10 +55,6 @@ class AsyncConnections:
     def ended(self) -> str:
         """Why no more calls are possible; empty while they are."""
         return self._ended or (forks.INHERITED if self.inherited else "")
-
-    def has_outlived_loop(self) -> bool:
-        """Return whether the connections belong to an event loop that is closed."""
-        return self._transport.has_outlived_loop()
 
     def check(self) -> None:
         """Make sure that the caller may use the connections.
@@ -100,7 +97,7 @@ class AsyncConnections:
 
     async def close(self) -> None:
         """End the connections, and cancel the calls in progress."""
-        self.end("the client is closed")
+        self.end(CLOSED)
         await self._transport.close()
         await self._follower.join()
 

@@ -35,7 +35,7 @@ class Signal:
         for waiter in tuple(self._waiters):
             # RuntimeError: the event loop is closed.
             with contextlib.suppress(RuntimeError):
-                if _running_loop() is waiter.get_loop():
+                if running_loop() is waiter.get_loop():
                     _wake(waiter)
                 else:
                     waiter.get_loop().call_soon_threadsafe(_wake, waiter)
@@ -67,7 +67,8 @@ def _wake(waiter: asyncio.Future[None]) -> None:
         waiter.set_result(None)
 
 
-def _running_loop() -> asyncio.AbstractEventLoop | None:
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the caller's event loop, if it has one."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError:

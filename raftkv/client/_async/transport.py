@@ -158,10 +158,6 @@ class Transport:
         # thread in the child, and would consume the parent's notifications.
         return forks.HOOK.inheritance.value
 
-    def has_outlived_loop(self) -> bool:
-        """Return whether the event loop of the transport is closed."""
-        return self._loop is not None and self._loop.is_closed()
-
     def check_usable(self) -> None:
         """Bind the transport to the running event loop.
 
@@ -171,7 +167,7 @@ class Transport:
         loop = asyncio.get_running_loop()
         self._loop = self._loop or loop
         if loop is not self._loop:
-            raise RuntimeError("an AsyncClient serves one event loop until that is closed: create one for each loop")
+            raise RuntimeError("a watch, lease or lock belongs to the event loop that has created it: use it there")
 
     async def configure(self, target: str, settings: ChannelSettings) -> None:
         """Set the settings of a target. If they have changed, its channel is replaced."""

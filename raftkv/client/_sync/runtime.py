@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from raftkv.client._process.threads import spawn
 
@@ -21,6 +21,10 @@ T = TypeVar("T")
 _MAX_WAIT_SECONDS = 3600.0
 _MAX_MAIN_WAIT_SECONDS = 0.5
 """Maximum time of one wait in the main thread. On Windows, Ctrl-C takes effect only between waits."""
+
+
+def running_loop() -> Any:
+    """Return None: all threads share the same connections, whether or not they run an event loop."""
 
 
 def sleep(seconds: float) -> None:

@@ -2,39 +2,68 @@
 """What a client shares with its namespaces, watches, leases and locks."""
 
 import weakref
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable, Iterable, MutableMapping
 from dataclasses import replace
-from typing import Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.endpoints import targets
 from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.settings import Settings
 from raftkv.client._process import defaults, forks
-from raftkv.client._sync.connections import Connections
+from raftkv.client._sync.connections import CLOSED, Connections
 from raftkv.client._sync.lease_stream import LeaseStream
-from raftkv.client._sync.runtime import sleep
+from raftkv.client._sync.runtime import running_loop, sleep
 from raftkv.client._sync.watch_stream import WatchStream
 from raftkv.client.errors import ClientError, is_transient
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
 
 T = TypeVar("T")
 
 
-class Session:
-    """The connections of a client, and its two shared streams.
+class _Link:
+    """Connections, and the two shared streams on them. They are released at the latest when `owner` is freed."""
 
-    Background threads do not refer to the session. So it is freed with its last user, and its finalizer ends them.
+    def __init__(self, owner: object, settings: Settings) -> None:
+        self.connections = Connections(settings)
+        self.watches = WatchStream(self.connections)
+        self.leases = LeaseStream(self.connections)
+        self._finalizer = weakref.finalize(owner, _abandon, self.connections, self.watches, self.leases)
+        self._finalizer.atexit = False
+
+    def is_behind(self) -> bool:
+        return not self.connections.ended and (self.leases.is_behind() or self.watches.is_behind())
+
+    def abandon(self, reason: str) -> None:
+        self.connections.end(reason)
+        # Greenlets survive a fork, so even then the streams must be woken to end.
+        self._finalizer()
+
+    def close(self) -> None:
+        self.connections.close()
+        for stream in (self.watches, self.leases):
+            stream.wake()
+            stream.join()
+
+
+class Session:
+    """The connections and the shared streams of a client. With asyncio, each event loop has its own.
+
+    Background threads do not refer to the session. So it is freed with its last user, and its finalizers end them.
     """
 
     def __init__(self, settings: Settings) -> None:
         self.timeout = settings.timeout
-        self.held: set[object] = set()
+        self.held: set[Any] = set()
         """Locks that were acquired outside a `with` block. They stay held even if the program drops them."""
         self.locks: MutableMapping[object, MutableMapping[bytes, Any]] = weakref.WeakKeyDictionary()
         """The lock objects that each thread has entered, by their stored names."""
+        self._settings = settings
+        self._links: dict[AbstractEventLoop | None, _Link] = {}
         self._closed = False
         forks.HOOK.notice_fork()
-        self._connect(settings)
         forks.HOOK.add(self)
         if settings.from_environment:
             defaults.add(self)
@@ -44,68 +73,69 @@ class Session:
 
     @property
     def connections(self) -> Connections:
-        """The connections of this process."""
-        self._refresh()
-        return self._connections
+        """The caller's connections."""
+        return self._link().connections
 
     @property
     def watches(self) -> WatchStream:
-        """The watch stream of this process."""
-        self._refresh()
-        return self._watches
+        """The caller's watch stream."""
+        return self._link().watches
 
     @property
     def leases(self) -> LeaseStream:
-        """The lease stream of this process."""
-        self._refresh()
-        return self._leases
+        """The caller's lease stream."""
+        return self._link().leases
 
-    def _refresh(self) -> None:
-        """Replace connections that belong to a parent process, or to a closed event loop."""
+    def _link(self) -> _Link:
+        """Return the link of this process and event loop. A caller without an event loop gets the newest one."""
         forks.HOOK.notice_fork()
-        if self._connections.has_outlived_loop():
-            self._reconnect("its event loop is closed", self._connections.settings)
+        loop = running_loop()
+        if link := self._links.get(loop):
+            return link
+        if loop is None and (links := self._all_links()):
+            return links[-1]
+        self._drop([old for old in self._links.copy() if old and old.is_closed()], "its event loop is closed")
+        link = self._links.setdefault(loop, _Link(self, self._settings))
+        if self._closed:
+            link.abandon(CLOSED)
+        return link
 
-    def _reconnect(self, reason: str, settings: Settings) -> None:
-        self._connections.end(reason)
-        # Greenlets survive a fork, so even then the streams must be woken to end.
-        self._finalizer()
-        self.held.clear()
-        if not self._closed:
-            self._connect(settings)
+    def _all_links(self) -> list[_Link]:
+        return list(self._links.copy().values())
 
-    def _connect(self, settings: Settings) -> None:
-        self._connections = Connections(settings)
-        self._watches = WatchStream(self._connections)
-        self._leases = LeaseStream(self._connections)
-        self._finalizer = weakref.finalize(self, _abandon, self._connections, self._watches, self._leases)
-        self._finalizer.atexit = False
+    def _drop(self, loops: Iterable["AbstractEventLoop | None"], reason: str) -> None:
+        for loop in loops:
+            if link := self._links.pop(loop, None):
+                link.abandon(reason)
+        self.held -= {holder for holder in self.held.copy() if holder.lost}
 
     def is_behind(self) -> bool:
         """Return whether the shared streams have work that should be finished before a fork."""
-        return not self._connections.ended and (self._leases.is_behind() or self._watches.is_behind())
+        return any(link.is_behind() for link in self._all_links())
 
     def has_channels(self) -> bool:
         """Return whether any channel is open."""
-        return self._connections.has_channels()
+        return any(link.connections.has_channels() for link in self._all_links())
 
     def interrupt_streams(self) -> None:
         """End the streams that closing the channels cannot end."""
-        self._connections.interrupt_streams()
+        for link in self._all_links():
+            link.connections.interrupt_streams()
 
     def detach_channels(self) -> list[Callable[[], None]]:
         """Stop using the current channels before a fork, and return the functions that close them."""
-        return self._connections.detach_channels()
+        return [close for link in self._all_links() for close in link.connections.detach_channels()]
 
     def forked(self) -> None:
-        """Create new connections in a child process. Inherited leases and watches keep the old, closed ones."""
-        self._connections.disown()
-        self._reconnect(forks.INHERITED, self._connections.settings)
+        """Use new connections in a child process. Inherited leases and watches keep the old, closed ones."""
+        for link in self._all_links():
+            link.connections.disown()
+        self._drop(self._links.copy(), forks.INHERITED)
 
     def redirect(self, endpoints: str) -> None:
         """Connect to another cluster from now on. Leases and watches keep the old, closed connections."""
-        settings = replace(self.connections.settings, targets=tuple(targets(endpoints)))
-        self._reconnect("a test fixture has moved the client to its own members", settings)
+        self._settings = replace(self._settings, targets=tuple(targets(endpoints)))
+        self._drop(self._links.copy(), "a test fixture has moved the client to its own members")
 
     def deadline(self, timeout: float | None) -> Deadline:
         """Return the deadline of an operation that repeats its requests. The default allows for a failover."""
@@ -129,10 +159,10 @@ class Session:
         """Close the connections, and wait for the end of the background threads."""
         self._closed = True
         forks.HOOK.notice_fork()
-        self._connections.close()
-        for stream in (self._watches, self._leases):
-            stream.wake()
-            stream.join()
+        own = running_loop()
+        self._drop(self._links.copy().keys() - {own}, CLOSED)
+        if link := self._links.get(own):
+            link.close()
 
 
 def _abandon(connections: Connections, watches: WatchStream, leases: LeaseStream) -> None:

@@ -205,10 +205,6 @@ class Transport:
         inheritance = forks.HOOK.inheritance
         return inheritance.value if inheritance is forks.Inheritance.DAMAGED else ""
 
-    def has_outlived_loop(self) -> bool:
-        """Return False: the transport has no event loop."""
-        return False
-
     def check_usable(self) -> None:
         """Do nothing: any thread may use the transport."""
 

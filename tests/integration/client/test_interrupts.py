@@ -51,20 +51,26 @@ def test_a_process_with_open_clients_exits_silently(live: str, prefix: str) -> N
     run(lifetime.exits, live, prefix, seconds=WAIT_SECONDS)
 
 
-def test_an_async_client_serves_one_event_loop_after_another(live: str, prefix: str) -> None:
+def test_an_async_client_serves_event_loops_in_turn_and_at_once(live: str, prefix: str) -> None:
     client = AsyncClient(live, timeout=WAIT_SECONDS)
 
-    async def request() -> None:
-        async with client.watch(prefix) as watch, client.lock(prefix + "lock", ttl=60) as held:
-            assert await client.put(prefix, "", fence=held) == (await watch.next(WAIT_SECONDS)).revision
+    async def request(key: str) -> None:
+        async with client.watch(key) as watch, client.lock(prefix + "lock", ttl=60) as held:
+            assert await client.put(key, "", fence=held) == (await watch.next(WAIT_SECONDS)).revision
 
-    with asyncio.Runner() as runner:
-        runner.run(request())
-    with asyncio.Runner() as second:
-        second.run(request())
-        with pytest.raises(RuntimeError, match="create one for each loop"):
-            asyncio.run(client.get("k"))
-    asyncio.run(client.close())
+    def in_new_loop(number: int) -> None:
+        """Run a request as Django does under WSGI."""
+        with asyncio.Runner() as runner:
+            runner.run(request(f"{prefix}{number}"))
+
+    in_new_loop(0)
+    with asyncio.Runner() as lasting, ThreadPoolExecutor(4) as pool:
+        kept = lasting.run(client.lock(prefix + "kept", ttl=600).acquire())
+        list(pool.map(in_new_loop, range(12)))
+        lasting.run(client.put(prefix, "", fence=kept))
+        lasting.run(client.close())
+    with pytest.raises(Closed):
+        in_new_loop(0)
 
 
 def test_closing_a_client_makes_all_waits_and_iterations_raise(
