@@ -17,7 +17,7 @@ from raftkv.client._core.channels import ChannelSettings
 from raftkv.client._core.failover import Attempts, Rotation
 from raftkv.client._core.settings import Settings, positive_seconds
 from raftkv.client._core.tls import ClientTls
-from raftkv.client._process import forks
+from raftkv.client._process import forks, tracing
 from raftkv.client.errors import ClientError, Closed, OutcomeUnknown, classify
 from raftkv.client.rpcs import A, Metadata, Q, Rpc
 from raftkv.pb import rpc_pb2
@@ -178,7 +178,8 @@ class AsyncConnections:
         Raises:
             StatusError: its channel was closed in the meantime.
         """
-        return self._transport.open(target, rpc, rpc.metadata(token), deliver)
+        with tracing.suppressed():
+            return self._transport.open(target, rpc, rpc.metadata(token), deliver)
 
     async def probe(self, target: str, seconds: float) -> str:
         """Wait up to `seconds` for a response from an endpoint. Return why there was none; empty if there was one."""

@@ -7,5 +7,6 @@
 - `greenlets`: adapts grpcio to gevent.
 - `threads`: starts threads and waits for them, without locks.
 - `defaults`: lets a test fixture redirect the clients that were created without endpoints.
+- `tracing`: keeps the shared streams out of OpenTelemetry's traces.
 - `uwsgi`: whether uWSGI will fork this process.
 """

@@ -15,7 +15,7 @@ from raftkv.client._core.channels import ChannelSettings
 from raftkv.client._core.failover import Attempts, Rotation
 from raftkv.client._core.settings import Settings, positive_seconds
 from raftkv.client._core.tls import ClientTls
-from raftkv.client._process import forks
+from raftkv.client._process import forks, tracing
 from raftkv.client._sync.login import LOGIN_RETRIES, Login
 from raftkv.client._sync.runtime import Background, Signal, run_blocking, sleep
 from raftkv.client._sync.transport import BidiStream, Transport
@@ -26,6 +26,7 @@ from raftkv.protocol.status import Code, StatusError
 
 T = TypeVar("T")
 
+CLOSED = "the client is closed"
 MEMBER_LIST_SECONDS = 5.0
 """Time between requests for the member list, if the client follows it."""
 
@@ -55,10 +56,6 @@ class Connections:
     def ended(self) -> str:
         """Why no more calls are possible; empty while they are."""
         return self._ended or (forks.INHERITED if self.inherited else "")
-
-    def has_outlived_loop(self) -> bool:
-        """Return whether the connections belong to an event loop that is closed."""
-        return self._transport.has_outlived_loop()
 
     def check(self) -> None:
         """Make sure that the caller may use the connections.
@@ -101,7 +98,7 @@ class Connections:
 
     def close(self) -> None:
         """End the connections, and cancel the calls in progress."""
-        self.end("the client is closed")
+        self.end(CLOSED)
         self._transport.close()
         self._follower.join()
 
@@ -182,7 +179,8 @@ class Connections:
         Raises:
             StatusError: its channel was closed in the meantime.
         """
-        return self._transport.open(target, rpc, rpc.metadata(token), deliver)
+        with tracing.suppressed():
+            return self._transport.open(target, rpc, rpc.metadata(token), deliver)
 
     def probe(self, target: str, seconds: float) -> str:
         """Wait up to `seconds` for a response from an endpoint. Return why there was none; empty if there was one."""
