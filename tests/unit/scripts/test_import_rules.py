@@ -20,7 +20,7 @@ def lint(directory: Path, sources: dict[str, str], *contracts: str) -> subproces
     for path, source in ({f"{package}/__init__.py": "" for package in PACKAGES} | sources).items():
         (directory / path).parent.mkdir(parents=True, exist_ok=True)
         (directory / path).write_text(source)
-    for path in ("pyproject.toml", "scripts/import_rules.py"):
+    for path in (".importlinter", "scripts/import_rules.py"):
         shutil.copy(ROOT / path, directory / path)
     command = [str(Path(sys.executable).with_name("lint-imports")), "--no-cache"]
     command += [f"--contract={contract}" for contract in contracts]
