@@ -34,6 +34,9 @@ class File(Protocol):
 
     def size(self) -> int: ...
 
+    def data_end(self) -> int:
+        """Return an offset after which nothing was ever written, without reading; at most the size."""
+
     def write(self, offset: int, data: bytes) -> None:
         """Write all of `data`. It is durable after `sync`."""
 
@@ -110,6 +113,9 @@ class OsFile:
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size
+
+    def data_end(self) -> int:
+        return files.data_end(self._fd)
 
     def write(self, offset: int, data: bytes) -> None:
         self._times.written_bytes += len(data)

@@ -134,6 +134,23 @@ def _fallocate() -> Callable[[int, int], int]:
     return lambda fd, size: ctypes.get_errno() if call(fd, 0, 0, size) else 0
 
 
+def data_end(fd: int) -> int:
+    """Return the offset of the hole at the end of a file; its size if there is none, or the system cannot tell.
+
+    Space that is allocated but was never written usually counts as a hole (lseek(2)). Changes the file's position.
+    """
+    size = os.fstat(fd).st_size
+    if sys.platform == "linux":
+        end = 0
+        try:
+            while (hole := os.lseek(fd, os.lseek(fd, end, os.SEEK_DATA), os.SEEK_HOLE)) > end:
+                end = hole
+        except OSError as error:
+            if error.errno == errno.ENXIO:
+                return end
+    return size
+
+
 def read_at(fd: int, length: int, offset: int) -> bytes:
     """Read up to `length` bytes at `offset`. On Windows, only one thread at a time may use the descriptor."""
     if sys.platform == "win32":

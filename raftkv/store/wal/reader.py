@@ -29,9 +29,14 @@ class Reader:
     def used_end(self, start: int) -> int:
         """Return the offset after the last byte that is not zero; `start` if there is none from there on."""
         end, last = start, b""
+        # Ask first, because a hole that the kernel has read ahead counts as data.
+        data_end = self._file.data_end()
         # Scan forwards, because the kernel reads ahead only in that direction.
         for offset in range(start, self.size, WINDOW_BYTES):
             chunk = self._file.read(offset, WINDOW_BYTES)
             if not _ZEROS.startswith(chunk):
                 end, last = offset, chunk
+            elif offset >= data_end:
+                # Some file systems have reported data as a hole, so the scan ends only where it has seen zeros.
+                break
         return end + len(last.rstrip(b"\0"))

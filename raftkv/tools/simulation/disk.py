@@ -91,6 +91,9 @@ class FaultyFile:
     def size(self) -> int:
         return len(self._inode.cached)
 
+    def data_end(self) -> int:
+        return len(self._inode.cached.rstrip(b"\0"))
+
     def read_cached(self, offset: int, length: int) -> bytes | None:
         self._check()
         data = bytes(self._inode.cached[offset : offset + length])
