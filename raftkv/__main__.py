@@ -1,7 +1,11 @@
-"""`python -m raftkv`."""
+"""The entry point of `raftkv` and `python -m raftkv`."""
 
 import sys
 
-from raftkv.main import main
+from raftkv.system.imports import exempt_from_collection
 
-sys.exit(main())
+with exempt_from_collection():
+    from raftkv.main import main
+
+if __name__ == "__main__":
+    sys.exit(main())

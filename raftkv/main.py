@@ -25,11 +25,11 @@ from raftkv.server.config.flags import (
     parse,
     with_sources,
 )
-from raftkv.server.config.help import help_text, versions
 from raftkv.server.config.memory import MIN_LIMIT_BYTES, describe
 from raftkv.server.config.tls import tls_warnings
 from raftkv.system import failpoints, logs, memory, platforms, resources, signals, systemd
 from raftkv.system.build_info import VERSION
+from raftkv.system.imports import exempt_from_collection
 from raftkv.system.stdio import run_command
 
 if TYPE_CHECKING:
@@ -60,8 +60,12 @@ def _main(arguments: Sequence[str]) -> int:
         platforms.require_unix("a member")
         failpoints.armed()
     except HelpRequested:
+        from raftkv.server.config.help import help_text
+
         return _print(help_text([(f"{name} {one.arguments}", one.summary) for name, one in COMMANDS.items()]))
     except VersionRequested:
+        from raftkv.server.config.help import versions
+
         return _print(versions())
     except UnexpectedArgument as error:
         return _refuse(f"{error}, and the commands are {', '.join(COMMANDS)}; see `raftkv --help`")
@@ -175,7 +179,8 @@ COMMANDS = {
 
 
 async def _run(config: Config) -> int:
-    from raftkv.server.member import MemberServer
+    with exempt_from_collection():
+        from raftkv.server.member import MemberServer
 
     member = MemberServer(config, collect_garbage=_collect_garbage)
     with _stop_event(member) as asked:

@@ -12,6 +12,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from typing import NamedTuple
 
 from raftkv.raft import InstallSnapshot, NodeId, RaftNode
 from raftkv.replica.api import ReplicaApi
@@ -230,8 +231,7 @@ def connect(
     )
 
 
-@dataclass(frozen=True, slots=True)
-class _Runtime:
+class _Runtime(NamedTuple):
     node: RaftNode
     environment: Environment
     options: ReplicaOptions
@@ -275,8 +275,7 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
     )
 
 
-@dataclass(frozen=True, slots=True)
-class _Inputs:
+class _Inputs(NamedTuple):
     leadership: Leadership
     proposals: Proposals
     reads: LinearizableReads
@@ -321,8 +320,7 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
     return _Inputs(leadership, proposals, reads, conf_changes, inbox)
 
 
-@dataclass(frozen=True, slots=True)
-class _Core:
+class _Core(NamedTuple):
     tokens: SimpleTokens | JwtTokens
     lessor: Lessor
     state: ReplicatedState
@@ -358,8 +356,7 @@ def _build_core(
     return _Core(tokens, lessor, state, consensus)
 
 
-@dataclass(frozen=True, slots=True)
-class _Requests:
+class _Requests(NamedTuple):
     status: MemberStatus
     reader: KeyReader
     authenticator: Authenticator
@@ -460,8 +457,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
     )
 
 
-@dataclass(frozen=True, slots=True)
-class _Persistence:
+class _Persistence(NamedTuple):
     quota: Quota
     space: DiskSpace
     compaction: CompactionTask
@@ -574,8 +570,7 @@ def _build_persistence(
     return _Persistence(quota, space, compaction, outgoing, fetcher, retired, writer, flusher, reclaimer, maintenance)
 
 
-@dataclass(frozen=True, slots=True)
-class _Appliers:
+class _Appliers(NamedTuple):
     hub: WatchHub
     watches: Watches
     applier: Applier
@@ -652,8 +647,7 @@ def _build_appliers(
     return _Appliers(hub, watches, applier, installer, incoming)
 
 
-@dataclass(frozen=True, slots=True)
-class _Integrity:
+class _Integrity(NamedTuple):
     consistency_checker: ConsistencyChecker
     repairs: Repairs
 

@@ -10,11 +10,10 @@ from raftkv.backup.archive.catalog import Catalog
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.manifests import Manifests, root_of
 from raftkv.backup.archive.names import PrunedRevision
+from raftkv.store.mvcc.records import REVISION_LIMIT
 
 REVISION_MARGIN = 10**9
 """Allowance for revisions that were never archived: more than a day of 10,000 writes per second."""
-REVISION_LIMIT = 10**14
-"""First revision with 15 digits. Lua's cjson keeps 14, and a watch from a rounded revision silently misses changes."""
 
 
 def related_timelines(timeline: str, timelines: Iterable[str], manifests: Manifests) -> set[str]:

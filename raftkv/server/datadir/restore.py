@@ -16,7 +16,6 @@ import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from raftkv.backup.archive.revisions import REVISION_LIMIT
 from raftkv.backup.snapshot.conversion import ALL_KEYS, convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.backup.snapshot.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress
@@ -37,6 +36,7 @@ from raftkv.server.datadir.known_peers import write_known_peers
 from raftkv.store.engine import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, write_bump
+from raftkv.store.mvcc.records import REVISION_LIMIT
 from raftkv.store.wal import Wal, WalError
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system import resources

@@ -5,8 +5,9 @@ method's name is a separate part: Cluster.MemberAdd is /v3/cluster/member/add. T
 """
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from functools import cache
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -41,7 +42,8 @@ class Route:
     response_streams: bool
 
 
-def json_routes() -> dict[str, Route]:
+@cache
+def json_routes() -> Mapping[str, Route]:
     """Return all methods by URL path."""
     table = {}
     services = [service for file in _FILES for service in file.DESCRIPTOR.services_by_name.values()]

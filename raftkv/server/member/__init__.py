@@ -8,7 +8,7 @@
 - `launcher`: starts a replica with it. `first_election` speeds up the start of a new cluster.
 - `peer_port`, `client_port`: what the ports serve. `listeners` binds them.
 - `timers`: lets leases and automatic compaction continue across starts.
-- `backup`: runs the continuous backup beside each replica.
+- `backup`: runs the continuous backup beside each replica. `archiving` is the part that needs --backup-url.
 """
 
 from raftkv.server.member.member import MemberServer

@@ -1,28 +1,16 @@
-"""The continuous backup of a member: its settings, its threads and its metrics."""
+"""The continuous backup of a member, or the warning that it has stopped."""
 
-import asyncio
-import contextlib
 import logging
-import os
-import random
-import time
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
-from raftkv.backup.archive import ArchiveError, BlockEncoder, open_bucket
-from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOptions, Archiver
-from raftkv.backup.archiver.verifier_process import VerifierProcess
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Until
-from raftkv.server.config import Config, StartError
-from raftkv.server.datadir.data_dir import VERIFICATION, member_directory
-from raftkv.server.gateway.backup_metrics import archiver_metrics, stopped_metrics
+from raftkv.server.config import Config
+from raftkv.server.gateway.backup_metrics import stopped_metrics
 from raftkv.server.member.resource_scope import ResourceScope
-from raftkv.system.timeouts import CHILD_EXIT_SECONDS
 
 logger = logging.getLogger(__name__)
 
@@ -38,20 +26,13 @@ class Backup:
         """
         self._config = config
         self._scope = scope
-        self._directory = member_directory(os.path.abspath(config.data_dir))
-        self._options = ArchiveOptions(
-            retention_seconds=config.backup_retention_seconds,
-            upload_seconds=config.backup_interval_seconds,
-            check_seconds=config.backup_check_interval_seconds,
-        ).paced()
         self._metrics: Callable[[], Iterable[str]] = tuple
-        flag = "--backup-url"
-        try:
-            self._bucket = open_bucket(config.backup_url) if config.backup_url not in ("", "none") else None
-            flag = "--backup-recipient"
-            self._encoder = BlockEncoder(config.backup_recipient)
-        except ArchiveError as error:
-            raise StartError(f"{flag}: {error}") from error
+        self._archiving = None
+        if config.backup_url not in ("", "none"):
+            # Other members start faster without the modules of the archive.
+            from raftkv.server.member.archiving import Archiving
+
+            self._archiving = Archiving(config, scope)
 
     def attach(self, replica: Replica, thread: Callable[[str], Blocking]) -> None:
         """Archive the changes of a replica that has not started, until the end of the resource scope.
@@ -60,35 +41,11 @@ class Backup:
         """
         source = replica.components.archive_source
         self._scope.closing.callback(self._forget_metrics)
-        if self._bucket is None:
-            if not self._config.backup_url:
-                self._metrics = partial(stopped_metrics, source)
-                self._scope.task(_warn_if_stopped(source, replica.until))
-            return
-        verifies = self._config.backup_verify and not self._encoder.recipients
-        environment = ArchiveEnvironment(
-            upload_thread=thread("backup-upload"),
-            maintenance_thread=thread("backup-maintenance"),
-            store_thread=thread("backup-store"),
-            now_us=lambda: time.time_ns() // 1000,
-            monotonic=time.monotonic,
-            rng=random.SystemRandom(),
-            memory=replica.api.memory,
-            verify=self._verifier(source, self._bucket.url, thread("backup-verify")).verify if verifies else None,
-        )
-        # Errors are ignored here, because the archiver reports an archive that it cannot reach.
-        environment.maintenance_thread(partial(_warn_if_local, self._bucket.url, self._directory), lambda _: None)
-        options = replace(self._options, object_bytes=min(self._options.object_bytes, replica.api.memory.window_bytes))
-        context = ArchiveContext(source, self._bucket, self._encoder, options, environment)
-        archiver = Archiver(context)
-        self._metrics = partial(archiver_metrics, archiver, context)
-        archiver.start()
-
-        async def close() -> None:
-            # Skip the final upload if the replica has failed, because its state may be wrong.
-            await archiver.close(upload=not replica.fail_stop.failed.done())
-
-        self._scope.closing.push_async_callback(close)
+        if self._archiving is not None:
+            self._metrics = self._archiving.attach(replica, thread)
+        elif not self._config.backup_url:
+            self._metrics = partial(stopped_metrics, source)
+            self._scope.task(_warn_if_stopped(source, replica.until))
 
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4; none if there has never been a backup."""
@@ -96,17 +53,6 @@ class Backup:
 
     def _forget_metrics(self) -> None:
         self._metrics = tuple
-
-    def _verifier(self, source: ArchiveSource, url: str, thread: Blocking) -> VerifierProcess:
-        directory = os.path.join(self._directory, VERIFICATION)
-        verifier = VerifierProcess(source, url, directory, thread, self._options.check_bytes_per_second)
-
-        async def close() -> None:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(verifier.wait_idle(), CHILD_EXIT_SECONDS)
-
-        self._scope.closing.push_async_callback(close)
-        return verifier
 
 
 async def _warn_if_stopped(source: ArchiveSource, until: Until) -> None:
@@ -118,15 +64,3 @@ async def _warn_if_stopped(source: ArchiveSource, until: Until) -> None:
         "that flag, or confirm that no backup is wanted with --backup-url none",
         source.marker.url,
     )
-
-
-def _warn_if_local(url: str, data_directory: str) -> None:
-    """Warn if an archive is, or would be created, on the file system of the data. Blocks while a mount hangs."""
-    if url.startswith("file://"):
-        path = Path(url.removeprefix("file://"))
-        if (path if path.exists() else path.parent).stat().st_dev == os.stat(data_directory).st_dev:
-            logger.warning(
-                "the archive %s is on the same file system as this member's data, and would be lost with it: check "
-                "that its storage is mounted",
-                url,
-            )

@@ -7,9 +7,8 @@ member does.
 
 import random
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from raftkv.backup.archive import Bucket
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
@@ -26,6 +25,9 @@ from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import CallUrl
+
+if TYPE_CHECKING:
+    from raftkv.backup.archive import Bucket
 
 T = TypeVar("T")
 
@@ -109,7 +111,7 @@ class Host(Storage, Protocol):
     def caller(self) -> CallUrl:
         """Return a function that calls other members by their URL."""
 
-    def open_bucket(self, url: str) -> Bucket:
+    def open_bucket(self, url: str) -> "Bucket":
         """Return the archive at a URL, without accessing it. Raise ArchiveError if the URL is invalid."""
 
     async def look_up(self, name: str) -> list[str]:

@@ -9,6 +9,7 @@ import itertools
 import logging
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 from raftkv.pb.peer_pb2 import Description, KnownMembers, RejoinRequest
 from raftkv.replica.runtime.failures import Removed
@@ -32,7 +33,6 @@ from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.server.recovery.witnesses import ASK_SECONDS
 from raftkv.server.restore.offers import Offers
 from raftkv.server.restore.prepared import PreparedRestore
-from raftkv.server.restore.restorer import Restorer
 from raftkv.server.start.cases import Action, Case
 from raftkv.server.start.decision import Decision, decide, describe_loss, offers_in
 from raftkv.server.start.directory import Directory, Files, look
@@ -41,6 +41,9 @@ from raftkv.store.engine import StoreDamaged
 from raftkv.system.backoff import Backoff
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.peer.client import PeerClient
+
+if TYPE_CHECKING:
+    from raftkv.server.restore.restorer import Restorer
 
 logger = logging.getLogger(__name__)
 
@@ -127,6 +130,9 @@ class Starter:
         if directory.empty:
             self._config = await with_listed_urls(self._config, host.look_up)
             if self._config.restore_from:
+                # Other members start faster without the modules of the archive.
+                from raftkv.server.restore.restorer import Restorer
+
                 prepared = PreparedRestore(host.disk, self._data_dir, host.segment_bytes)
                 restorer = Restorer(self._config, prepared, directory.offer, host, self._current.wait_for)
                 self._current.enter(State.RESTORING)
@@ -174,7 +180,7 @@ class Starter:
                 await asyncio.sleep(backoff.next_delay())
             survey = await ask()
 
-    def _describe(self, directory: Directory, restorer: Restorer | None) -> Description:
+    def _describe(self, directory: Directory, restorer: "Restorer | None") -> Description:
         """Return what this member answers to the surveys of others while it decides."""
         if restorer is not None:
             return Description(restore=restorer.shown, unsure=True)

@@ -8,10 +8,9 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from raftkv import __version__
-from raftkv.backup.archive import Bucket, open_bucket
 from raftkv.replica.environment import Environment
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking, WorkerThread, in_thread
@@ -44,6 +43,9 @@ from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.resolver import look_up
 from raftkv.transport.peer.unary import ConnectionPool
+
+if TYPE_CHECKING:
+    from raftkv.backup.archive import Bucket
 
 T = TypeVar("T")
 
@@ -131,7 +133,9 @@ class SystemHost:
         self._scope.closing.callback(connections.close)
         return connections.call
 
-    def open_bucket(self, url: str) -> Bucket:
+    def open_bucket(self, url: str) -> "Bucket":
+        from raftkv.backup.archive import open_bucket
+
         return open_bucket(url)
 
     async def look_up(self, name: str) -> list[str]:

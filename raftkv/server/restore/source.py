@@ -10,7 +10,7 @@ from functools import partial
 
 from raftkv.backup.archive import BlockDecoder, Bucket, Target, format_time, read_identities, replay
 from raftkv.backup.archive.exporting import decoding_metadata
-from raftkv.backup.archive.revisions import REVISION_LIMIT, REVISION_MARGIN
+from raftkv.backup.archive.revisions import REVISION_MARGIN
 from raftkv.backup.snapshot.conversion import convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.pb.peer_pb2 import RestoredState
@@ -22,6 +22,7 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.records import REVISION_LIMIT
 from raftkv.system.disk import Disk
 
 logger = logging.getLogger(__name__)

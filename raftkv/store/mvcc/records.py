@@ -9,6 +9,9 @@ CURRENT = b"revision"
 COMPACTED = b"compacted"
 _BUMPED = b"bumped"
 
+REVISION_LIMIT = 10**14
+"""First revision with 15 digits. Lua's cjson keeps 14, and a watch from a rounded revision silently misses changes."""
+
 
 def write_revision(backend: Backend, revision: int, compacted_revision: int) -> None:
     """Store the current revision and the compacted revision (-1: never compacted)."""

@@ -19,7 +19,7 @@ from raftkv.backup.archive import BlockDecoder, BlockEncoder, Bucket, Catalog, o
 from raftkv.backup.archive.blocks import decode_changes
 from raftkv.backup.archive.manifests import read_manifests
 from raftkv.backup.archive.names import LABEL
-from raftkv.backup.archive.revisions import REVISION_LIMIT, REVISION_MARGIN
+from raftkv.backup.archive.revisions import REVISION_MARGIN
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.pb.log_pb2 import Ancestry
@@ -27,6 +27,7 @@ from raftkv.server.config import Config
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.restore.source import RestoreSource
 from raftkv.store.engine import AUTH, LEASES, MANIFEST, META
+from raftkv.store.mvcc.records import REVISION_LIMIT
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import Program, until

@@ -12,7 +12,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -155,12 +154,6 @@ def test_invalid_arguments(tmp_path: Path, arguments: list[str], message: str) -
 def test_a_dump_needs_a_log(tmp_path: Path, arguments: list[str], status: int, message: str) -> None:
     done = run(tmp_path, "wal", "dump", *arguments)
     assert (done.returncode, message in done.stderr) == (status, True), done.stderr
-
-
-def test_a_member_does_not_import_the_subcommands() -> None:
-    script = "import sys, raftkv.main, raftkv.server.member; print(*sys.modules)"
-    loaded = subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60).split()
-    assert {"raftkv.testing", "raftkv.tools"}.isdisjoint(loaded)
 
 
 def test_an_unknown_key_in_the_config_file_is_reported(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from raftkv.backup.archive import ArchiveError, BlockEncoder, Bucket, RestorePoi
 from raftkv.backup.archive.manifests import write_label, write_message
 from raftkv.backup.archive.names import BaseBackup, ManifestName
 from raftkv.backup.archive.pruning import Pruning
-from raftkv.backup.archive.revisions import REVISION_LIMIT, REVISION_MARGIN
+from raftkv.backup.archive.revisions import REVISION_MARGIN
 from raftkv.pb.archive_pb2 import TimelineManifest
 from raftkv.pb.log_pb2 import Ancestry
 from raftkv.pb.peer_pb2 import RestoredState
@@ -17,6 +17,7 @@ from raftkv.server.config import Config, StartError
 from raftkv.server.config.settings import check_first_start
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.restore.source import RestoreSource
+from raftkv.store.mvcc.records import REVISION_LIMIT
 
 PARENT, CHILD, STRANGER = (digit * 16 for digit in "123")
 STATE = RestoredState(timeline=PARENT, index=5, revision=5)

@@ -275,10 +275,3 @@ def test_a_password_that_bcrypt_would_truncate_is_refused() -> None:
 
 
 @pytest.mark.slow
-def test_a_member_without_jwt_does_not_import_its_modules() -> None:
-    """Importing them would make up a seventh of the start time."""
-    script = "import sys, raftkv.main, raftkv.server.member; print(*sys.modules)"
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True)
-    loaded = set(done.stdout.split())
-    assert "raftkv.store.auth.tokens" in loaded
-    assert not loaded & {"jwt", "cryptography"}
