@@ -3,6 +3,7 @@
 import contextlib
 from collections import deque
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count, cycle, islice
 from pathlib import Path
 from typing import Any
@@ -25,13 +26,16 @@ TXN_PUTS = 128
 LAST_TXNS = 2000
 MAX_TXNS = 200_000
 ALL: dict[str, Any] = {"key": b"/", "range_end": b"0"}
+DIGITS = b"0123456789"
+POLL_SECONDS = 1.0
 INSTALLED = "continues from a snapshot"
 
 
 def txns(keys: int | None) -> Iterator[bytes]:
     """Yield encoded Txns that put values of 40 B: to a number of keys in turn, or always to new keys."""
-    puts = (pb.RequestOp(request_put={"key": b"/s/%010d" % n, "value": bytes(40)}) for n in islice(count(), keys))
-    encoded = (pb.TxnRequest(success=[put]).SerializeToString() for put in puts)
+    put = pb.RequestOp(request_put={"key": b"/s/" + DIGITS, "value": bytes(40)})
+    before, after = pb.TxnRequest(success=[put]).SerializeToString().split(DIGITS)
+    encoded = (b"%b%010d%b" % (before, number, after) for number in islice(count(), keys))
     endless = cycle(encoded) if keys else encoded
     while True:
         yield b"".join(islice(endless, TXN_PUTS))
@@ -64,7 +68,14 @@ def txns_that_etcd_holds(directory: Path, keys: int | None) -> int:
         with etcd:
             group.confine(etcd.members[0])
             etcd.start()
-            return fill(etcd.members[0], txns(keys), MAX_TXNS)
+            requests, held = txns(keys), 0
+            # On a busy machine, a request can time out long before the memory is used up.
+            while more := fill(etcd.members[0], requests, MAX_TXNS - held):
+                held += more
+                if group.kills() or group.anonymous_bytes() > LIMIT_BYTES * 0.9:
+                    break
+            print(f"etcd: {held * TXN_PUTS} versions, {group.kills()} kills, {group.anonymous_bytes() >> 20} MiB")
+            return held
 
 
 def check_oldest_revision(member: MemberProcess) -> None:
@@ -81,7 +92,7 @@ def catch_up(member: MemberProcess) -> None:
     """Start a member, and wait until it has received a snapshot."""
     before = member.log().count(INSTALLED)
     member.start(CONFINED)
-    until(lambda: member.log().count(INSTALLED) > before or not member.running(), "it has a snapshot", SECONDS)
+    until(lambda: member.log().count(INSTALLED) > before or not member.running(), "it has a snapshot", SECONDS, POLL_SECONDS)
     member.wait_started()
 
 
@@ -105,13 +116,14 @@ def test_a_member_holds_as_many_versions_as_etcd(tmp_path: Path, keys: int | Non
             # Without a restart, the leader might keep its log for the learner.
             leader.kill()
             leader.start(CONFINED)
-            until(lambda: leader.responds("/readyz") or not leader.running(), "it has loaded its store", SECONDS)
+            until(lambda: leader.responds("/readyz") or not leader.running(), "it has started", SECONDS, POLL_SECONDS)
             leader.wait_ready()
             assert fill(leader, requests, part) == part
             catch_up(learner)
         running.promote(learner)
         check_oldest_revision(learner)
-        hashes = [call(member, "Maintenance/HashKV", pb.HashKVRequest()) for member in running.members]
+        with ThreadPoolExecutor() as pool:
+            hashes = pool.map(lambda member: call(member, "Maintenance/HashKV", pb.HashKVRequest()), running.members)
         assert len({pb.HashKVResponse.FromString(one).hash for one in hashes}) == 1
         call(leader, "KV/Compact", pb.CompactionRequest(revision=held, physical=True))
         assert fill(leader, requests, 1) == 1

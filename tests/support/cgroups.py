@@ -44,6 +44,11 @@ class MemoryGroup:
         """Run all later starts of a member in this group. Its program must be `CONFINED`."""
         member.set_variable("TEST_CGROUP", str(self._directory))
 
+    def anonymous_bytes(self) -> int:
+        """Return the memory in use that the kernel cannot reclaim without swap."""
+        words = (self._directory / "memory.stat").read_text().split()
+        return int(words[words.index("rss" if self._version == 1 else "anon") + 1])
+
     def kills(self) -> int:
         """Return the number of processes that the kernel has killed in this group."""
         words = (
