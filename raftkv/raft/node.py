@@ -146,6 +146,8 @@ class RaftNode:
         self.leader: NodeId = NOBODY
         self.leader_commit = 0
         """The leader's commit index according to its last heartbeat. Our log may end before it."""
+        self.catch_up_index = 0
+        """`leader_commit` if our acknowledged entries end before the log in the leader's memory, otherwise 0."""
         self.disk = DiskStatus()
         """State of this node's disk, as last reported by `report_disk`."""
         self._members = ConfigurationHistory(conf_state, snapshot_index)
@@ -847,6 +849,7 @@ class RaftNode:
                 self.recovering = False
         self.log.replicated = max(self.log.replicated, message.replicated)
         self.leader_commit = message.leader_commit
+        self.catch_up_index = 0 if message.commit_term else message.leader_commit
         disk = self.disk
         answer = HeartbeatResponse(
             self.id,

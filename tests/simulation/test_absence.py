@@ -184,3 +184,18 @@ def test_entries_that_do_not_fit_are_not_sent(absence: Absence) -> None:
     assert absence.absent.process.replica.components.space.problem("snapshot")
     absence.absent.disk.size_bytes = None
     assert absence.come_back() == 0
+
+
+def test_a_full_member_raises_no_alarm_before_it_has_caught_up(absence: Absence) -> None:
+    absence.leave()
+    cluster, log = absence.cluster, absence.leader.process.replica.node.log
+    last_index = log.last_index
+    cluster.start(absence.absent.number)
+    absence.sent_bytes = 0
+    assert cluster.run_until(lambda: absence.sent_bytes > 0, 10.0)
+    replica = absence.absent.process.replica
+    replica.api.quota.bytes = 1
+    assert replica.node.log.last_index < last_index - MISSED // 2
+    assert cluster.run_until(lambda: replica.node.log.last_index >= log.snapshot_index, 10.0)
+    assert (log.last_index, absence.absent.snapshots) == (last_index, 0)
+    assert cluster.run_until(absence.alarmed, 10.0)

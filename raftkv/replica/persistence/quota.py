@@ -232,6 +232,9 @@ class Quota:
         started, lost its leader or was offered a snapshot shows that it needs none.
         """
         node = self._node
+        if node.log.last_index < node.catch_up_index:
+            # Its entries come from the leader's disk, so the leader would clear each alarm again.
+            return False
         follows = node.log.last_index != self._doubted_at and node.disk.ticks < self._absent_ticks
         return follows and node.id in node.conf_state.voters and not self._space.delays_alarm
 

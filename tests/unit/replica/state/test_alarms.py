@@ -136,7 +136,7 @@ class Member:
         self.delayed = False
         self.future: asyncio.Future[list[bytes]]
         fail_stop = FailStop(1)
-        node = Mock(id=1, leader=1, conf_state=ConfState(voters=(1,)), followers=dict)
+        node = Mock(id=1, leader=1, conf_state=ConfState(voters=(1,)), followers=dict, catch_up_index=0)
         node.config.election_ticks, node.disk.ticks, node.log.last_index = 10, 0, 0
         self.space = DiskSpace(self.volume, self.store, confirm=unexpected, thread=self.thread.run)
         self.quota = Quota(
