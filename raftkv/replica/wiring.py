@@ -498,6 +498,7 @@ def _build_persistence(
         thread=environment.background_thread,
         fail_stop=runtime.fail_stop,
         wake=runtime.wakeup.set,
+        memory=Holding(environment.memory),
     )
     retired = RetiredLog(node, wal, state.store, space, jobs=runtime.jobs, thread=environment.reclaim_thread)
     retention = LogRetention(

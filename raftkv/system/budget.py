@@ -6,8 +6,8 @@ fails. What differs is the question that a user asks first:
 - Whatever is large, or stays for as long as a client likes, asks `has_room(size)`. It can use all of `max_bytes`.
 - Whatever must work on a full member asks `has_room(size, essential=True)`, and can also use `reserve_bytes`: small
   calls, a page of a list, and the connections that carry them.
-- Raft, applying and lease renewals do not ask. What the member keeps for them is a `Holding`, and what is on its way
-  is bounded by `window_bytes`.
+- Raft, applying and lease renewals do not ask. What the member keeps for them is a `Holding`, including the queues
+  of its peers. `window_bytes` bounds what is on its way.
 
 A shortage is met in this order:
 

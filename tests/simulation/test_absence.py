@@ -199,3 +199,13 @@ def test_a_full_member_raises_no_alarm_before_it_has_caught_up(absence: Absence)
     assert cluster.run_until(lambda: replica.node.log.last_index >= log.snapshot_index, 10.0)
     assert (log.last_index, absence.absent.snapshots) == (last_index, 0)
     assert cluster.run_until(absence.alarmed, 10.0)
+
+
+def test_a_read_of_the_log_counts_as_memory(absence: Absence) -> None:
+    absence.leave()
+    cluster, memory = absence.cluster, absence.leader.process.replica.api.memory
+    limit = memory.own_bytes + 3 * VALUE_BYTES
+    cluster.start(absence.absent.number)
+    assert cluster.run_until(lambda: memory.own_bytes > limit, 10.0)
+    cluster.run_for(10.0)
+    assert memory.own_bytes < limit

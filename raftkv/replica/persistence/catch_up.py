@@ -9,8 +9,12 @@ from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Cursor, EntriesUnavailable, Log
+from raftkv.system.budget import Holding
 
 logger = logging.getLogger(__name__)
+
+READ_MESSAGES = 3
+"""Estimated memory of a read, in full appends: the result, the entry before it, and the records being decoded."""
 
 
 class EntryFetcher:
@@ -26,6 +30,7 @@ class EntryFetcher:
         thread: Blocking,
         fail_stop: FailStop,
         wake: Callable[[], None],
+        memory: Holding,
     ) -> None:
         """Start without any read.
 
@@ -37,6 +42,7 @@ class EntryFetcher:
             thread: reads the log.
             fail_stop: shows whether the member has stopped.
             wake: wakes the Ready loop.
+            memory: counts the reads in progress. The transport counts their results.
         """
         self._node = node
         self._wal = wal
@@ -45,6 +51,7 @@ class EntryFetcher:
         self._read_thread = thread
         self._fail_stop = fail_stop
         self._wake = wake
+        self._memory = memory
         self._reading: set[NodeId] = set()
         self._cursors: dict[NodeId, Cursor] = {}
         """The cursors that are not in use by the thread."""
@@ -82,6 +89,7 @@ class EntryFetcher:
 
         def done() -> None:
             self._reading.remove(fetch.peer)
+            self._count_reads()
             if cursor is not None:
                 self._cursors[fetch.peer] = cursor
             if not self._fail_stop.stopped:
@@ -89,7 +97,11 @@ class EntryFetcher:
                 self._wake()
 
         self._reading.add(fetch.peer)
+        self._count_reads()
         self._jobs.run(self._read_thread, read, done)
+
+    def _count_reads(self) -> None:
+        self._memory.resize(len(self._reading) * READ_MESSAGES * self._node.config.max_message_bytes)
 
     def _open(self, fetch: Fetch, store_bytes: int) -> Cursor:
         """Return a cursor, unless a snapshot serves the follower better. Blocks."""

@@ -9,6 +9,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.host import Remember
+from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import PeerTransport
 from raftkv.transport.peer import snapshot as peer_snapshot
@@ -30,7 +31,7 @@ class PeerNetwork:
         dial: Dialer,
         rng: random.Random,
         snapshot_bytes_per_second: int,
-        window_bytes: int,
+        memory: MemoryBudget,
     ) -> None:
         """Create the network, without connecting yet.
 
@@ -40,7 +41,7 @@ class PeerNetwork:
             dial: opens connections to peer URLs.
             rng: the transport's source of random numbers.
             snapshot_bytes_per_second: the maximum rate at which a snapshot is sent.
-            window_bytes: the window of the memory budget, which limits the queue of entries for each peer.
+            memory: counts and limits the messages that wait for each peer.
         """
         self.authenticator = identity.authenticator(membership)
         self._dial = dial
@@ -57,7 +58,7 @@ class PeerNetwork:
             is_removed=membership.is_removed,
             on_removed=lambda: self._replica.fail_stop.set_removed(),
             dial=dial,
-            window_bytes=window_bytes,
+            memory=memory,
         )
 
     def attach(self, replica: Replica, remember: Remember) -> None:

@@ -165,7 +165,7 @@ class SystemHost:
             dial=self._dial,
             rng=self._rng,
             snapshot_bytes_per_second=rate,
-            window_bytes=self._memory.window_bytes,
+            memory=self._memory,
         )
         self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))

@@ -12,7 +12,7 @@ from collections import deque
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import AppendEntries, Message, Propose
-from raftkv.system.resources import UNLIMITED
+from raftkv.system.budget import Holding, MemoryBudget
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.connection import ClientStream
 
@@ -37,11 +37,15 @@ def is_bulk(message: Message) -> bool:
 class Lane:
     """A limited queue of encoded messages. A message that was passed to a connection is never sent again."""
 
-    def __init__(self, *, bulk: bool, window_bytes: int = UNLIMITED) -> None:
+    def __init__(self, memory: MemoryBudget, *, bulk: bool) -> None:
+        """`memory` counts what a `flush` leaves waiting, so a fast link costs no accounting."""
+        self._memory = Holding(memory)
         self._bulk = bulk
-        self._max_bytes = min(MAX_BULK_BYTES, BULK_WINDOWS * window_bytes)
+        self._max_bytes = min(MAX_BULK_BYTES, BULK_WINDOWS * memory.window_bytes)
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
+        self._batch_bytes = 0
+        """Size of the last batch, which a congested connection still holds."""
         self.call: ClientStream | None = None
         self.sent_history = ""
         """This member's history ID, as the peer knows it from `call`."""
@@ -69,8 +73,8 @@ class Lane:
         return not full
 
     def _is_full(self) -> bool:
-        if self.call is None:
-            return len(self._queue) >= MAX_WAITING_MESSAGES
+        if self.call is None and len(self._queue) >= MAX_WAITING_MESSAGES:
+            return True
         if self._bulk:
             # The new message's size is left out: one that alone exceeds the limit must still reach the follower.
             return self._queued_bytes >= self._max_bytes
@@ -80,6 +84,7 @@ class Lane:
         """Send a newly learned history ID, then messages until the connection is congested. Return the bytes sent."""
         call, sent = self.call, 0
         if call is None:
+            self._count(self._queued_bytes)
             return 0
         if history and not self.sent_history:
             self.sent_history = history
@@ -90,7 +95,13 @@ class Lane:
             batch = self._take()
             call.write(batch)
             sent += len(batch)
+            self._batch_bytes = len(batch)
+        self._count(self._queued_bytes + self._batch_bytes if call.congested else 0)
         return sent
+
+    def _count(self, size: int) -> None:
+        if size != self._memory.size_bytes:
+            self._memory.resize(size)
 
     def _take(self) -> bytes:
         """Remove one batch from the front: as many messages as fit, and at least one."""
@@ -106,4 +117,5 @@ class Lane:
         """Forget the connection and the queued messages. They are outdated, and Raft repeats them."""
         self.call = None
         self._queue.clear()
-        self._queued_bytes = 0
+        self._queued_bytes = self._batch_bytes = 0
+        self._count(0)

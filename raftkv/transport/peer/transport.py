@@ -41,8 +41,8 @@ from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.system.backoff import Backoff
+from raftkv.system.budget import MemoryBudget
 from raftkv.system.histogram import Histogram, doubling
-from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.grpc.inflight import within
 from raftkv.transport.peer import codec
@@ -107,7 +107,7 @@ class PeerTransport:
         is_removed: Callable[[NodeId], bool] = lambda _: False,
         on_removed: Callable[[], None] = lambda: None,
         dial: Dialer | None = None,
-        window_bytes: int = UNLIMITED,
+        memory: MemoryBudget | None = None,
     ) -> None:
         """Create a transport, which has no peers until `update`.
 
@@ -125,7 +125,7 @@ class PeerTransport:
             is_removed: returns whether a member was removed. Its calls are then refused with that explanation.
             on_removed: called when a peer refuses this member because it was removed.
             dial: opens connections; by default, with the system's certificate authorities.
-            window_bytes: the window of the memory budget, which limits the queue of entries for each peer.
+            memory: counts and limits the messages that wait for each peer.
         """
         self.authenticator = authenticator
         self._member_id = authenticator.member_id
@@ -141,7 +141,7 @@ class PeerTransport:
         self._is_removed = is_removed
         self.on_removed = on_removed
         self.dial = dial or Dialer()
-        self.window_bytes = window_bytes
+        self.memory = memory or MemoryBudget()
         self._leaving: dict[_Stream, asyncio.TimerHandle] = {}
         self._incoming: dict[asyncio.Task[None], _Caller] = {}
         """Open streams from other members. Cancelling the task ends the stream."""
@@ -220,6 +220,9 @@ class PeerTransport:
                 reader.cancel()
 
     def _retire(self, stream: "_Stream") -> None:
+        # Send any delayed commit index: a leader that has removed itself has no later chance to announce that commit.
+        stream.send_delayed()
+        stream.reset()
         if stream.task is not None:
             self.cancel(stream.task)
 
@@ -289,9 +292,6 @@ class PeerTransport:
         for reader in self._incoming:
             reader.cancel()
         for stream in (*self._leaving, *self._streams.values(), *self._responses.values()):
-            # Send any delayed commit index: a leader that has removed itself has no later chance to announce that
-            # commit.
-            stream.send_delayed()
             self._retire(stream)
         for timer in self._leaving.values():
             timer.cancel()
@@ -411,8 +411,8 @@ class _Stream:
         self.urls = urls
         self.url: str | None = None
         self.task: asyncio.Task[None] | None = None
-        self._urgent = Lane(bulk=False)
-        self._bulk = Lane(bulk=True, window_bytes=transport.window_bytes)
+        self._urgent = Lane(transport.memory, bulk=False)
+        self._bulk = Lane(transport.memory, bulk=True)
         self._reported = False
         self._received_at_report = 0
         """Number of bytes received from the peer when the last loss was reported."""
@@ -532,7 +532,7 @@ class _Stream:
             if was_connected:
                 backoff.reset()
                 transport.disconnections[self.peer] += 1
-                self._forget()
+                self.reset()
                 self._called.clear()
                 # Reconnect immediately, to find out whether the peer has died. Pause only after a short-lived stream.
                 pause = backoff.next_delay() - (time.monotonic() - began)
@@ -553,7 +553,8 @@ class _Stream:
             # Python 3.11's `wait_for` would swallow a cancellation that coincides with the peer's call.
             await within(seconds, self._called.wait())
 
-    def _forget(self) -> None:
+    def reset(self) -> None:
+        """Forget the connections, and release the queued messages."""
         self._urgent.reset()
         self._bulk.reset()
 
@@ -594,7 +595,7 @@ class _Stream:
         if code in (Code.FAILED_PRECONDITION, Code.UNAVAILABLE):
             # The peer is reachable but refuses the stream, perhaps only for now: try again, less and less often.
             self._turned_away = True
-            self._forget()
+            self.reset()
         if (code, details) == (Code.FAILED_PRECONDITION, REMOVED):
             # A stranger may have said this before it knew our history. A peer repeats it to the next stream.
             if opened_with == transport.authenticator.history:

@@ -101,8 +101,35 @@ async def test_a_silent_first_url_is_not_waited_for() -> None:
 
 def test_the_queue_for_a_slow_link_fits_the_memory_limit() -> None:
     memory = memory_budget(256 << 20)
-    lane = Lane(bulk=True, window_bytes=memory.window_bytes)
+    lane = Lane(memory, bulk=True)
     lane.call = Mock(congested=True, unsent_bytes=0)
     while lane.put(append(1, 2, 1, 1 << 20)):
         pass
     assert 2 * memory.window_bytes < lane.unsent_bytes < memory.reserve_bytes + (1 << 20)
+
+
+@pytest.mark.parametrize("connected", [True, False])
+def test_the_queues_of_four_peers_are_counted_until_they_are_sent(connected: bool) -> None:
+    memory = memory_budget(256 << 20)
+    lanes, queued = [Lane(memory, bulk=True) for _ in range(4)], 0
+    for lane in lanes:
+        lane.call = Mock(congested=True) if connected else None
+        while lane.put(append(1, 2, 1, 2 << 20)):
+            queued += 2 << 20
+        lane.flush("")
+    assert queued == 4 * memory.reserve_bytes
+    assert memory.used_bytes == pytest.approx(queued, rel=0.01)
+    for lane in lanes:
+        lane.call = Mock(congested=False)
+        lane.flush("")
+    assert memory.used_bytes == 0
+
+
+def test_a_stuck_link_holds_memory_until_the_transport_is_closed() -> None:
+    async def scenario() -> None:
+        async with stuck_entries() as (a, _, _):
+            a.send(*(append(1, 2, number, 1 << 20) for number in range(8, 64)))
+            assert a.transport.memory.own_bytes > 16 << 20
+        assert a.transport.memory.own_bytes == 0
+
+    run(scenario())
