@@ -62,6 +62,8 @@ class MemoryBudget:
         """Size at which the index is full. A member that receives a snapshot holds two."""
         self.window_bytes = reserve_bytes // 4 if limited else UNLIMITED
         """Bytes that one stage of replication passes on before it waits for the next one."""
+        self.page_bytes = reserve_bytes // 2
+        """The part of the reserve that pages may use together, and so the size up to which a response is a page."""
         self.own_bytes = 0
         """Size of all holdings."""
         self.index_bytes = 0
@@ -98,11 +100,11 @@ class MemoryBudget:
         return self._counted(self.own_bytes) + size - self.max_bytes
 
     def admits_page(self, size: int, held_bytes: int = 0) -> bool:
-        """Return whether a response is a page, and may be added to the most that small calls can hold.
+        """Return whether a response is a page, and may be added to the most that calls of any priority can hold.
 
         `held_bytes` are taken as free.
         """
-        return size <= self.reserve_bytes // 2 and self.free_bytes + held_bytes >= -self.reserve_bytes * 7 // 8
+        return size <= self.page_bytes and self.free_bytes + held_bytes >= -self.reserve_bytes * 17 // 16
 
     def has_room(self, size: int = 1, *, essential: bool = False) -> bool:
         """Return whether `size` more bytes fit, after trying to free them if necessary."""

@@ -17,6 +17,7 @@ from tests.simulation.mutants import MUTANTS
 
 VALUE_BYTES = 4000
 SEGMENT_BYTES = 16 << 10
+STEP_SECONDS = 0.0001
 HELD, MISSED = 60, 20
 """Numbers of values."""
 
@@ -192,12 +193,12 @@ def test_a_full_member_raises_no_alarm_before_it_has_caught_up(absence: Absence)
     last_index = log.last_index
     cluster.start(absence.absent.number)
     absence.sent_bytes = 0
-    assert cluster.run_until(lambda: absence.sent_bytes > 0, 10.0)
+    assert cluster.run_until(lambda: absence.sent_bytes > 0, 10.0, STEP_SECONDS)
     replica = absence.absent.process.replica
     replica.api.quota.bytes = 1
     assert replica.node.log.last_index < last_index - MISSED // 2
-    assert cluster.run_until(lambda: replica.node.log.last_index >= log.snapshot_index, 10.0)
-    assert (log.last_index, absence.absent.snapshots) == (last_index, 0)
+    assert cluster.run_until(lambda: replica.node.log.last_index >= log.snapshot_index, 10.0, STEP_SECONDS)
+    assert (absence.alarmed(), absence.absent.snapshots) == (False, 0)
     assert cluster.run_until(absence.alarmed, 10.0)
 
 
@@ -206,6 +207,6 @@ def test_a_read_of_the_log_counts_as_memory(absence: Absence) -> None:
     cluster, memory = absence.cluster, absence.leader.process.replica.api.memory
     limit = memory.own_bytes + 3 * VALUE_BYTES
     cluster.start(absence.absent.number)
-    assert cluster.run_until(lambda: memory.own_bytes > limit, 10.0)
+    assert cluster.run_until(lambda: memory.own_bytes > limit, 10.0, STEP_SECONDS)
     cluster.run_for(10.0)
     assert memory.own_bytes < limit

@@ -96,6 +96,12 @@ class _Range:
         self.used = True
         """Whether a call has arrived since idle ranges were last forgotten."""
 
+    def postpone(self) -> None:
+        """End the current round, and move its unanswered calls to the next one."""
+        self.arrived = [call for call in [*self.admitted, *self.arrived] if not call.future.done()]
+        self.admitted.clear()
+        self.body = None
+
 
 class SharedRanges:
     """Serves repeated ranges from one body each, and spreads the responses over event loop iterations.
@@ -316,10 +322,14 @@ class SharedRanges:
         error = None if reading.cancelled() else reading.exception()
         if reading.cancelled() or shared.generation != self._store.generation:
             # After a snapshot, the scheduler has read the new store, which matches neither header nor permissions.
-            shared.arrived = [call for call in [*shared.admitted, *shared.arrived] if not call.future.done()]
-            shared.admitted.clear()
+            shared.postpone()
         elif error is None and self._has_room(reading.result()):
             shared.body = reading.result()
+        elif error is None and reading.result().bytes <= self._memory.page_bytes:
+            # A page is never refused. It cannot be kept either, so the other calls need another read.
+            shared.body = reading.result()
+            self._respond(shared)
+            shared.postpone()
         else:
             while shared.admitted:
                 shared.admitted.popleft().fail(error or Overloaded("bytes of responses wait to be sent"))

@@ -52,8 +52,6 @@ class ReadMemory:
         self.budget = budget
         self.refused = 0
         """Number of reads that were refused."""
-        self._page_bytes = budget.reserve_bytes // 2
-        """The part of the reserve that pages may use together, and so the size up to which a response is a page."""
         self._finished = [0, 0]
         """Size of the reads that ended after the last pass, and before it. The transport counts a response only one
         or two event loop iterations later, and no other read may take its memory meanwhile."""
@@ -69,7 +67,7 @@ class ReadMemory:
         budget = self.budget
         if not budget.limited:
             return UNLIMITED
-        return max(self._page_bytes, budget.max_bytes - budget.index_bytes - budget.reserve_bytes)
+        return max(budget.page_bytes, budget.max_bytes - budget.index_bytes - budget.reserve_bytes)
 
     def reserve(self, reservation: Reservation, size: int) -> bool:
         """Add `size` bytes to a reservation. Return False if it waits; `Reservation.then` is then called later.
@@ -116,14 +114,14 @@ class ReadMemory:
         )
 
     def _is_page(self, reservation: Reservation) -> bool:
-        return reservation.bytes + reservation.wanted <= self._page_bytes
+        return reservation.bytes + reservation.wanted <= self.budget.page_bytes
 
     def _needed(self, reservation: Reservation) -> int:
         """Return the `free_bytes` of the budget from which a reservation fits."""
         needed = reservation.wanted
         if self._is_page(reservation):
             # Connections and lock waiters can keep a quarter of the reserve for good. Any page fits beside them.
-            needed = min(needed - self._page_bytes, -reservation.bytes - self.budget.reserve_bytes // 4)
+            needed = min(needed - self.budget.page_bytes, -reservation.bytes - self.budget.reserve_bytes // 4)
         return needed + sum(self._finished)
 
     def _has_room(self, reservation: Reservation) -> bool:

@@ -30,7 +30,7 @@ T = TypeVar("T")
 class ByteReservation:
     """The memory of one call, in the account of its connection."""
 
-    __slots__ = ("_lasting_bytes", "_lasts", "_load", "_priority", "account", "bytes", "small_bytes")
+    __slots__ = ("_lasting_bytes", "_lasts", "_load", "_priority", "_spare_bytes", "account", "bytes", "small_bytes")
 
     def __init__(self, load: ServerLoad, account: Account, priority: Priority = Priority.SMALL) -> None:
         """`priority` applies while the reservation is small. `load` counts refusals."""
@@ -39,6 +39,7 @@ class ByteReservation:
         self._priority = priority
         self._lasts = False
         self._lasting_bytes = 0
+        self._spare_bytes = 0
         self.bytes = 0
         self.small_bytes = SMALL_BYTES
         """Size up to which the reservation is small."""
@@ -49,6 +50,9 @@ class ByteReservation:
         if change:
             self.set_lasting(self._lasts)
             self.account.count(change)
+        if not size and self._spare_bytes:
+            self.account.ledger.spare_bytes += self._spare_bytes
+            self._spare_bytes = 0
 
     def set_lasting(self, lasts: bool) -> None:
         """Say whether the client decides how long the memory stays. A large reservation never takes the reserve."""
@@ -59,8 +63,13 @@ class ByteReservation:
     def try_resize(self, size: int, *, is_next: bool = False) -> bool:
         """Change the reservation to `size` bytes, or return False if they do not fit."""
         priority = self._priority if size <= self.small_bytes else Priority.BULK
-        if size > self.bytes and not self.account.has_room(size - self.bytes, priority, is_next):
-            return False
+        more, ledger = size - self.bytes, self.account.ledger
+        if more > 0 and not self.account.has_room(more, priority, is_next):
+            # Leave as much again, or started calls could all wait for the memory of their requests.
+            if not is_next or priority is not Priority.SMALL or 2 * more > ledger.spare_bytes:
+                return False
+            ledger.spare_bytes -= more
+            self._spare_bytes += more
         self.resize(size)
         return True
 
@@ -106,13 +115,14 @@ class ByteReservation:
         return Overloaded("bytes of requests and responses are in flight")
 
 
-def check_response_fits(load: ServerLoad, size: int) -> None:
+def check_response_fits(load: ServerLoad, size: int, *, scheduled: bool = False) -> None:
     """Raise UNAVAILABLE if a response would take the memory of urgent calls.
 
     The response exists already, so waiting would save nothing. It may have any size while clients hold little else.
+    A page is never refused if it was `scheduled`: its read has then waited for the memory.
     """
     memory = load.memory
-    if memory.admits_page(size):
+    if size <= memory.page_bytes and (scheduled or memory.free_bytes >= -memory.reserve_bytes * 7 // 8):
         return
     if size - memory.reserve_bytes * 3 // 4 > memory.free_bytes and memory.client_bytes > memory.max_bytes >> 3:
         load.refused_calls += 1

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
+from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc.cancellation import TaskCancelScope
@@ -166,11 +167,11 @@ class Method:
         if isinstance(response, SharedMessage) and response.body.bytes > COPIED_BYTES:
             body = frame_shared(response, max_bytes)
             if load is not None and not load.holds(response.body):
-                check_response_fits(load, len(body))
+                check_response_fits(load, len(body), scheduled=True)
         else:
             body = frame_response(response, max_bytes)
             if load is not None and len(body) > COPIED_BYTES:
-                check_response_fits(load, len(body))
+                check_response_fits(load, len(body), scheduled=isinstance(response, (ChunkedMessage, SharedMessage)))
         size = len(body)
         calls = self.calls
         calls.sent += 1

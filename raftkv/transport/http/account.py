@@ -59,6 +59,9 @@ class Ledger:
         self.strangers_bytes = 0
         self.strangers_fixed_bytes = 0
         self.waiting = WaitingCalls(memory.reserve_bytes // 2)
+        self.spare_bytes = memory.reserve_bytes // 32
+        """Unused part of the memory that only small calls get whose turn has come, however much all others hold.
+        Without it, a flood of urgent calls would keep out every page."""
         self.min_strangers_bytes = memory.reserve_bytes // 4
         """Memory that strangers can use on a full member, because probes and new clients are among them."""
         self._max_strangers_bytes = max(min(memory.max_bytes // 4, MAX_STRANGERS_BYTES), self.min_strangers_bytes)
@@ -146,7 +149,7 @@ class Account:
             return priority is not Priority.BULK or memory.has_room(size)
         if priority is Priority.BULK:
             return self.total_bytes + size <= ledger.max_client_bytes and memory.has_room(size)
-        extra = memory.reserve_bytes * self._sixteenths(priority, is_next) // 16
+        extra = memory.reserve_bytes * self._share(priority, is_next) // 32
         if self.total_bytes + size > ledger.max_client_bytes + extra:
             return False
         if memory.has_room(size, essential=True) and size - extra <= memory.free_bytes:
@@ -154,17 +157,18 @@ class Account:
         # The response to a write can exceed the budget. It must not take the reserve from other connections.
         return ledger.total_bytes + size <= extra
 
-    def _sixteenths(self, priority: Priority, is_next: bool) -> int:
-        """Return the share of the reserve that a call may use."""
+    def _share(self, priority: Priority, is_next: bool) -> int:
+        """Return the share of the reserve that a call may use, in 32nds."""
         if priority is Priority.LASTING:
-            return 2
+            return 4
         if priority is Priority.URGENT:
-            return 16 if is_next else 15
+            return 32 if is_next else 30
         if self.privileged_bytes > SMALL_BYTES:
-            return 12
+            return 24
         if is_next:
-            return 14
-        return 13 if self.total_bytes - self.fixed_bytes - self.lasting_bytes < SMALL_BYTES else 12
+            # `Ledger.spare_bytes` are the 28th.
+            return 27
+        return 26 if self.total_bytes - self.fixed_bytes - self.lasting_bytes < SMALL_BYTES else 24
 
     def count(self, change: int) -> None:
         """Count memory (bytes) that a call takes, or returns if `change` is negative."""

@@ -21,10 +21,6 @@ class Queue(NamedTuple):
     """Whether the calls are small and end soon. Only such a call can take the place of another."""
     is_urgent: bool
 
-    def weight(self, size: int) -> int:
-        """Return what `size` bytes add to the queue's length. A few urgent calls weigh less than any other call."""
-        return size if self.is_urgent else size * (FEW_CALLS + 1)
-
 
 Refuse = Callable[[], None]
 """Ends the wait of a call, and identifies it."""
@@ -39,7 +35,7 @@ class WaitingCalls:
         self.calls = 0
         self.size_bytes = 0
         self._sizes: dict[Queue, dict[Refuse, int]] = {}
-        self._weights: dict[Queue, int] = {}
+        self._bytes: dict[Queue, int] = {}
         self._overflowed: set[Queue] = set()
 
     def is_next(self, queue: Queue, refuse: Refuse) -> bool:
@@ -50,23 +46,28 @@ class WaitingCalls:
         """Add a call that holds `size` bytes, or return False. `refuse` is called if another call takes its place."""
         is_preferred = queue.is_short and len(self._sizes.get(queue, ())) < FEW_CALLS
         divisor = 1 if is_preferred else 2
-        weight = self._weights.get(queue, 0) + queue.weight(size)
+        weight = self._weight(queue, size)
         while self.calls >= MAX_CALLS // divisor or self.size_bytes + size > self._max_bytes // divisor:
             if not is_preferred or not self._refuse_one(weight):
                 if queue in self._sizes:
                     self._overflowed.add(queue)
                 return False
         self._sizes.setdefault(queue, {})[refuse] = size
-        self._weights[queue] = weight
+        self._bytes[queue] = self._bytes.get(queue, 0) + size
         self.calls += 1
         self.size_bytes += size
         return True
 
+    def _weight(self, queue: Queue, more_bytes: int = 0) -> int:
+        """Return the length of a queue. A few urgent calls weigh less than any other call, unless they are a flood."""
+        size = self._bytes.get(queue, 0) + more_bytes
+        return size if queue.is_urgent and queue not in self._overflowed else size * (FEW_CALLS + 1)
+
     def _refuse_one(self, weight: int) -> bool:
         """Refuse the newest call of the longest queue, unless that weighs at most `weight`."""
-        if max(self._weights.values(), default=0) <= weight:
+        longest = max(self._bytes, key=self._weight, default=None)
+        if longest is None or self._weight(longest) <= weight:
             return False
-        longest = max(self._weights, key=self._weights.__getitem__)
         refuse = next(reversed(self._sizes[longest]))
         self._overflowed.add(longest)
         self.remove(longest, refuse)
@@ -79,7 +80,7 @@ class WaitingCalls:
         if (size := sizes.pop(refuse, None)) is not None:
             self.calls -= 1
             self.size_bytes -= size
-            self._weights[queue] -= queue.weight(size)
+            self._bytes[queue] -= size
             if not sizes:
-                del self._sizes[queue], self._weights[queue]
+                del self._sizes[queue], self._bytes[queue]
                 self._overflowed.discard(queue)

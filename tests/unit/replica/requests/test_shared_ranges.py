@@ -231,3 +231,14 @@ async def test_kept_bodies_give_way_to_any_other_use() -> None:
     await world.call(pb.RangeRequest(key=b"k", range_end=b"l"))
     assert world.memory.used_bytes
     assert world.memory.has_room(world.memory.max_bytes)
+
+
+async def test_a_page_that_cannot_be_kept_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
+    monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
+    world = World(keys=2, value=bytes(100_000))
+    world.memory.page_bytes = 300_000
+    requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
+    responses = await asyncio.gather(*[world.call(request) for request in requests * 100])
+    assert {decoded(response).count for response in responses} == {2}
+    assert world.shared.reads > len(requests)

@@ -184,8 +184,9 @@ def test_a_range_reserves_its_memory_before_it_fills_its_response(fields: dict[s
     assert 120_000 < len(response) <= reserved < 3 * len(response)
 
 
-async def test_pages_pass_small_calls_that_never_become_fewer() -> None:
+@pytest.mark.parametrize("held", [UNIT * 3 // 4, UNIT], ids=["small", "urgent"])
+async def test_pages_pass_calls_that_never_become_fewer(held: int) -> None:
     world = World()
-    world.memory.reserve(7 * UNIT + UNIT * 3 // 4)
+    world.memory.reserve(7 * UNIT + held)
     await asyncio.wait_for(asyncio.gather(*[world.read(0.125, 0.125, 0.25) for _ in range(20)]), 21 * EVICT_SECONDS)
     assert world.most == 8

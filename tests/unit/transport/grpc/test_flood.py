@@ -3,11 +3,16 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from unittest.mock import Mock
 
 import pytest
 
+from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.overload import Overloaded
+from raftkv.protocol.shared import SharedBody, SharedMessage
+from raftkv.protocol.status import StatusError
 from raftkv.system.budget import MemoryBudget
+from raftkv.transport.grpc import Method
 from raftkv.transport.grpc.inflight import CALL_BYTES, STREAM_BYTES, ByteReservation
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.account import Account, Ledger, Priority
@@ -54,13 +59,14 @@ async def flood(priority: Priority) -> AsyncIterator[tuple[ServerLoad, Account]]
             task.cancel()
         await asyncio.wait(tasks)
     assert (ledger.waiting.calls, ledger.waiting.size_bytes, ledger.total_bytes) == (0, 0, 0)
+    assert ledger.spare_bytes == Ledger(load.memory).spare_bytes
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("priority", [Priority.SMALL, Priority.URGENT], ids=["page", "renewal among deletions"])
+@pytest.mark.parametrize("priority", [Priority.SMALL, Priority.URGENT], ids=["page", "renewal"])
+@pytest.mark.parametrize("others", [Priority.SMALL, Priority.URGENT], ids=["puts", "deletions"])
 @pytest.mark.loop("virtual")
-async def test_another_connection_is_served(priority: Priority) -> None:
-    async with flood(priority) as (load, flooding):
+async def test_another_connection_is_served(others: Priority, priority: Priority) -> None:
+    async with flood(others) as (load, flooding):
         account = Account(flooding.ledger)
         for calls in (1, 2, 1, 2, 1):
             await asyncio.gather(*(call(load, account, priority, 0) for _ in range(calls)))
@@ -74,3 +80,23 @@ async def test_an_urgent_call_of_a_flooding_connection_waits_while_the_reserve_i
         buffers.count(RESERVE // 4)
         asyncio.get_running_loop().call_later(0.2, buffers.count, -RESERVE // 4)
         await call(load, flooding, Priority.URGENT, 0)
+
+
+@pytest.mark.loop("virtual")
+async def test_a_small_call_starts_while_urgent_ones_keep_the_whole_reserve() -> None:
+    load = ServerLoad(MemoryBudget(6 * RESERVE, RESERVE))
+    ledger = Ledger(load.memory)
+    Account(ledger).count(7 * RESERVE)
+    calls = asyncio.gather(*(call(load, Account(ledger), Priority.SMALL, 0.5) for _ in range(10)))
+    await asyncio.sleep(1.2)
+    assert ledger.total_bytes <= 7 * RESERVE + RESERVE // 32
+    await calls
+
+
+def test_a_page_is_sent_although_others_have_taken_the_reserve_during_its_read() -> None:
+    load, method, page = ServerLoad(MemoryBudget(6 * RESERVE, RESERVE)), Method.unary(Mock()), bytes(RESERVE // 4)
+    load.memory.reserve(7 * RESERVE)
+    for response in (ChunkedMessage(page), SharedMessage(b"", SharedBody([page]))):
+        assert len(method.encode_response(response, RESERVE, load)) > len(page)
+    with pytest.raises(StatusError):
+        method.encode_response(page, RESERVE, load)

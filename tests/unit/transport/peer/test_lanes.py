@@ -125,11 +125,8 @@ def test_the_queues_of_four_peers_are_counted_until_they_are_sent(connected: boo
     assert memory.used_bytes == 0
 
 
-def test_a_stuck_link_holds_memory_until_the_transport_is_closed() -> None:
-    async def scenario() -> None:
-        async with stuck_entries() as (a, _, _):
-            a.send(*(append(1, 2, number, 1 << 20) for number in range(8, 64)))
-            assert a.transport.memory.own_bytes > 16 << 20
-        assert a.transport.memory.own_bytes == 0
-
-    run(scenario())
+async def test_a_stuck_link_holds_memory_until_the_transport_is_closed() -> None:
+    async with stuck_entries() as (a, _, _):
+        a.send(*(append(1, 2, number, 1 << 20) for number in range(8, 64)))
+        assert a.transport.memory.own_bytes > 16 << 20
+    assert a.transport.memory.own_bytes == 0
