@@ -92,7 +92,12 @@ def catch_up(member: MemberProcess) -> None:
     """Start a member, and wait until it has received a snapshot."""
     before = member.log().count(INSTALLED)
     member.start(CONFINED)
-    until(lambda: member.log().count(INSTALLED) > before or not member.running(), "it has a snapshot", SECONDS, POLL_SECONDS)
+    until(
+        lambda: member.log().count(INSTALLED) > before or not member.running(),
+        "it has a snapshot",
+        SECONDS,
+        POLL_SECONDS,
+    )
     member.wait_started()
 
 

@@ -62,6 +62,7 @@ async def flood(priority: Priority) -> AsyncIterator[tuple[ServerLoad, Account]]
     assert ledger.spare_bytes == Ledger(load.memory).spare_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("priority", [Priority.SMALL, Priority.URGENT], ids=["page", "renewal"])
 @pytest.mark.parametrize("others", [Priority.SMALL, Priority.URGENT], ids=["puts", "deletions"])
 @pytest.mark.loop("virtual")
