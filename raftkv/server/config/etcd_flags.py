@@ -33,7 +33,8 @@ IGNORED_SWITCHES = _names("""
     experimental-enable-lease-checkpoint experimental-enable-lease-checkpoint-persist experimental-memory-mlock
     experimental-peer-skip-client-san-verification experimental-stop-grpc-service-on-defrag
     experimental-txn-mode-write-with-shared-buffer initial-election-tick-advance memory-mlock
-    peer-skip-client-san-verification pre-vote skip-client-san-verification socket-reuse-address socket-reuse-port
+    next-cluster-version-compatible peer-skip-client-san-verification pre-vote skip-client-san-verification
+    socket-reuse-address socket-reuse-port
 """)
 """Boolean flags without a counterpart."""
 

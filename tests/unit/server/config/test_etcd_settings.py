@@ -197,3 +197,9 @@ def test_a_variable_that_asks_for_a_missing_protection_is_refused(name: str) -> 
         parse([], {name: "s3cret"})
     assert "s3cret" not in str(refusal.value)
     assert parse([], {name: ""}) == Config()
+
+
+def test_the_setting_that_etcd_druid_always_writes_is_accepted(tmp_path: Path) -> None:
+    file = tmp_path / "etcd.conf.yaml"
+    file.write_text("name: etcd-main\nnext-cluster-version-compatible: true\n")
+    assert parse(["--config-file", str(file)], {}).name == "etcd-main"
