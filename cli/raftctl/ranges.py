@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO, NamedTuple
 
-from raftkv.client._core.paging import Pages
+from raftkv.client._core.paging import MissingKeys, Pages
 from raftkv.errors import Compacted
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 
@@ -52,6 +52,8 @@ def fetch(
                 summary = _collect(stream(request) if stream else _pages(call, request), spool)
             except Compacted:
                 continue
+            except MissingKeys:
+                break
             yield Range(summary, spool)
             return
     # Fall back to a single request, which a compaction cannot interrupt. If the caller asked for a compacted revision,

@@ -1,6 +1,16 @@
 """Split a range into pages. Without I/O."""
 
+from raftkv.client.errors import Refused
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.status import Code
+
+
+class MissingKeys(Refused):
+    """The pages of a range have fewer keys than the server counted. kine does that if the range has no end."""
+
+    def __init__(self, received: int, expected: int) -> None:
+        problem = f"the server returned only {received} of {expected} keys in pages"
+        super().__init__(Code.DATA_LOSS, f"{problem}: read a prefix, or the whole range with one request")
 
 
 class Pages:
@@ -14,7 +24,7 @@ class Pages:
     MAX_KEYS = 10_000
 
     def __init__(self, request: pb.RangeRequest, *, page_bytes: int = 1 << 20) -> None:
-        """Copy `request`, whose limit applies to all pages together.
+        """Copy `request`, whose limit applies to all pages together. It must not filter by revision.
 
         Raises:
             ValueError: the request has a sort order other than by ascending key.
@@ -25,18 +35,26 @@ class Pages:
         self.request = pb.RangeRequest()
         self.request.CopyFrom(request)
         self._limit = max(request.limit, 0)
-        self._received = 0
+        self._received = self._expected = 0
         self._page_bytes = page_bytes
         self._set_limit(self.FIRST_KEYS)
 
     def take(self, response: pb.RangeResponse) -> bool:
-        """Set `request` to the next page; return False if this was the last one."""
+        """Set `request` to the next page; return False if this was the last one.
+
+        Raises:
+            MissingKeys: the pages ended before the count of the first one, and before the limit.
+        """
+        if not self._received:
+            self._expected = min(response.count, self._limit or response.count)
         keys = len(response.kvs)
         self._received += keys
         if not response.more or not keys or (self._limit and self._received >= self._limit):
+            if self._received < self._expected:
+                raise MissingKeys(self._received, self._expected)
             return False
         self.request.key = response.kvs[-1].key + b"\0"
-        self.request.revision = self.request.revision or response.header.revision
+        self.request.revision = max(self.request.revision, 0) or response.header.revision
         self._set_limit(keys * self._page_bytes // max(response.ByteSize(), 1))
         return True
 

@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Iterable
 from dataclasses import dataclass, field
 
 from raftkv.client import AsyncClient, rpcs
-from raftkv.client._core.paging import Pages
+from raftkv.client._core.paging import MissingKeys, Pages
 from raftkv.client._core.scope import key_range
 from raftkv.pb.rpc_pb2 import RangeRequest
 
@@ -118,8 +118,11 @@ async def scan(client: AsyncClient, tally: Tally) -> AsyncGenerator[tuple[int, i
         keys, start = [kv.key for kv in page.kvs], 0
         while part := keys[start : start + batch]:
             request = RangeRequest(key=part[0], range_end=part[-1] + b"\0", revision=tally.revision)
+            kvs = (await client.call(rpcs.RANGE, request)).kvs
+            if len(kvs) < len(part):
+                raise MissingKeys(done + len(kvs), total)
             received = 0
-            for kv in (await client.call(rpcs.RANGE, request)).kvs:
+            for kv in kvs:
                 size = len(kv.key) + len(kv.value)
                 tally.add(kv.key, size)
                 received += size

@@ -94,6 +94,15 @@ def test_a_compaction_between_pages_restarts_the_range(client: Client, compactio
     assert bool(limits[-1]) == paged
 
 
+@pytest.mark.parametrize("limit", [0, 150])
+def test_pages_that_end_early_are_replaced_by_one_request(client: Client, limit: int) -> None:
+    def call(request: RangeRequest) -> RangeResponse:
+        return RangeResponse() if request.revision else client.call(RANGE, request)
+
+    with ranges.fetch(call, RangeRequest(**ALL, limit=limit)) as found:
+        assert keys(found) == KEYS[: limit or None]
+
+
 def test_a_compacted_revision_is_an_error(client: Client) -> None:
     compact(client)
     with pytest.raises(Compacted), ranges.fetch(partial(client.call, RANGE), RangeRequest(**ALL, revision=2)):
