@@ -43,6 +43,8 @@ PROBE_SECONDS = 2.0
 """Time after which a member that has not answered a probe counts as frozen."""
 FIRST_ID = 1 << 32
 """First watch ID that the client chooses. Servers count from 0."""
+ID_REFUSAL = "unsupported options in watch request"
+"""End of the reason with which kine refuses a watch ID that the client has chosen."""
 ALL_WATCHERS = -1
 """Watch ID of the response to a request for progress."""
 
@@ -118,6 +120,8 @@ class _StreamState:
     """A revision that the member is known to have reached."""
     keeps_ids: bool = False
     """Whether the server is known to use the watch IDs that the client chooses."""
+    refuses_ids: bool = False
+    """Whether the server has refused such an ID, and must choose them itself."""
     trusts_progress: bool | None = None
     """Whether its reports of progress are reliable; None: not known yet."""
     wants_progress: bool = False
@@ -226,7 +230,8 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
             return
         while self._may_send():
             if (watcher := self._unsent.popleft()) in self._watchers:
-                registration = _Registration(watcher, next(self._ids), current.progress_requests)
+                watch_id = 0 if current.refuses_ids else next(self._ids)
+                registration = _Registration(watcher, watch_id, current.progress_requests)
                 self._watchers[watcher] = registration
                 current.unconfirmed.append(registration)
                 stream.send(watcher.place.request(registration.id, current.revision))
@@ -297,6 +302,9 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
             self._current.active[registration.id] = registration
         if watcher not in self._watchers:
             self._cancel(registration)
+        elif response.cancel_reason.endswith(ID_REFUSAL) and not self._current.refuses_ids:
+            self._current.refuses_ids = True
+            self._unsent.appendleft(watcher)
         elif response.canceled:
             self._take(registration, response)
         elif watcher.place.started_late(response.header.revision):
