@@ -12,6 +12,7 @@ The other commands are in `txn`, `watch`, `lease`, `concurrency`, `member`, `end
 `snapshot`, `backup`, `revert`, `make_mirror`, `check`, `doctor`, `du` and `console`. They share these helpers:
 
 backup_listing  describes the timelines of an archive
+mirror_leases   copies and renews the leases of a mirror
 ranges          fetches large ranges
 startup         waits for a cluster that is starting
 discovery       finds endpoints in DNS

@@ -10,19 +10,23 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from itertools import groupby
+from typing import NamedTuple, TypeVar
 
 import click
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, UINT, Command, switch
 from raftctl.golang import raw
+from raftctl.mirror_leases import ROUND_SECONDS, MirrorLeases
 from raftctl.ranges import fetch
 from raftctl.session import session
 from raftctl.startup import when_ready
-from raftkv.client import Client, ClientError, Delete, Event, Put, Unavailable, Watch
+from raftkv.client import Client, ClientError, Delete, Event, Put, Watch
+from raftkv.client.errors import concerns_member
 from raftkv.client.rpcs import RANGE
+from raftkv.errors import LeaseNotFound
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
 from raftkv.protocol.status import Code
@@ -35,7 +39,9 @@ BATCH_BYTES = 1 << 20
 """Maximum size of a transaction of the initial copy, except for a single larger key."""
 PAUSE_SECONDS = 0.5
 _TRANSIENT = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.INTERNAL})
-"""Codes of errors after which a write is repeated."""
+"""Codes of errors after which a request is repeated."""
+
+T = TypeVar("T")
 
 
 @click.command("make-mirror", cls=Command, arguments="DESTINATION")
@@ -67,10 +73,13 @@ def make_mirror(
 ) -> None:
     """Copy the keys of a cluster to DESTINATION, and follow its changes.
 
-    DESTINATION is one or more endpoints, separated by commas. Both clusters can be raftkv or etcd. After a lost
-    connection the mirror resumes where it was. Every 30 s it prints the number of changes written, and when it exits
-    it prints the --rev with which to resume. Leases are not copied, and keys that exist only at the destination are
+    DESTINATION is one or more endpoints, separated by commas. Both clusters can be raftkv or etcd, and the source can
+    be kine. After a lost connection the mirror resumes where it was. Every 30 s it prints the number of changes
+    written, and when it exits it prints the --rev with which to resume. Keys that exist only at the destination are
     kept. TLS with DESTINATION depends only on the --dest-… flags.
+
+    Leases keep their IDs and TTLs, and are renewed while they live at the source. Revisions change, and with them the
+    order of locks and their fencing tokens: stop all contenders at the source before any starts at DESTINATION.
 
     \b
     Examples:
@@ -113,6 +122,14 @@ def _report(mirror: "Mirror", ended: threading.Event) -> None:
             print(mirror.changes)
 
 
+class _Change(NamedTuple):
+    """A put at the source, or a deletion if `value` is None."""
+
+    key: bytes
+    value: bytes | None
+    lease: int
+
+
 class Mirror:
     """Copies the keys with a prefix from one cluster to another, and then follows their changes.
 
@@ -130,8 +147,8 @@ class Mirror:
         self._prefix = prefix
         self._target = target
         self._max_ops = max_ops
-        self._first = prefix or b"\0"
-        self._end = prefix_end(prefix)
+        self._all_keys = rpc_pb2.RangeRequest(key=prefix or b"\0", range_end=prefix_end(prefix))
+        self._leases = MirrorLeases(source, sink, copy_all=not prefix)
         self._next_revision = 0
         self.changes = 0
         """Number of puts and deletions written."""
@@ -146,9 +163,17 @@ class Mirror:
         """
         self._next_revision = max(revision, 0)
         with contextlib.ExitStack() as stack:
-            watch = self._watch(stack, revision) if revision > 0 else self._copy(stack, show)
+            stack.callback(self._leases.close)
+            if revision > 0:
+                watch = self._watch(stack, revision)
+                self._restore()
+            else:
+                watch = self._copy(stack, show)
             show(self._position())
             while True:
+                self._keep_leases()
+                if not watch.wait(ROUND_SECONDS):
+                    continue
                 batch = watch.next_batch()
                 for revision, events in groupby(batch.events, key=lambda event: event.revision):
                     self._follow(events)
@@ -156,20 +181,30 @@ class Mirror:
                 self._next_revision = batch.revision + 1
                 show(self._position())
 
+    def _keep_leases(self) -> None:
+        _retry(self._leases.renew)
+        if lost := set(self._leases.lost):
+            self._leases.lost -= lost
+            print(f"Warning: {len(lost)} of the leases ended only at the destination; copying again", file=sys.stderr)
+            self._restore(lost)
+
     def _watch(self, stack: contextlib.ExitStack, revision: int) -> Watch[bytes]:
         # Progress notifications advance the position of a mirror whose keys do not change. Otherwise a compaction
         # would overtake it, and it could not resume.
-        watch = self._source.watch(self._first, self._end, start_revision=revision, progress_notify=True)
+        keys = self._all_keys
+        watch = self._source.watch(keys.key, keys.range_end, start_revision=revision, progress_notify=True)
         return stack.enter_context(watch)
 
     def _follow(self, events: Iterable[Event[bytes]]) -> None:
         """Write the changes of one revision."""
         # Keep only the last change of each key: a revision can delete a key and put it again, but a transaction may
         # change each key only once.
-        last = {raw(event.key): event.value for event in events}
-        ops = [self._op(key, value) for key, value in last.items()]
-        for start in range(0, len(ops), self._max_ops):
-            self._write(ops[start : start + self._max_ops])
+        last = {raw(event.key): event.item for event in events}
+        changes = [
+            _Change(key, item.value, item.lease) if item else _Change(key, None, 0) for key, item in last.items()
+        ]
+        for start in range(0, len(changes), self._max_ops):
+            self._write(changes[start : start + self._max_ops])
 
     def _position(self) -> str:
         reached = f", up to revision {self._next_revision - 1}" if self._next_revision else ""
@@ -182,7 +217,7 @@ class Mirror:
 
     def _copy(self, stack: contextlib.ExitStack, show: Callable[[str], None]) -> Watch[bytes]:
         """Copy all keys as of one revision, and return the watch of the later changes, which `stack` closes."""
-        with fetch(self._range, rpc_pb2.RangeRequest(key=self._first, range_end=self._end)) as found:
+        with fetch(self._range, self._all_keys) as found:
             following = found.summary.header.revision + 1
             # Open the watch first, because the source may compact this revision while the keys are being written.
             watch = self._watch(stack, following)
@@ -192,42 +227,62 @@ class Mirror:
         self._next_revision = following
         return watch
 
+    def _restore(self, leases: set[int] | None = None) -> None:
+        """Write the keys of these leases again, which may have expired at the destination; None: of all leases."""
+        with fetch(lambda request: _retry(lambda: self._range(request)), self._all_keys) as found:
+            for page in found.pages:
+                # Later changes arrive through the watch, in their order.
+                leased = (kv for kv in page.kvs if kv.lease and kv.mod_revision < self._next_revision)
+                self._put(kv for kv in leased if leases is None or kv.lease in leases)
+
     def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
         """Fetch a page. Retry while the source is unavailable, except for the first page, whose revision is 0."""
-        while True:
-            try:
-                return self._source.call(RANGE, request)
-            except Unavailable:
-                if not request.revision:
-                    raise
-            time.sleep(PAUSE_SECONDS)
+        if not request.revision:
+            return self._source.call(RANGE, request)
+        _retry(self._leases.renew)
+        return _retry(lambda: self._source.call(RANGE, request))
 
     def _put(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
-        ops: list[Put[bytes] | Delete] = []
+        # kine lists compact_rev_key twice, and a transaction may change each key only once.
+        changes: dict[bytes, _Change] = {}
         size = 0
         for kv in kvs:
             cost = len(kv.key) + len(kv.value)
-            if ops and (len(ops) == self._max_ops or size + cost > BATCH_BYTES):
-                self._write(ops)
-                ops, size = [], 0
-            ops.append(self._op(kv.key, kv.value))
+            if changes and (len(changes) == self._max_ops or size + cost > BATCH_BYTES):
+                self._write(changes.values())
+                changes, size = {}, 0
+            changes[kv.key] = _Change(kv.key, kv.value, kv.lease)
             size += cost
-        self._write(ops)
+        if changes:
+            self._write(changes.values())
 
-    def _op(self, key: bytes, value: bytes | None) -> Put[bytes] | Delete:
-        """Return the write at the destination for a key of the source; a `value` of None deletes it."""
-        key = self._target + key[len(self._prefix) :]
-        return Delete(key) if value is None else Put(key, value)
+    def _write(self, changes: Collection[_Change]) -> None:
+        _retry(self._leases.renew)
+        _retry(lambda: self._commit(changes))
+        self.changes += len(changes)
 
-    def _write(self, ops: Sequence[Put[bytes] | Delete]) -> None:
-        if not ops:
-            return
+    def _commit(self, changes: Collection[_Change]) -> None:
+        leases = {change.lease for change in changes if change.lease}
         while True:
+            copies = self._leases.provide(leases)
             try:
-                self._sink.txn(then=ops)
-                break
-            except ClientError as error:
-                if error.code not in _TRANSIENT:
-                    raise
-            time.sleep(PAUSE_SECONDS)
-        self.changes += len(ops)
+                self._sink.txn(then=[self._op(change, copies.get(change.lease)) for change in changes])
+            except LeaseNotFound:
+                self._leases.check(leases)
+            else:
+                return
+
+    def _op(self, change: _Change, lease: int | None) -> Put[bytes] | Delete:
+        key = self._target + change.key[len(self._prefix) :]
+        return Delete(key) if change.value is None else Put(key, change.value, lease=lease)
+
+
+def _retry(operation: Callable[[], T]) -> T:
+    """Repeat an operation until both clusters respond to it."""
+    while True:
+        try:
+            return operation()
+        except ClientError as error:
+            if error.code not in _TRANSIENT and not concerns_member(error):
+                raise
+        time.sleep(PAUSE_SECONDS)

@@ -7,10 +7,6 @@ import random
 import re
 import select
 import signal
-import subprocess
-import sys
-import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,45 +15,16 @@ from raftkv.client import Client, ClientTls, Delete, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from tests.support import zygote
 from tests.support.certificates import Authority
+from tests.support.mirrors import SECONDS, content, mirror, wait_for
 from tests.support.processes import free_ports
-from tests.support.raftctl import environment, raftctl
+from tests.support.raftctl import raftctl
 from tests.support.restoring import changes
 from tests.support.servers import ETCD, serve, serve_tls
-from tests.support.terminal import TERMINAL
 
-SECONDS = 60.0
 PAIRS = [
     pytest.param("etcd", "raftkv", marks=ETCD.marks),
     pytest.param("raftkv", "etcd", marks=ETCD.marks),
 ]
-
-
-@contextlib.contextmanager
-def mirror(
-    source: str, destination: str, *flags: str, stderr: int = subprocess.PIPE
-) -> Iterator[subprocess.Popen[str]]:
-    """Run a mirror, and check that it does not end by itself."""
-    command = [sys.executable, "-m", "raftctl", "--endpoints", source, "make-mirror", *flags, destination]
-    variables = environment(**TERMINAL)
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True, env=variables) as running:
-        try:
-            yield running
-            assert running.poll() in (None, 130)
-        finally:
-            running.kill()
-
-
-def wait_for(client: Client, key: bytes, value: bytes) -> None:
-    """Wait until a key has a value. All earlier writes have been copied by then."""
-    deadline = time.monotonic() + SECONDS
-    while (kv := client.get(key)) is None or kv.value != value:
-        assert time.monotonic() < deadline, f"{key!r} was not copied"
-        time.sleep(0.05)
-
-
-def content(client: Client, prefix: bytes) -> dict[bytes, bytes]:
-    """Return the keys with a prefix, without the prefix."""
-    return {item.key.encode(): item.value for item in client.namespace(prefix).scan()}
 
 
 def write(client: Client, rng: random.Random, times: int) -> None:
