@@ -1,8 +1,6 @@
 """Tokens and passwords."""
 
 import json
-import subprocess
-import sys
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
@@ -272,6 +270,3 @@ def test_a_password_that_bcrypt_would_truncate_is_refused() -> None:
         passwords.hash_password("a\0a", 4)
     with pytest.raises(StatusError, match="bcrypt: password length exceeds 72 bytes"):
         passwords.hash_password("x" * 73, 4)
-
-
-@pytest.mark.slow
