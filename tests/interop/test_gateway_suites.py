@@ -12,6 +12,7 @@ from xml.etree import ElementTree
 import pytest
 
 from tests.support import etcd_programs
+from tests.support.installation import environment
 from tests.support.servers import serve
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
@@ -25,13 +26,13 @@ def install(directory: Path, *packages: str) -> Path:
     return python
 
 
-def run_suite(python: Path, directory: Path, *arguments: str, **environment: str) -> tuple[set[str], set[str]]:
+def run_suite(python: Path, directory: Path, *arguments: str, **variables: str) -> tuple[set[str], set[str]]:
     """Run pytest, and return the names of the tests that passed and of those that failed."""
     report = directory / "report.xml"
     report.unlink(missing_ok=True)
     options = ["-q", "--tb=short", "--show-capture=no", "--disable-warnings", "--timeout=120", f"--junitxml={report}"]
     command = [str(python), "-m", "pytest", "-c", os.devnull, "--rootdir=.", *options, *arguments]
-    subprocess.run(command, cwd=directory, env=os.environ | environment, check=False)
+    subprocess.run(command, cwd=directory, env=environment(**variables), check=False)
     outcomes = {
         f"{case.get('classname')}.{case.get('name')}": {child.tag for child in case}
         for case in ElementTree.parse(report).iter("testcase")
@@ -55,7 +56,7 @@ def test_the_tests_of_etcd3_py_that_pass_with_etcd_pass(tmp_path: Path) -> None:
     python = install(tmp_path / "venv", package, "mock", "pytest-asyncio")
     # Only the source archive has the tests. pip unpacks it, and then fails to run its outdated setup.py.
     download = [str(python), "-m", "pip", "download", "--no-clean", "--no-deps", "--no-binary=etcd3-py", package]
-    subprocess.run(download, cwd=tmp_path, env=os.environ | {"TMPDIR": str(tmp_path)}, capture_output=True, check=False)
+    subprocess.run(download, cwd=tmp_path, env=environment(TMPDIR=str(tmp_path)), capture_output=True, check=False)
     (sources,) = tmp_path.glob("pip-download-*/etcd3*")
     # Without Docker in PATH, the tests use a running server, but assume the default port.
     helper = sources / "tests" / "docker_cli.py"

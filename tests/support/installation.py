@@ -28,7 +28,7 @@ PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 UV = (sys.executable, "-m", "uv", "--system-certs")
 """The command of uv, which needs a tenth of pip's processor time. The tests of the tutorial and the image use pip."""
 BOUND_SECONDS = 600
-_HIDDEN = ("PYTHON", "PYTEST_", "MYPY", "RAFTKV_", "RAFTCTL_", "ETCD", "COMPILED", "COVERAGE_")
+_HIDDEN = ("PYTHON", "PYTEST_", "MYPY", "RAFTKV_", "RAFTCTL_", "ETCD", "COMPILED", "MAKEFLAGS", "COVERAGE_")
 """Prefixes of the variables that would make a command use the sources, or the settings of this test run."""
 
 

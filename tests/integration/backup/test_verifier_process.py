@@ -27,7 +27,7 @@ from tests.integration.backup.operating import check_backup_works, flags, logged
 from tests.integration.cluster.archives import metric, put
 from tests.integration.cluster.store_files import Failpoints, flip_bit
 from tests.support.cgroups import CONFINED, memory_group
-from tests.support.paths import ROOT
+from tests.support.paths import PYTHONPATH
 from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.remedies import attempt, check_healthy, doctor, follower, quoted, run, write
 from tests.support.s3_server import CREDENTIALS
@@ -184,7 +184,7 @@ def test_a_verification_that_keeps_failing_is_run_elsewhere(sole: Cluster, varia
     (member,) = sole.members
     # The member's interpreter has already started, so only the child suffers from the variable.
     script = f"import os, sys, raftkv.main; os.environ.setdefault({variable}); sys.exit(raftkv.main.main())"
-    program = Program([sys.executable, "-c", script], {"PYTHONPATH": str(ROOT)})
+    program = Program([sys.executable, "-c", script], {"PYTHONPATH": PYTHONPATH})
     member.start(program)
     sole.wait_ready()
     line = logged(member, Problem.REPLAY, problem)

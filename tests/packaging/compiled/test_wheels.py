@@ -1,7 +1,6 @@
 """What users install: both wheels of `scripts/wheels.sh`, and a build from source with and without a C compiler."""
 
 import json
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -10,7 +9,7 @@ import pytest
 
 from scripts import compile as script
 from tests.packaging.compiled.compiler import needs_compiler
-from tests.support.installation import PIP, install
+from tests.support.installation import PIP, environment, install
 from tests.support.paths import ROOT
 
 UNPACKED = str(ROOT / "build" / "compiled")
@@ -19,7 +18,7 @@ UNPACKED = str(ROOT / "build" / "compiled")
 def run(*command: str | Path, **variables: str) -> "subprocess.CompletedProcess[str]":
     """Run a command that must succeed, without access to the terminal."""
     done = subprocess.run(
-        command, env=os.environ | variables, input="", capture_output=True, text=True, start_new_session=True
+        command, env=environment(**variables), input="", capture_output=True, text=True, start_new_session=True
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done
@@ -28,8 +27,6 @@ def run(*command: str | Path, **variables: str) -> "subprocess.CompletedProcess[
 @pytest.fixture(autouse=True)
 def away_from_the_sources(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    for name in ("PYTHONPATH", "RAFTKV_PURE"):
-        monkeypatch.delenv(name, raising=False)
 
 
 @pytest.fixture(scope="module")

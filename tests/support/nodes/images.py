@@ -118,6 +118,9 @@ def push_raftkv(registry: Path) -> str:
                 script = f"#!{_ENVIRONMENT}/bin/python\nfrom {name}.main import main\nraise SystemExit(main())\n"
                 layer.entry(_ENVIRONMENT / "bin" / name, script.encode(), mode=0o755)
                 layer.link(f"/usr/local/bin/{name}", _ENVIRONMENT / "bin" / name)
+            # The compiled modules share one library, which lies beside the package.
+            for library in Path(raftkv.__path__[0]).parent.glob("raftkv__mypyc.*"):
+                layer.copy(library, _PACKAGES / library.name)
             for target, path in re.findall(r"ln -s (\S+) (/usr/local/bin/\w+)", dockerfile):
                 layer.link(path, target)
             for path in ("/data", "/backup"):
