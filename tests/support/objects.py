@@ -42,10 +42,12 @@ class Writers(threading.Thread):
     """Puts objects from many coroutines through all members. A put with an unknown outcome is repeated, so the version
     of its object may be higher than 1. Nothing else may differ."""
 
-    def __init__(self, endpoints: list[str], count: int) -> None:
+    def __init__(self, endpoints: list[str], count: int, *, pause_at: int | None = None) -> None:
         super().__init__(daemon=True)
         self.written: dict[bytes, Written] = {}
         self.acknowledged = 0
+        self.pause_at = pause_at or count
+        """Number of objects after which the writers wait until it is raised."""
         self._endpoints = endpoints
         self._objects = objects(count)
         self._ended = False
@@ -80,6 +82,8 @@ class Writers(threading.Thread):
         endpoints = self._endpoints[first:] + self._endpoints[:first]
         async with AsyncClient(endpoints, timeout=10.0) as client:
             for key, value in self._objects:
+                while not self._ended and len(self.written) >= self.pause_at:
+                    await asyncio.sleep(0.01)
                 written = self.written[key] = Written(value)
                 while not self._ended and not written.revision:
                     written.attempts += 1

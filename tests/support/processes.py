@@ -212,6 +212,16 @@ def wait_log(member: Process, words: str, times: int = 1) -> None:
     until(lambda: member.log().count(words) >= times, f"{words!r} is {times} times in {member.log_file}", pause=0.02)
 
 
+def first_index(member: MemberProcess) -> int:
+    """Return the index after which a member's log begins, according to its output."""
+    return max(map(int, re.findall(r"compacted the log up to (\d+)", member.log())), default=0)
+
+
+def wait_compacted(member: MemberProcess, index: int) -> None:
+    """Wait until a member's log begins after this index. That takes a flush, however many entries there are."""
+    until(lambda: first_index(member) >= index, f"{member} has compacted its log up to {index}", START_SECONDS)
+
+
 @contextlib.contextmanager
 def cluster(directory: Path, size: int, *flags: str, **options: Any) -> Iterator[Cluster]:
     """Run a cluster, and kill all its processes at the end. Without TLS, all members are connected to each other."""

@@ -26,7 +26,13 @@ def test_a_restarted_successor_sends_the_missed_entries(tmp_path: Path) -> None:
         check_agreement(three)
         absent.kill()
         write(leader, 70)
-        until(lambda: retired(successor), "a segment is kept", START_SECONDS)
+
+        def kept() -> list[Path]:
+            # If the flushes have lagged behind, the log must grow again before it is compacted far enough.
+            write(leader, 1)
+            return retired(successor)
+
+        until(kept, "a segment is kept", START_SECONDS, pause=0.25)
         leader.kill()
         successor.kill()
         for member in (successor, absent):

@@ -26,7 +26,7 @@ from raftkv.server.api.access import RULES, Rule, check_access_rules
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.secret_requests import RAW, REQUESTS, request_for
 from tests.support.certificates import Authority
-from tests.support.processes import Process, cluster
+from tests.support.processes import Process, cluster, wait_compacted, wait_log
 from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.servers import serve_tls
 from tests.support.users import (
@@ -562,7 +562,10 @@ def test_a_member_learns_of_users_from_a_snapshot(tmp_path: Path) -> None:
             root.auth.grant_role("ann", "later")
             for number in range(200):
                 root.put(f"k{number}", "v")
+            for member in running.serving_members():
+                wait_compacted(member, 100)
             follower.start()
+            wait_log(follower, "continues from a snapshot")
             with client_of(follower, "ann") as ann:
                 ann.put("later", "1")
                 with pytest.raises(errors.PermissionDenied):

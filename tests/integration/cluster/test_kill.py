@@ -42,10 +42,12 @@ def read_all_with(program: list[str], member: Process) -> dict[bytes, KeyValue]:
 
 
 def test_10000_objects_survive_three_kills_of_the_leader(three: Cluster) -> None:
-    writers = Writers([member.endpoint for member in three.members], 10_000)
+    # Fast writers could otherwise use up the objects while the test asks a starting member for the leader.
+    writers = Writers([member.endpoint for member in three.members], 10_000, pause_at=3_500)
     for killed in range(3):
         writers.wait(2_500 * (killed + 1))
         leader = three.leader()
+        writers.pause_at += 2_500
         leader.kill()
         writers.wait(writers.acknowledged + 500)
         leader.start()

@@ -17,7 +17,7 @@ from raftkv.testing import until
 from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.http_pages import get, post
 from tests.integration.cluster.store_files import flip_bit, flush, store_of
-from tests.support.processes import Cluster, Process, cluster, wait_log
+from tests.support.processes import Cluster, Process, cluster, first_index, wait_log
 from tests.support.remedies import advised, wait_gone
 from tests.support.small_disk import DISK_MIB, fill, mounted
 from tests.support.zygote import raftctl
@@ -56,10 +56,6 @@ def three(disk: Path, tmp_path: Path) -> Iterator[Cluster]:
             until(compacted, "the stopped member needs a snapshot", pause=0.02)
         yield running
         assert not [member for member in running.members if RAISED in member.log()]
-
-
-def first_index(member: Process) -> int:
-    return max(map(int, re.findall(r"compacted the log up to (\d+)", member.log())), default=0)
 
 
 def findings(running: Cluster) -> list[dict[str, Any]]:

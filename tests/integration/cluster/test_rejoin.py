@@ -89,6 +89,8 @@ def rejoins(member: Process) -> int:
 def test_the_leader_loses_its_volume_twice_and_then_every_other_member_does(tmp_path: Path) -> None:
     """In the end, no ID that follows from the flags is left. The logs are short, so that learners need snapshots."""
     with filled(tmp_path, "--snapshot-count", "5", "--snapshot-catchup-entries", "1") as three:
+        for member in three.members:
+            wait_log(member, "compacted the log")
         first = three.leader()
         members = listed(first)
         second, third = three.serving_members(first)

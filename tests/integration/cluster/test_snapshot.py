@@ -4,7 +4,6 @@ import os
 import random
 import re
 import signal
-import time
 import urllib.request
 from collections.abc import Iterator
 from datetime import datetime
@@ -18,7 +17,7 @@ from raftkv.testing import until
 from tests.integration.cluster.agreement import check_agreement, check_writes
 from tests.integration.cluster.store_files import wait_tidy
 from tests.support.objects import Writers
-from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, wait_log
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, first_index, wait_compacted, wait_log
 from tests.support.watching import Stream
 
 FLAGS = ("--snapshot-count", "20", "--snapshot-catchup-entries", "5")
@@ -42,11 +41,10 @@ def a_follower(running: Cluster) -> Process:
 
 
 def test_a_follower_that_was_down_gets_a_snapshot_during_writes(three: Cluster) -> None:
-    writers = Writers([member.endpoint for member in three.members], 20_000)
+    writers = Writers([member.endpoint for member in three.members], 100_000)
     writers.wait(200)
     follower = a_follower(three)
-    follower.kill()
-    writers.wait(writers.acknowledged + 3_000)
+    leave_behind(three, follower, writers, 3_000)
     follower.start()
     wait_log(follower, INSTALLED)
     writers.wait(writers.acknowledged + 300)
@@ -71,34 +69,21 @@ def samples(name: str, text: str) -> float:
     return sum(map(float, found))
 
 
-def wait_compacted(member: Process, index: int) -> None:
-    """Wait until a member's log begins after this index."""
-    deadline = time.monotonic() + START_SECONDS
-    while first_index(member) < index:
-        assert time.monotonic() < deadline, member.log()
-        time.sleep(0.05)
-
-
 def last_index(member: Process) -> int:
     with member.client() as client:
         return client.admin.status().raft_index
-
-
-def first_index(member: Process) -> int:
-    """Return the index after which a member's log begins, according to its output."""
-    return max(map(int, re.findall(COMPACTED + r" (\d+)", member.log())), default=0)
 
 
 def arm(member: Process, *names: str) -> None:
     member.set_variable("RAFTKV_FAILPOINTS", ",".join(f"{name}=exit" for name in names))
 
 
-def leave_behind(running: Cluster, follower: Process, writers: Writers) -> None:
+def leave_behind(running: Cluster, follower: Process, writers: Writers, missed: int = 200) -> None:
     """Stop a follower until the others have compacted the entries that it needs."""
     follower.kill()
     others = [member for member in running.members if member is not follower]
     index = max(map(last_index, others))
-    writers.wait(writers.acknowledged + 200)
+    writers.wait(writers.acknowledged + missed)
     for member in others:
         wait_compacted(member, index)
 
