@@ -61,13 +61,16 @@ class _FloodFilter(logging.Filter):
 
     def __init__(self) -> None:
         super().__init__()
-        self._allowances: dict[tuple[str, int], TokenBucket] = {}
-        self._suppressed: Counter[tuple[str, int]] = Counter()
+        self._allowances: dict[tuple[str, int, str], TokenBucket] = {}
+        self._suppressed: Counter[tuple[str, int, str]] = Counter()
 
     def filter(self, record: logging.LogRecord) -> bool:
         if record.levelno <= logging.DEBUG or not record.name.startswith(_EXPOSED):
             return True
-        statement = record.pathname, record.lineno
+        # Compiled code has no frames, so only the format tells its statements apart. The record keeps it for the
+        # filters of other outputs. A message without arguments may be formatted already, and so differ each time.
+        template = vars(record).setdefault("template", record.msg if record.args else "")
+        statement = record.pathname, record.lineno, template
         allowance = self._allowances.setdefault(statement, TokenBucket(BURST_LINES, LINES_PER_SECOND))
         if not allowance.take(record.created):
             self._suppressed[statement] += 1
