@@ -85,6 +85,7 @@ def absence() -> Iterator[Absence]:
         yield staged
 
 
+@pytest.mark.slow
 def test_it_gets_only_what_it_lacks_and_then_nothing_is_kept(absence: Absence) -> None:
     assert not any(map(retired, absence.cluster.machines))
     absence.leave()
@@ -94,6 +95,7 @@ def test_it_gets_only_what_it_lacks_and_then_nothing_is_kept(absence: Absence) -
     assert not any(map(retired, absence.cluster.machines))
 
 
+@pytest.mark.slow
 def test_another_leader_serves_it_after_a_power_failure(absence: Absence) -> None:
     cluster = absence.cluster
     absence.leave()
@@ -125,6 +127,7 @@ def write_in_vain(absence: Absence) -> None:
     assert cluster.run_until(lambda: cluster.leader() is not None, 10.0, step=0.0002)
 
 
+@pytest.mark.slow
 def test_a_former_leader_with_uncommitted_entries_needs_no_snapshot(absence: Absence) -> None:
     write_in_vain(absence)
     absence.absent = absence.leader
@@ -150,6 +153,7 @@ def test_replaced_entries_are_not_sent(absence: Absence, mutated: bool, monkeypa
         assert absence.come_back() == 0
 
 
+@pytest.mark.slow
 def test_a_damaged_segment_costs_only_a_snapshot(absence: Absence) -> None:
     absence.leave()
     absence.leader.disk.flip(retired(absence.leader)[2], VALUE_BYTES, 0)
@@ -157,6 +161,7 @@ def test_a_damaged_segment_costs_only_a_snapshot(absence: Absence) -> None:
     assert absence.cluster.stops == 0
 
 
+@pytest.mark.slow
 def test_no_more_than_the_size_of_the_store_is_kept(absence: Absence) -> None:
     absence.leave()
     request = rpc_pb2.DeleteRangeRequest(key=b"k" * VALUE_BYTES).SerializeToString()
@@ -168,6 +173,7 @@ def test_no_more_than_the_size_of_the_store_is_kept(absence: Absence) -> None:
     assert absence.come_back() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("free_bytes", [0, HELD * VALUE_BYTES])
 def test_the_kept_log_gives_way_without_an_alarm(absence: Absence, free_bytes: int) -> None:
     absence.leave()
@@ -177,6 +183,7 @@ def test_the_kept_log_gives_way_without_an_alarm(absence: Absence, free_bytes: i
     assert absence.come_back() == 1
 
 
+@pytest.mark.slow
 def test_entries_that_do_not_fit_are_not_sent(absence: Absence) -> None:
     absence.leave()
     absence.absent.disk.leave_free(MISSED * VALUE_BYTES)

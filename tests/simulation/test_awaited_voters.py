@@ -63,6 +63,7 @@ def wait_in_vain(cluster: SimulatedCluster, *numbers: int) -> None:
     assert not cluster.run_until(lambda: cluster.leader() is not None, 5.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forgotten", ["its addition", "a later change"])
 def test_an_awaited_voter_joins_although_no_member_has_the_list_in_its_flags(
     cluster: SimulatedCluster, forgotten: str
@@ -94,6 +95,7 @@ def test_an_unapplied_voter_gets_no_id_while_a_missing_member_may_have_replaced_
     assert not cluster.machines[number].starts
 
 
+@pytest.mark.slow
 def test_an_awaited_voter_that_has_lost_its_data_does_not_vote_again(cluster: SimulatedCluster) -> None:
     voter, listed = add(cluster, 3), known(cluster)
     number = cluster.join(voter, listed)

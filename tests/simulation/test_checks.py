@@ -399,6 +399,7 @@ def test_the_recovery_finds(simulation: Simulation, change: Change, violation: s
 # During a long stall
 
 
+@pytest.mark.slow
 def test_failing_writes_are_found_although_leases_are_renewed(simulation: Simulation) -> None:
     trial = StallTrial(simulation.cluster)
     trial.prepare()
@@ -569,6 +570,7 @@ def test_an_unchanged_archive_passes_its_checks(archiving: Simulation) -> None:
     assert checks.statistics()["restores"]
 
 
+@pytest.mark.slow
 def test_the_removal_of_a_member_ends_its_alarm_in_the_checks_of_the_archive(archiving: Simulation) -> None:
     cluster, full, number = archiving.cluster, follower(archiving).replica, leader(archiving).number
     alarm = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=full.node.id, alarm=rpc_pb2.NOSPACE)
@@ -585,6 +587,7 @@ def test_the_removal_of_a_member_ends_its_alarm_in_the_checks_of_the_archive(arc
     ArchiveChecks(cluster, archivers(archiving)).run()
 
 
+@pytest.mark.slow
 def test_timers_of_earlier_streams_do_not_keep_a_watcher_from_finishing(simulation: Simulation) -> None:
     cluster, clients = simulation.cluster, simulation.clients
     # A refused stream ends at once, and leaves its timer behind.

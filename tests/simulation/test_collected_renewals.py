@@ -14,6 +14,7 @@ def violation(seed: int) -> str:
     return run(options).violation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_no_lease_expires_early(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     end_collecting, collected = RenewalBatcher._end_collecting, []
@@ -27,6 +28,7 @@ def test_no_lease_expires_early(seed: int, monkeypatch: pytest.MonkeyPatch) -> N
     assert len(collected) >= 5
 
 
+@pytest.mark.slow
 def test_collected_renewals_that_skip_the_leader_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def answer(self: RenewalBatcher) -> None:
         collected, self._collected = self._collected, {}

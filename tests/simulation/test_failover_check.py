@@ -3,12 +3,15 @@
 import contextlib
 import random
 
+import pytest
+
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.failover import FailoverTrial
 from raftkv.tools.simulation.options import Options
 from tests.simulation.calls import put
 
 
+@pytest.mark.slow
 def test_a_failover_may_need_a_snapshot() -> None:
     snapshots = 0
     for seed in range(3):

@@ -151,6 +151,7 @@ def other_state(simulation: Simulation) -> None:
     process.loop.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("replaces a constant")
 @pytest.mark.parametrize(
     ("change", "violation"),

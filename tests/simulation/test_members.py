@@ -71,6 +71,7 @@ def remove(cluster: SimulatedCluster, member: NodeId) -> None:
     assert cluster.run_until(lambda: cluster.members[member] not in cluster.in_service, 5.0)
 
 
+@pytest.mark.slow
 def test_every_initial_member_is_replaced_through_learners(cluster: SimulatedCluster) -> None:
     first = sorted(cluster.members)
     for _ in range(2):
@@ -88,6 +89,7 @@ def test_every_initial_member_is_replaced_through_learners(cluster: SimulatedClu
     assert all(get(cluster, member, b"k%d" % number) == b"v" for member in cluster.in_service for number in range(30))
 
 
+@pytest.mark.slow
 def test_a_learner_is_not_promoted_until_it_has_caught_up(cluster: SimulatedCluster) -> None:
     leader_of(cluster)
     member = add_learner(cluster)
@@ -106,6 +108,7 @@ def test_a_learner_is_not_promoted_until_it_has_caught_up(cluster: SimulatedClus
     assert promote(cluster, member)
 
 
+@pytest.mark.slow
 def test_a_snapshot_contains_the_current_members_and_roles(cluster: SimulatedCluster) -> None:
     cluster.kill(2, power=False)
     cluster.run_for(3.0)
@@ -189,6 +192,7 @@ def test_an_update_succeeds_promptly_before_the_member_has_moved(
     assert cluster.scheduler.now - started < SECOND // 2
 
 
+@pytest.mark.slow
 def test_a_leader_that_cannot_transfer_leadership_does_not_remove_itself(cluster: SimulatedCluster) -> None:
     """It would stop before the last voter has recorded the commit, and that voter could not elect itself."""
     leader = leader_of(cluster)

@@ -208,6 +208,7 @@ def test_one_failed_read_at_a_start_costs_no_file(
     assert "rewriting it" not in caplog.text
 
 
+@pytest.mark.slow
 def test_a_damaged_member_stays_until_the_others_are_a_majority(cluster: SimulatedCluster) -> None:
     cluster.kill(2, power=True)
     process = running(cluster.machines[0])
@@ -400,6 +401,7 @@ def test_a_store_that_is_older_than_the_log_is_refused(
     assert markers.CONFLICTS in machine.disk.list(machine.data_dir.wal)
 
 
+@pytest.mark.slow
 def test_a_store_that_no_majority_confirms_is_not_installed(
     quiet: SimulatedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -423,6 +425,7 @@ def check_refused_until_undone(cluster: SimulatedCluster, monkeypatch: pytest.Mo
     await_repairs(cluster, 1)
 
 
+@pytest.mark.slow
 @replaces_methods
 def test_hashes_of_another_version_are_not_compared(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     old, answer = running(cluster.machines[0]), ConsistencyChecker.answer
@@ -470,6 +473,7 @@ def test_the_scrub_keeps_to_its_rate_and_renews_the_manifest(quiet: SimulatedClu
     assert not scrubbing.done()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("pause_seconds", "scrubs"), [(0.0, 1), (RESULT_SECONDS + 10, 2)])
 def test_a_second_voter_is_added_only_after_a_recent_scrub_of_the_store(pause_seconds: float, scrubs: int) -> None:
     with contextlib.closing(SimulatedCluster(Options(seed=7, nodes=1))) as cluster:
@@ -586,6 +590,7 @@ def test_entries_that_only_a_damaged_store_holds_reach_the_others(mutant: str | 
     check_heals(simulation, mutant)
 
 
+@pytest.mark.slow
 @replaces_methods
 def test_a_fetched_value_without_the_right_checksum_is_not_sent(
     simulation: Simulation, monkeypatch: pytest.MonkeyPatch
@@ -607,6 +612,7 @@ def test_a_fetched_value_without_the_right_checksum_is_not_sent(
     check_heals(simulation, None)
 
 
+@pytest.mark.slow
 def test_a_write_without_any_intact_copy_is_beyond_repair_and_is_not_dropped(simulation: Simulation) -> None:
     """No rule can bring the value back. One that let writes resume would have to lose an acknowledged write."""
     cluster = simulation.cluster
@@ -723,6 +729,7 @@ def test_a_member_in_repair_votes(mutant: str | None, simulation: Simulation) ->
     check_heals(simulation, mutant)
 
 
+@pytest.mark.slow
 def test_a_member_in_repair_votes_once_its_unreadable_list_is_deleted(
     simulation: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -749,6 +756,7 @@ def test_a_member_in_repair_gives_a_candidate_the_entries_that_only_its_log_hold
     check_heals(simulation, mutant)
 
 
+@pytest.mark.slow
 @with_and_without("members-in-repair-forget-votes")
 def test_a_vote_during_a_repair_is_durable_when_it_counts(mutant: str | None, simulation: Simulation) -> None:
     cluster, machine = simulation.cluster, simulation.cluster.machines[0]
@@ -791,6 +799,7 @@ def test_a_list_that_was_briefly_unreadable_does_not_forget_a_candidate() -> Non
     assert [member in KnownPeers(disk, "/member") for member in (1, 2, 3)] == [True, True, False]
 
 
+@pytest.mark.slow
 def test_a_member_in_repair_elects_nobody_who_lacks_entries_that_only_its_store_holds(simulation: Simulation) -> None:
     """Its log no longer has the write, and its store cannot be opened. Any leader would lose that write."""
     cluster = simulation.cluster
@@ -804,6 +813,7 @@ def test_a_member_in_repair_elects_nobody_who_lacks_entries_that_only_its_store_
     assert files.items() <= cluster.machines[0].disk.synced_files(cluster.machines[0].data_dir.store).items()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rolled_back", [0, 1], ids=["voter", "candidate"])
 def test_an_unnoticed_rollback_also_silences_the_votes_of_a_repair(quiet: SimulatedCluster, rolled_back: int) -> None:
     """These votes do not travel with the other Raft messages."""

@@ -207,6 +207,7 @@ def test_a_damaged_member_leaves_only_when_a_second_store_fits(cluster: Simulate
     assert cluster.run_until(lambda: cluster.repair_checks.repairs == 1, 40.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [LOST, DAMAGED, DIFFERED])
 def test_quarantined_files_are_deleted_instead_of_an_alarm_unless_they_differed(
     cluster: SimulatedCluster, kind: str
@@ -221,6 +222,7 @@ def test_quarantined_files_are_deleted_instead_of_an_alarm_unless_they_differed(
     assert Quarantine(follower.disk, follower.data_dir.path).unfinished(kind) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("healthy", [True, False])
 def test_an_alarm_waits_briefly_for_the_deletion_of_quarantined_files(cluster: SimulatedCluster, healthy: bool) -> None:
     leader, follower, other = roles(cluster)
@@ -262,6 +264,7 @@ def test_a_put_that_does_not_fit_yet_raises_no_alarm_before_the_deletion(cluster
     assert replica(leader).node.log.last_index == last
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["down", "damaged"])
 def test_quarantined_files_stay_without_a_healthy_majority(cluster: SimulatedCluster, trouble: str) -> None:
     leader, follower, other = roles(cluster)

@@ -74,6 +74,7 @@ def test_a_first_start_does_not_wait_for_voters_that_are_gone(
     assert cluster.run_until(lambda: cluster.process(3) is not None, 30.0)
 
 
+@pytest.mark.slow
 def test_a_removed_member_stops_although_the_leader_has_its_url(cluster: SimulatedCluster) -> None:
     cluster.kill(2, power=True)
     cluster.run_for(6.0)

@@ -149,6 +149,7 @@ def test_proposals_still_share_entries_if_all_disks_are_slow(start: Start) -> No
     assert state.store.revision - revision > 5 * (state.index - index)
 
 
+@pytest.mark.slow
 def test_a_single_write_does_not_end_the_renewals_of_an_idle_cluster(start: Start) -> None:
     """The write is the leader's own: the expiry of another lease."""
     stage = start()
@@ -162,6 +163,7 @@ def test_a_single_write_does_not_end_the_renewals_of_an_idle_cluster(start: Star
     assert not stage.leader().replica.state.leases.exists(2)
 
 
+@pytest.mark.slow
 def test_a_leader_whose_store_alone_is_stalled_transfers_leadership_later(start: Start) -> None:
     """Such a member serves its clients, but cannot compact its log or free memory."""
     stage = start()
@@ -182,6 +184,7 @@ def test_renewals_continue_while_others_wait_for_the_log(start: Start, nodes: in
     start(nodes).stall_all()
 
 
+@pytest.mark.slow
 def test_a_large_flush_is_not_a_stall(start: Start) -> None:
     stage = start()
     leader = stage.replica(stage.first)
@@ -349,6 +352,7 @@ def test_a_stall_while_a_membership_change_is_being_committed_delays_it_only_unt
     assert stage.leader().replica.node.conf_state.learners == (9,)
 
 
+@pytest.mark.slow
 def test_a_stalled_follower_knows_it_and_does_not_accept_leadership(start: Start) -> None:
     stage = start()
     stalled, healthy = stage.others

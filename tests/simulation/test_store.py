@@ -57,6 +57,7 @@ def test_small_limits_reach_the_rare_paths(monkeypatch: pytest.MonkeyPatch) -> N
         assert seen[path] > 0, path
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("replaces a function")
 def test_small_limits_let_events_wait_in_watch_backlogs(monkeypatch: pytest.MonkeyPatch) -> None:
     lengths = set()

@@ -78,6 +78,7 @@ def test_a_power_failure_loses_no_write_that_heartbeats_have_overtaken(cluster: 
     assert get(cluster, follower, b"b") == bytes(4 * RATE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("followers", "lag", "drains"), [(1, 5, False), (1, 10, True), (2, 10, False)])
 def test_a_follower_drains_its_clients_while_only_its_own_calls_would_time_out(
     cluster: SimulatedCluster, followers: int, lag: int, drains: bool
@@ -101,6 +102,7 @@ def begin_renewal(cluster: SimulatedCluster, member: int):
     return begin(cluster, member, KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=7).SerializeToString(), 60)
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("replaces constants")
 def test_the_reset_of_a_checkpoint_overtakes_queued_writes(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
@@ -118,6 +120,7 @@ def test_the_reset_of_a_checkpoint_overtakes_queued_writes(
     assert rpc_pb2.LeaseKeepAliveResponse.FromString(renewal.result()).TTL == 24
 
 
+@pytest.mark.slow
 def test_a_lease_gets_no_checkpoint_while_its_reset_would_wait(cluster: SimulatedCluster) -> None:
     lease = grant(cluster, 15)
     leader, follower, _ = limit(cluster, 2)

@@ -24,6 +24,7 @@ def five() -> Iterator[SimulatedCluster]:
         yield cluster
 
 
+@pytest.mark.slow
 def test_a_wiped_member_is_refused_while_the_only_leader_that_it_knew_is_down(five: SimulatedCluster) -> None:
     leader, machine = five.leader(), five.machines[0]
     assert leader is not None
@@ -39,6 +40,7 @@ def test_a_wiped_member_is_refused_while_the_only_leader_that_it_knew_is_down(fi
     assert (machine.starts, five.stops > 0) == (1, True)
 
 
+@pytest.mark.slow
 def test_a_new_member_takes_part_only_when_it_has_witnesses(five: SimulatedCluster) -> None:
     leader, machine = five.leader(), five.machines[0]
     assert leader is not None

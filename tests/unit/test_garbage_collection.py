@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from raftkv.main import YOUNG_OBJECTS
 
 SETUP = """
@@ -17,6 +19,7 @@ def printed_by(program: str) -> int:
     return int(subprocess.run([sys.executable, "-c", SETUP + program], capture_output=True, check=True).stdout)
 
 
+@pytest.mark.slow
 def test_the_work_of_a_collection_does_not_grow_with_the_heap() -> None:
     program = """
 sizes = []
@@ -27,6 +30,7 @@ print(max(sizes))
     assert printed_by(program) < 1.1 * YOUNG_OBJECTS
 
 
+@pytest.mark.slow
 def test_calls_that_leave_cycles_are_rarely_frozen() -> None:
     program = """
 before, in_progress = gc.get_freeze_count(), collections.deque(maxlen=1000)

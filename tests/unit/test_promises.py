@@ -3,6 +3,7 @@
 import ast
 import re
 
+import pytest
 import yaml
 
 from raftctl.kubernetes.yaml import _Loader
@@ -12,6 +13,7 @@ from tests.support.paths import ROOT
 from tests.support.promises import SECURITY
 
 
+@pytest.mark.slow
 def test_no_code_can_execute_its_input() -> None:
     found = set()
     for path in (*(ROOT / "raftkv").rglob("*.py"), *(ROOT / "cli").rglob("*.py")):

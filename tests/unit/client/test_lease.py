@@ -184,6 +184,7 @@ async def test_all_leases_share_one_stream(client: AsyncClient, server: Leases) 
     assert not any(lease.lost for lease in leases)
 
 
+@pytest.mark.slow
 async def test_denied_renewals_do_not_starve_the_others(client: AsyncClient, server: Leases) -> None:
     leases = await kept_alive(client, 300)
     for hidden in (False, True):
@@ -281,6 +282,7 @@ async def test_closing_the_client_ends_all_waits_for_a_loss(client: AsyncClient,
     assert now() < 2
 
 
+@pytest.mark.slow
 async def test_leases_that_have_ended_take_no_memory(client: AsyncClient, server: Leases) -> None:
     async def churn(*, enter: bool) -> int:
         for _ in range(300):

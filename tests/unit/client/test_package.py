@@ -44,12 +44,14 @@ def run(program: str) -> str:
     return subprocess.run([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
+@pytest.mark.slow
 def test_importing_installs_no_hook_and_starts_no_thread() -> None:
     imported, with_a_client = json.loads(run(OBSERVE))
     assert imported == [[], True]
     assert with_a_client == ["register_at_fork in raftkv.system.processes"]
 
 
+@pytest.mark.slow
 def test_the_blocking_client_does_not_import_the_other_one_or_the_server() -> None:
     loaded = run("import sys; from raftkv.client import Client, Put, codecs; print(*sys.modules)").split()
     assert {name.split(".")[1] for name in loaded if name.startswith("raftkv.")} == {

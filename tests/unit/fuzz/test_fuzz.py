@@ -17,6 +17,7 @@ from tests.unit.fuzz.targets import TARGETS
 INPUTS = 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_the_corpus_causes_no_errors(name: str) -> None:
     target = TARGETS[name]
@@ -38,6 +39,7 @@ def failing(data: bytes) -> None:
         raise ZeroDivisionError
 
 
+@pytest.mark.slow
 def test_a_failure_is_found_and_recorded_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(target_module, "CORPUS", tmp_path)
     target = Target("failing", failing, (b"abcdef",))
@@ -50,6 +52,7 @@ def test_a_failure_is_found_and_recorded_once(tmp_path: Path, monkeypatch: pytes
     assert search(target, 2000, seed=1).inputs == 2000
 
 
+@pytest.mark.slow
 def test_a_memory_leak_is_found() -> None:
     kept: list[mmap.mmap] = []
 

@@ -39,6 +39,7 @@ def describe(field: FieldDescriptor) -> str:
     return f"field {field.full_name} {field.number} {text}{oneof}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", EXPECTED, ids=lambda line: line.split()[1])
 def test_the_api_matches_etcd(line: str) -> None:
     kind, name, *rest = line.split()

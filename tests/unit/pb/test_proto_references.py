@@ -35,6 +35,7 @@ def test_the_standard_services_match_those_of_grpc(ours: ModuleType, standard: M
     assert definitions(ours) == definitions(standard)
 
 
+@pytest.mark.slow
 def test_the_modules_have_the_names_that_protoc_would_give_them(tmp_path: Path) -> None:
     sources = sorted(PROTO.rglob("*.proto"))
     protoc = (sys.executable, "-m", "grpc_tools.protoc", f"-I{PROTO}", f"--python_out={tmp_path}")

@@ -142,6 +142,7 @@ def test_expired_cas_can_be_replaced() -> None:
     assert certificate(ROOT / "tls.crt").not_valid_after_utc > in_days(4364)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", [["revoke a --replace"], ["revoke a", "add a=10.0.0.9 --folder-only"]])
 def test_a_revocation_covers_earlier_certificates_and_loses_no_key(steps: list[str]) -> None:
     serials, keys = set(), set(contents("*.key").values())
@@ -158,6 +159,7 @@ def test_a_revocation_covers_earlier_certificates_and_loses_no_key(steps: list[s
     assert settings(MEMBER).initial_cluster_state == ("new" if len(steps) == 1 else "existing")
 
 
+@pytest.mark.slow
 def test_an_interrupted_revocation_never_certifies_the_stolen_key(monkeypatch: pytest.MonkeyPatch) -> None:
     replacing, left = files.replacing, 0
 

@@ -262,6 +262,7 @@ async def test_watchers_far_apart_do_not_starve_each_other(tmp_path: Path) -> No
         assert not member.replica.api.hub.count().unsynced
 
 
+@pytest.mark.slow
 async def test_a_prompt_watcher_catches_up_between_slow_ones(tmp_path: Path) -> None:
     """The closest and the farthest watcher have room in every iteration, but take less than is written."""
     async with running(tmp_path, LOADS["kubernetes"]) as member:

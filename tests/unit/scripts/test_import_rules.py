@@ -50,6 +50,7 @@ CYCLES = {
 }
 
 
+@pytest.mark.slow
 def test_imports_in_one_direction_are_accepted(tmp_path: Path) -> None:
     sources = {"raftkv/__init__.py": "import raftkv.b", "raftkv/a.py": "", "raftkv/b.py": FOR_TYPES}
     done = lint(tmp_path, sources, "module-cycles", "package-cycles")

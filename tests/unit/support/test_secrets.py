@@ -51,6 +51,7 @@ def found_secrets() -> str:
     return str(found.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["kill", "stop"])
 def test_the_log_of_a_member_is_searched_when_it_ends(end: str, tmp_path: Path) -> None:
     member = Fake(tmp_path, "put value='s3cret'")
@@ -66,6 +67,7 @@ def test_the_log_of_a_member_is_searched_when_it_ends(end: str, tmp_path: Path) 
     secrets.check_found()
 
 
+@pytest.mark.slow
 def test_the_metrics_of_a_member_are_searched_before_its_test_ends(tmp_path: Path) -> None:
     running = Cluster(tmp_path, 1)
     running.members[:] = [Fake(tmp_path, "harmless")]

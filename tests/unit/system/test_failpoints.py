@@ -15,6 +15,7 @@ CALL = re.compile(r"\bfailpoint\(\"([a-z-]+)\"\)")
 NAMES = sorted({name for file in (ROOT / "raftkv").rglob("*.py") for name in CALL.findall(file.read_text())})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_every_failpoint_is_documented_and_tested(name: str) -> None:
     assert f"`{name}`" in (ROOT / "docs" / "reference" / "formats.md").read_text()

@@ -17,6 +17,7 @@ def test_a_span_needs_a_complete_base_backup_and_ends_at_a_gap() -> None:
     assert "1 of its 2 parts" in Catalog(listing).incomplete[0]
 
 
+@pytest.mark.slow
 @given(
     st.text("01af-rtk.\n\N{ARABIC-INDIC DIGIT ONE}", max_size=5),
     st.sampled_from([*archive([1], 5), *verdict(1, 5, verified=True)]),

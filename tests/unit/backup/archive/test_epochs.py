@@ -72,6 +72,7 @@ OFFSETS = st.sampled_from([0, 3, -3, 9, -9, 60, -60, -DAY, 365 * DAY])
 PAUSES = st.lists(st.integers(1, 15), min_size=1, max_size=3)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(OFFSETS, st.booleans(), st.integers(0, 15), PAUSES), min_size=1, max_size=5))
 @example([(0, False, 0, [5, 15]), (-9, False, 0, [3, 15, 1])])
 @example([(9, False, 0, [15, 15, 1]), (0, False, 15, [3, 1])])

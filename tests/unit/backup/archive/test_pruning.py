@@ -134,6 +134,7 @@ def test_the_duration_of_the_watch(archive: Archive, manifest: bool, elapsed_ms:
     assert (archive.prune(), archive.watched_seconds) == ({NEW}, seconds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deletions", range(9))
 def test_an_interruption_leaves_no_shortened_history(archive: Archive, deletions: int) -> None:
     archive.deletions_left = deletions

@@ -98,6 +98,7 @@ async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("replaces a constant")
 async def test_a_replay_compacts_as_the_cluster_did(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replay, "FLUSH_BYTES", 50_000)
@@ -177,6 +178,7 @@ async def test_objects_that_contradict_each_other_are_refused(tmp_path: Path) ->
             world.check_restores()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [({}, "differs from the hash that the cluster recorded"), ({"hash_seconds": 1000}, "differs from the changes")],

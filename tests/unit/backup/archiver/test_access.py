@@ -23,6 +23,7 @@ pytestmark = pytest.mark.loop("virtual")
 KEY, OTHER_KEY = (str(x25519.Identity.generate().to_public()) for _ in range(2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "then"), [([KEY], []), ([], [KEY]), ([KEY], [OTHER_KEY]), ([KEY], [KEY, OTHER_KEY])])
 async def test_other_recipients_upload_nothing_until_the_label_is_changed(
     tmp_path: Path, first: list[str], then: list[str]
@@ -102,6 +103,7 @@ async def test_another_url_is_followed_only_to_a_new_archive(tmp_path: Path, for
         assert (world.problems, bool(world.timeline.spans())) == (({Problem.URL}, False) if foreign else (set(), True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["get", "put", "delete", "list", "unshared"])
 async def test_a_follower_proves_its_access_within_the_check_interval(tmp_path: Path, fault: str) -> None:
     async with World(tmp_path, check_seconds=15) as world:

@@ -66,6 +66,7 @@ async def test_a_short_outage_leaves_no_gap(tmp_path: Path, caplog: pytest.LogCa
         world.check_restores(20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frozen", [False, True])
 async def test_a_long_outage_costs_bounded_memory_and_ends_with_a_base_backup(tmp_path: Path, frozen: bool) -> None:
     async with World(tmp_path, backlog_bytes=20_000) as world:
@@ -142,6 +143,7 @@ async def test_a_stop_does_not_wait_for_a_frozen_archive(tmp_path: Path) -> None
         world.check_restores()
 
 
+@pytest.mark.slow
 async def test_a_cluster_that_was_rolled_back_leaves_its_timeline_alone(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.stop()

@@ -24,6 +24,7 @@ async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: 
         assert verify(world.bucket, BlockDecoder(), directory=str(tmp_path)).hashes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", ["put", "after put", "delete"])
 async def test_an_interrupted_merge_loses_nothing(tmp_path: Path, operation: str) -> None:
     async with World(tmp_path, idle_seconds=1000, maintenance_seconds=25) as world:

@@ -57,6 +57,7 @@ def test_damage_expires_even_in_what_was_last_verified(name: str) -> None:
     assert not {name, name + DAMAGED} & left.keys()
 
 
+@pytest.mark.slow
 @given(st.sets(st.sampled_from(sorted(FULL))))
 def test_a_listing_that_lacks_objects_deletes_nothing_that_is_needed(hidden: set[str]) -> None:
     assert archive([62, 82]).keys().isdisjoint(expired({name: FULL[name] for name in FULL.keys() - hidden}))

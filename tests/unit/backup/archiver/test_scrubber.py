@@ -16,6 +16,7 @@ pytestmark = pytest.mark.loop("virtual")
 FAST = {"maintenance_seconds": 2, "check_seconds": 10}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["flipped", "emptied", "truncated", "exchanged"])
 @pytest.mark.parametrize("kind", ["-base-", "-changes-"])
 async def test_damage_is_reported_and_answered_with_a_base_backup(tmp_path: Path, kind: str, fault: str) -> None:

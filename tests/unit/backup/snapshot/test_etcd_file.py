@@ -47,6 +47,7 @@ def flipped(data: bytes, bits: list[tuple[int, int]]) -> bytes:
     return bytes(damaged)
 
 
+@pytest.mark.slow
 @SETTINGS
 @given(places)
 def test_a_flipped_bit_is_detected(tmp_path: Path, bits: list[tuple[int, int]]) -> None:
@@ -54,6 +55,7 @@ def test_a_flipped_bit_is_detected(tmp_path: Path, bits: list[tuple[int, int]]) 
         state(tmp_path / "s", flipped(signed(VALID), bits))
 
 
+@pytest.mark.slow
 @SETTINGS
 @given(st.integers(0, len(VALID) + 31), st.booleans())
 def test_a_truncated_file_is_detected(tmp_path: Path, length: int, skip_hash_check: bool) -> None:

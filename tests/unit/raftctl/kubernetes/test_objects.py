@@ -43,6 +43,7 @@ def test_every_kind_matches_kubectl() -> None:
         assert dump(without_claim_kinds(decode(value))) == text
 
 
+@pytest.mark.slow
 def test_every_kind_is_encoded_as_by_the_api_server() -> None:
     for value, _ in EVERY_KIND:
         shown = decode(value)

@@ -52,6 +52,7 @@ def test_the_output_of_kubectl_can_be_read() -> None:
     assert load(YAML.encode()) == JSON
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("read", [load, yaml.safe_load])
 def test_every_value_is_read_back(dump: Dump, read: Callable[[bytes], Any]) -> None:
     for value in (JSON, {text: text for text in AMBIGUOUS_TEXTS}, *AMBIGUOUS_TEXTS, b"\x00\xff" * 100):

@@ -34,6 +34,7 @@ def prompt_stream(member: Follower, write_seconds: float = 0.0) -> WatchStream:
     return stream
 
 
+@pytest.mark.slow
 async def test_an_occasional_change_is_delivered_in_steps_without_a_pause(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         streams = [prompt_stream(member) for _ in range(STREAMS)]

@@ -123,6 +123,7 @@ async def test_closing_stores_no_part_of_an_entry_and_ends_those_who_wait_for_it
     assert [type(error) for error in await waiting] == [errors.Stopped] * 2
 
 
+@pytest.mark.slow
 @deletions
 async def test_a_snapshot_leaves_no_part_of_an_entry(tmp_path: Path, deletion: log_pb2.Proposal) -> None:
     make_store(tmp_path / "leader", NEW, 5)

@@ -131,6 +131,7 @@ async def test_entries_do_not_wait_long_for_history_that_needs_many_short_reads(
         assert stream.events_sent == keys + 1
 
 
+@pytest.mark.slow
 async def test_an_overdue_batch_lets_entries_pass_and_serves_no_compacted_watcher(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -127,6 +127,7 @@ async def test_a_retention_of_zero_disables_compaction(mode: str, retention: str
         assert bool(world.compactions) is enabled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("idle_minutes", [0, 1, 11, 25, 480])
 async def test_short_runs_keep_the_retention_and_no_more(idle_minutes: int) -> None:
     world, written_at = World("periodic", "1h"), {}

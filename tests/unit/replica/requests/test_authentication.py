@@ -132,6 +132,7 @@ async def test_a_user_without_permissions_cannot_fill_the_log_with_logins() -> N
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("threads", [1, 4])
 @pytest.mark.loop("virtual")
 async def test_a_storm_with_one_password_costs_one_bcrypt(threads: int) -> None:

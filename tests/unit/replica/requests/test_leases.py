@@ -533,6 +533,7 @@ async def test_a_lease_whose_expiry_is_void_is_renewed_by_the_next_leader() -> N
     assert group.remaining(7) > 1.5
 
 
+@pytest.mark.slow
 async def test_many_leases_expire_in_batches_one_at_a_time() -> None:
     group = Group()
     for lease_id in range(1, 201):
@@ -591,6 +592,7 @@ async def test_the_minimum_ttl_is_one_and_a_half_election_timeouts(election: flo
     assert Member(Group(), 1, election).leases.min_ttl_seconds == seconds
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("counts the lines that are executed")
 def test_a_renewal_costs_the_same_however_many_wait_for_the_log() -> None:
     async def cost(waiting: int, renewals: int) -> int:

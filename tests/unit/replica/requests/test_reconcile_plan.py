@@ -181,6 +181,7 @@ def decide_move(listed: Sequence[Presence], wanted: Presence) -> plan.Decision:
     return plan.decide(model.steps([*entries(others), entry(last, "https")]), seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [2, 3, 4, 5])
 def test_no_move_cuts_off_a_running_member_or_relies_on_a_detached_one(voters: int) -> None:
     for *others, old, new in itertools.product(Presence, repeat=voters):
@@ -245,6 +246,7 @@ def test_a_list_is_invalid(wanted: list[Member], reason: str) -> None:
         plan.check_list(wanted)
 
 
+@pytest.mark.slow
 @given(lists, lists, st.lists(st.booleans()))
 def test_of_two_callers_at_most_one_is_stopped_and_both_end(
     one: list[Member], other: list[Member], turns: list[bool]

@@ -18,6 +18,7 @@ DETACHED = Finding(Presence.DETACHED, "url", "cannot read")
 HEALTHY = {"silent_ticks": 0, "disk_ticks": 0, "disk_full": False, "damaged": False, "match": 7}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("disk", "follower", "problem"),
     [

@@ -102,6 +102,7 @@ def add_permission(world: Tenants, number: int) -> None:
     world.permit("a", b"p%d" % number)
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("counts the lines that are executed")
 @pytest.mark.parametrize("add", [add_watcher, add_user, add_token, add_permission])
 def test_a_change_costs_only_what_it_affects(tmp_path: Path, add: Callable[[Tenants, int], None]) -> None:

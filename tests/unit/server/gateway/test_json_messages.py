@@ -210,6 +210,7 @@ ANYTHING = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.sampled_from(sorted(json_routes())), ANYTHING)
 def test_any_value_is_decoded_or_refused(path: str, value: object) -> None:

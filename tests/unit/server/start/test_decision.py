@@ -222,6 +222,7 @@ ROWS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("case", "arguments", "options"), ROWS)
 @pytest.mark.loop("virtual")
 async def test_the_decision(case: Case, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:

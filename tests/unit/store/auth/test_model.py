@@ -85,6 +85,7 @@ def compare_many(cases: int) -> None:
     assert min(counts.values()) > cases // 200
 
 
+@pytest.mark.slow
 def test_permissions_match_the_model() -> None:
     compare_many(5_000)
 

@@ -40,6 +40,7 @@ def write_segment(store: Store, keys: list[int]) -> None:
     compress(store.backend)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(-(1 << 62), 1 << 62), st.sampled_from([0, 1, 999]), st.integers(1, 300))))
 def test_a_compressed_column_has_the_same_values(runs: list[tuple[int, int, int]]) -> None:
     values = [0, *(first + step * row for first, step, length in runs for row in range(length))]
@@ -82,6 +83,7 @@ def test_a_start_and_a_snapshot_compress_only_what_might_not_fit(limit: int, exp
         assert any(segment.key_table for segment in loaded.history.segments) == expected
 
 
+@pytest.mark.slow
 def test_a_restart_between_a_compaction_and_its_rewrites_needs_little_memory() -> None:
     disk = FaultyDisk()
     store = new_store(disk)

@@ -157,6 +157,7 @@ def test_an_io_error_at_any_operation_is_reported_and_leaves_one_flush(kind: typ
             scenario.check_reopened(completed=not error)
 
 
+@pytest.mark.slow
 @SCENARIOS
 def test_work_that_finds_the_disk_full_can_be_repeated(kind: type[Scenario]) -> None:
     for seed, (name, after) in enumerate(operations_of(kind)):
@@ -191,6 +192,7 @@ def before_operation(disk: RecordingDisk, number: int, action: Callable[[], None
         action()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failing", [None, "rename", "sync_directory"])
 def test_a_flush_that_a_received_store_overtakes_loses_nothing(failing: str | None) -> None:
     """The flush reports success, so the disk must hold its state or the later one, also if the installation fails."""

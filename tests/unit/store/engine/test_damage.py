@@ -131,6 +131,7 @@ def dead_bytes(original: Original) -> list[tuple[str, int]]:
     ]
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_is_noticed_in_every_byte_except_those_of_dead_values(original: Original) -> None:
     harmless = [
         (path, offset)
@@ -141,6 +142,7 @@ def test_a_flipped_bit_is_noticed_in_every_byte_except_those_of_dead_values(orig
     assert harmless == dead_bytes(original) != []
 
 
+@pytest.mark.slow
 def test_a_scrub_finds_a_bit_that_flips_after_the_start_in_the_same_bytes(original: Original) -> None:
     def is_found(path: str, offset: int) -> bool:
         disk = disk_with(original.images)
@@ -205,6 +207,7 @@ def test_a_stale_segment_with_the_name_of_a_later_one_is_refused() -> None:
         Backend(DIRECTORY, disk_with(files(disk) | {path: stale[path]}))
 
 
+@pytest.mark.slow
 def test_damage_in_transit_never_gives_a_wrong_answer() -> None:
     sender = sound_store(FaultyDisk())
     stream, expected = stores.packed(sender.backend), state(sender)

@@ -54,6 +54,7 @@ def compaction_beside_other_keys(store: Store, size: int) -> Callable[[], object
     return update_and_compact
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "prepare",
     [old_range_behind_other_keys, recent_page_of_a_large_range, range_behind_tombstones, compaction_beside_other_keys],

@@ -77,6 +77,7 @@ def test_a_flush_frees_too_little_of_the_index_to_end_nospace() -> None:
     assert 100 * freed_bytes < (100 - CLEAR_PERCENT) * budget.max_index_bytes
 
 
+@pytest.mark.slow
 def test_deleted_keys_count_until_they_are_compacted() -> None:
     store = new_store(FaultyDisk())
     update(store, 10**9, 128)

@@ -26,6 +26,7 @@ def size_on(disk: FaultyDisk) -> int:
     return sum(map(len, files(disk).values()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("skew", [1, 4])
 def test_the_files_stay_below_twice_the_data_in_use(skew: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv.store.engine.reclaim.SMALL_BYTES", 0)
@@ -45,6 +46,7 @@ def test_the_files_stay_below_twice_the_data_in_use(skew: int, monkeypatch: pyte
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sizes", [[10], [10, 10, 10, 2000], [10, 300, 10, 10, 9000, 10, 10], [3**n for n in range(9)]])
 def test_a_trickle_of_flushes_leaves_few_files_and_copies_little(sizes: list[int]) -> None:
     disk = FaultyDisk()

@@ -356,6 +356,7 @@ def test_leases_revoked_early_leave_no_memory() -> None:
     assert taken == [7]
 
 
+@pytest.mark.slow
 def test_a_lease_takes_about_the_memory_that_is_counted() -> None:
     member, count = World(1).leader, 6000
     tracemalloc.start()

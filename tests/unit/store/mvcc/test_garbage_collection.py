@@ -3,6 +3,8 @@
 import gc
 import sys
 
+import pytest
+
 from raftkv.pb import rpc_pb2
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
@@ -12,6 +14,7 @@ from tests.support.store_steps import apply_delete, apply_put
 KEYS = 5000
 
 
+@pytest.mark.slow
 def test_the_garbage_collector_tracks_no_keys_or_versions() -> None:
     """Live, updated and deleted keys, with a few versions each."""
     store = Store(Backend())

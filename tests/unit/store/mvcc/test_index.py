@@ -24,6 +24,7 @@ def listed(keys: KeyIndex, span: Interval, max_keys: int, since: int, reverse: b
     return found[::-1] if reverse else found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_the_index_matches_a_dict(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(index, "PAGE_KEYS", (1, 2, 3, 8)[seed % 4])

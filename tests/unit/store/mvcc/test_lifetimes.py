@@ -12,6 +12,7 @@ from tests.support.store_steps import apply_delete, apply_put, open_backend
 SPANS = [(b"", None), (b"k02", b"k05"), (b"k05", b"k02"), (b"k03", b"k03\0")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_counts_of_old_revisions_survive_compaction_and_restart(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)

@@ -38,6 +38,7 @@ def merge(bodies: Iterator[bytes]) -> pb.RangeResponse:
     return pb.RangeResponse.FromString(b"".join(bodies))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 1, 15, 16, 17, 1000])
 @pytest.mark.parametrize("limit", [0, 1, 16, 999, 1000, 1001])
 @pytest.mark.parametrize("keys_only", [False, True])

@@ -32,6 +32,7 @@ def written(disk: FaultyDisk, rng: random.Random, scale: int = 1) -> tuple[Wal, 
     return wal, [(entry.term, entry.index, 0, entry.data) for entry in log]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "scale"), [*((seed, 1) for seed in range(20)), (1, 200), (2, 200)])
 def test_replaced_entries_are_never_returned(seed: int, scale: int) -> None:
     rng = random.Random(seed)
@@ -46,6 +47,7 @@ def test_replaced_entries_are_never_returned(seed: int, scale: int) -> None:
         assert sum(len(data) for *_, data in found[1:]) <= scale * 500
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_damage_of_a_retired_segment_fails_the_cursor_but_not_a_start(seed: int) -> None:
     disk, rng = FaultyDisk(), random.Random(seed)

@@ -51,6 +51,7 @@ def move(source: FaultyDisk, target: FaultyDisk) -> None:
     target.sync_directory("wal")
 
 
+@pytest.mark.slow
 def test_a_group_may_be_cut_at_any_byte() -> None:
     (begin, extent), (end, _) = written(whole := FaultyDisk(), 100, 600)
     for cut in range(begin + 1, end - 4):

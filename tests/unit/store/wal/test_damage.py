@@ -177,6 +177,7 @@ def torn() -> Files:
     return first | {FIRST: second[FIRST][: end - 40].ljust(SEGMENT_BYTES, b"\0")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operations", range(24))
 def test_the_mark_is_durable_before_the_tail_is_erased(operations: int) -> None:
     for seed in range(8):

@@ -298,6 +298,7 @@ def test_a_restored_snapshot_removes_later_entries() -> None:
     assert contents.snapshot == (5, 2, b"members")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", range(0, 512, 8))
 def test_a_small_write_torn_between_two_sectors_is_removed(size: int) -> None:
     """Its second sector with the marker is on disk; the first, which it shares with the previous write, is not."""

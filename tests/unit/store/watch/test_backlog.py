@@ -61,6 +61,7 @@ def test_the_work_of_a_change_is_linear_and_does_not_delay_the_next(tmp_path: Pa
     assert many[1] <= few[1]
 
 
+@pytest.mark.slow
 @pytest.mark.plain_python("counts lines of Python")
 def test_the_work_of_catching_up_is_linear(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 5)

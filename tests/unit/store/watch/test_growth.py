@@ -38,6 +38,7 @@ def crowded(world: World, watchers: int, start: int = 0) -> Client:
     return client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("together", [True, False])
 @pytest.mark.parametrize("one_stream", [True, False])
 def test_quiet_watchers_do_not_pay_for_the_history_of_other_keys(

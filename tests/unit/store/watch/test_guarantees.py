@@ -354,6 +354,7 @@ def test_the_memory_of_all_watchers_is_bounded(tmp_path: Path) -> None:
     world.close()
 
 
+@pytest.mark.slow
 def test_the_memory_of_all_queues_is_bounded_without_losing_events(tmp_path: Path) -> None:
     """Each stream still receives all its events once it is read."""
     most = 400_000

@@ -73,6 +73,7 @@ def test_a_lookup_compares_few_intervals() -> None:
         tree.remove(b"a", b"b")
 
 
+@pytest.mark.slow
 def test_only_a_known_seed_allows_an_unbalanced_tree() -> None:
     """A client that knew the priorities could add intervals in an order that degrades the tree to a list."""
     known, size = random.Random(5), 900

@@ -13,6 +13,7 @@ from tests.support.remedies import remedies_in
 from tests.unit.tools.doctor.followed import CODES, followed, followed_in
 
 
+@pytest.mark.slow
 def test_every_remedy_is_followed_by_a_test() -> None:
     missing = set(Remedy) - {remedy for _, remedy in followed()}
     assert not missing, "write a test that calls `advised` for each, in tests/integration/cli/test_doctor_remedies.py"

@@ -33,6 +33,7 @@ def test_levels_end_with_slashes_and_the_largest_come_first() -> None:
     assert (inner.omitted, inner.rest().keys, inner.rest().size) == (1, 1, 1)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(KEYS, st.integers(1, 99)), st.sampled_from([b"", b"/", b"a", b"a/"]), st.integers(1, 3))
 def test_every_entry_has_the_sums_of_its_keys(sizes: dict[bytes, int], prefix: bytes, top: int) -> None:
     def check(usage: Usage, everything: Usage, *, folder: bool) -> None:

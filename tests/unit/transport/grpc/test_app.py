@@ -145,6 +145,7 @@ async def test_a_deadline_ends_a_call_of_every_kind(
         await asyncio.wait_for(service.cancelled.wait(), 90)
 
 
+@pytest.mark.slow
 async def test_streams(asgi: bool) -> None:
     async with serving(asgi) as (_, channel):
         count = channel.unary_stream("/test.Service/Count")

@@ -74,6 +74,7 @@ async def test_another_connection_is_served(others: Priority, priority: Priority
             await asyncio.sleep(0.33)
 
 
+@pytest.mark.slow
 @pytest.mark.loop("virtual")
 async def test_an_urgent_call_of_a_flooding_connection_waits_while_the_reserve_is_used_up() -> None:
     async with flood(Priority.SMALL) as (load, flooding):

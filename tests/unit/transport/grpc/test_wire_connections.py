@@ -82,6 +82,7 @@ async def test_cancelled_calls_do_not_affect_others() -> None:
         await is_alive(wire)
 
 
+@pytest.mark.slow
 async def test_thousands_of_resets_affect_only_their_connection() -> None:
     async with wired() as (service, wire):
         live = await talking(wire)

@@ -85,6 +85,7 @@ async def test_the_connections_window_blocks_streams_but_not_pings() -> None:
             assert len((await wire.end_of(stream)).messages[0]) == 50_000
 
 
+@pytest.mark.slow
 async def test_a_reset_returns_window_to_the_connection() -> None:
     """Neither the unsent response nor the unread request of a cancelled call may keep using the connection's window."""
     async with wired() as (_, wire):

@@ -391,6 +391,7 @@ async def test_thousands_of_settings_visit_the_streams_once(monkeypatch: pytest.
     assert asked < 5 * len(streams)
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_is_not_read() -> None:
     client = Client(App(large))
     client.transport.stuck = True
@@ -516,6 +517,7 @@ async def test_a_lost_connection_is_closed_after_its_requests_have_ended() -> No
     assert client.forgotten == 1
 
 
+@pytest.mark.slow
 async def test_requests_reset_in_the_same_read_never_start() -> None:
     app = App(wait)
     client = Client(app)

@@ -103,6 +103,7 @@ def mutated(data: bytes, rng: random.Random) -> bytes:
     return bytes(found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_mutated_conversations(seed: int) -> None:
     rng = random.Random(seed)

@@ -206,6 +206,7 @@ async def test_real_clients_wait_and_never_displace_each_other(tls: Tls, monkeyp
             assert answer.endswith(b"ok\r\n0\r\n\r\n")
 
 
+@pytest.mark.slow
 async def test_handshakes_that_arrive_together_are_spread_over_iterations(
     tls: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -49,6 +49,7 @@ def world(tmp_path, monkeypatch):
     return World(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("serial", [0, 2], ids=["random serials", "equal serials"])
 async def test_the_whole_chain_is_checked_against_every_list(world, serial):
     (_, ann), (bobs, bob) = world.client(world.east, "ann", serial), world.client(world.west, "bob", serial)
@@ -68,6 +69,7 @@ async def test_a_revoked_ca_is_refused_although_the_client_does_not_present_it(w
         assert await ask(server, ann) == "refused"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "cut_before",
     [None, b"nowhere", b"-----BEGIN", b"BEGIN X509", b"-----END"],

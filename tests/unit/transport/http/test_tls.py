@@ -40,6 +40,7 @@ def world(tmp_path: Path) -> World:
     return World(tmp_path)
 
 
+@pytest.mark.slow
 async def test_only_certificates_of_the_authority_are_accepted(world: World) -> None:
     stranger = Authority(world.directory / "other").issue("alice")
     async with serving(world.asking) as server:
@@ -55,6 +56,7 @@ async def test_only_certificates_of_the_authority_are_accepted(world: World) -> 
         assert await ask(server, world.client()) == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("der", [False, True], ids=["pem", "der"])
 async def test_a_changed_revocation_list_applies_immediately(world: World, der: bool) -> None:
     alice, bob = world.authority.issue("alice"), world.authority.issue("bob")

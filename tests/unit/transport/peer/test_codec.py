@@ -46,6 +46,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(messages, max_size=5))
 def test_a_batch_can_be_encoded_and_decoded(sent: list[Message]) -> None:
     batch = b"".join(codec.encode_framed(message) for message in sent)
