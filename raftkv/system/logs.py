@@ -68,8 +68,8 @@ class _FloodFilter(logging.Filter):
         if record.levelno <= logging.DEBUG or not record.name.startswith(_EXPOSED):
             return True
         # Compiled code has no frames, so only the format tells its statements apart. The record keeps it for the
-        # filters of other outputs. A message without arguments may be formatted already, and so differ each time.
-        template = vars(record).setdefault("template", record.msg if record.args else "")
+        # filters of other outputs. asyncio formats its messages itself, so they differ each time.
+        template = vars(record).setdefault("template", "" if record.name == "asyncio" else record.msg)
         statement = record.pathname, record.lineno, template
         allowance = self._allowances.setdefault(statement, TokenBucket(BURST_LINES, LINES_PER_SECOND))
         if not allowance.take(record.created):

@@ -19,8 +19,11 @@ def test_a_flood_hides_no_other_statement_of_compiled_code(tmp_path: Path, monke
     place = {"name": "raftkv.transport.peer", "levelno": logging.WARNING, "lineno": 1, "created": 0.0}
     for number, message in enumerate(["refused caller %d"] * 2 * logs.BURST_LINES + ["lost member %d"]):
         root.handle(logging.makeLogRecord({**place, "msg": message, "args": (number,)}))
+    for message in ["refused a login"] * 2 * logs.BURST_LINES + ["a request failed"]:
+        root.handle(logging.makeLogRecord({**place, "msg": message}))
     for handler in root.handlers:
         handler.close()
     for output in outputs:
         assert output.read_text().count("refused caller") == logs.BURST_LINES
         assert "lost member" in output.read_text()
+        assert "a request failed" in output.read_text()
