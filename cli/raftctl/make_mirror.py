@@ -26,7 +26,7 @@ from raftctl.startup import when_ready
 from raftkv.client import Client, ClientError, Delete, Event, Put, Watch
 from raftkv.client.errors import concerns_member
 from raftkv.client.rpcs import RANGE
-from raftkv.errors import LeaseNotFound
+from raftkv.errors import LeaseNotFound, PermissionDenied
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
 from raftkv.protocol.status import Code
@@ -40,6 +40,10 @@ BATCH_BYTES = 1 << 20
 PAUSE_SECONDS = 0.5
 _TRANSIENT = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.INTERNAL})
 """Codes of errors after which a request is repeated."""
+_OMITTED_LEASES = (
+    "Warning: some keys are copied without their leases, and will not expire once the mirror stops; "
+    "let --dest-user write all keys of these leases"
+)
 
 T = TypeVar("T")
 
@@ -150,6 +154,7 @@ class Mirror:
         self._all_keys = rpc_pb2.RangeRequest(key=prefix or b"\0", range_end=prefix_end(prefix))
         self._leases = MirrorLeases(source, sink, copy_all=not prefix)
         self._next_revision = 0
+        self._has_omitted_leases = False
         self.changes = 0
         """Number of puts and deletions written."""
 
@@ -204,6 +209,8 @@ class Mirror:
             _Change(key, item.value, item.lease) if item else _Change(key, None, 0) for key, item in last.items()
         ]
         for start in range(0, len(changes), self._max_ops):
+            # Restore lost keys first: whoever sees this change at the destination may stop the mirror.
+            self._keep_leases()
             self._write(changes[start : start + self._max_ops])
 
     def _position(self) -> str:
@@ -269,8 +276,24 @@ class Mirror:
                 self._sink.txn(then=[self._op(change, copies.get(change.lease)) for change in changes])
             except LeaseNotFound:
                 self._leases.check(leases)
+            except PermissionDenied:
+                denied = {change.lease for change in changes if not self._may_write(change, copies.get(change.lease))}
+                if not denied & leases:
+                    raise
+                leases -= denied
             else:
-                return
+                break
+        if not self._has_omitted_leases and any(change.lease and change.lease not in leases for change in changes):
+            self._has_omitted_leases = True
+            print(_OMITTED_LEASES, file=sys.stderr)
+
+    def _may_write(self, change: _Change, lease: int | None) -> bool:
+        try:
+            # Permissions are checked even for the branch that does not run.
+            self._sink.txn(otherwise=[self._op(change, lease)])
+        except PermissionDenied:
+            return False
+        return True
 
     def _op(self, change: _Change, lease: int | None) -> Put[bytes] | Delete:
         key = self._target + change.key[len(self._prefix) :]

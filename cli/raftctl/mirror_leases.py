@@ -4,9 +4,12 @@ Each lease has a copy at the destination with the same ID and TTL, so a client t
 renewed only if the original would outlive it. It is never revoked, because a client may have moved already.
 """
 
+import heapq
 import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
+from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.client import Client, Refused
@@ -19,8 +22,17 @@ LIST_SECONDS = 1.0
 ENDED_TTL = 60
 """TTL in seconds of a key whose lease has already ended at the source. The mirror usually deletes the key sooner."""
 CONCURRENT_CHECKS = 16
+BATCH_LEASES = 64
+"""Number of checks after which a round looks for more urgent leases."""
 _KINE_REFUSAL = "is not supported"
 """End of kine's error for each call about leases, except a grant."""
+
+
+class _Copy(NamedTuple):
+    """The times of a copied lease, on the monotonic clock."""
+
+    check_at: float
+    expires_at: float
 
 
 class MirrorLeases:
@@ -37,8 +49,7 @@ class MirrorLeases:
         self._sink = sink
         self._copy_all = copy_all
         self._pool = ThreadPoolExecutor(CONCURRENT_CHECKS)
-        self._check_at: dict[int, float] = {}
-        """Time of the next check of each copied lease, on the monotonic clock."""
+        self._copies: dict[int, _Copy] = {}
         self._round_at = self._list_at = 0.0
         self._ids_are_ttls = False
         self.lost: set[int] = set()
@@ -51,35 +62,45 @@ class MirrorLeases:
     def provide(self, leases: set[int]) -> dict[int, int]:
         """Return the ID at the destination for each of these leases of the source. Grant those that are missing."""
         if not self._ids_are_ttls:
-            self.check(lease for lease in leases if lease not in self._check_at)
-        return {lease: lease if lease in self._check_at else self._substitute(lease) for lease in leases}
+            self.check(lease for lease in leases if lease not in self._copies)
+        return {lease: lease if lease in self._copies else self._substitute(lease) for lease in leases}
 
     def renew(self) -> None:
         """Check the leases that are due or new. Call this about every `ROUND_SECONDS`, or more often."""
         now = time.monotonic()
         if now < self._round_at:
             return
-        self.check([lease for lease, due in self._check_at.items() if due <= now])
+        pending = self._due()
         if self._copy_all and now >= self._list_at:
-            self.check(self._list() - self._check_at.keys())
+            pending |= self._list() - self._copies.keys()
             self._list_at = time.monotonic() + LIST_SECONDS
+        while pending:
+            # A round of thousands of leases takes seconds, in which short ones become due again.
+            urgent = heapq.nsmallest(BATCH_LEASES, self._due(), key=lambda lease: self._copies[lease].expires_at)
+            batch = {*urgent, *islice(pending, BATCH_LEASES)}
+            self.check(batch)
+            pending -= batch
         self._round_at = time.monotonic() + ROUND_SECONDS
+
+    def _due(self) -> set[int]:
+        now = time.monotonic()
+        return {lease for lease, copy in self._copies.items() if copy.check_at <= now}
 
     def check(self, leases: Iterable[int]) -> None:
         """Grant or renew the copies of those leases that live at the source, and forget the others."""
         checks = {lease: self._pool.submit(self._check, lease) for lease in leases}
         try:
             for lease, check in checks.items():
-                if (due := check.result()) is None:
-                    self._check_at.pop(lease, None)
+                if (copy := check.result()) is None:
+                    self._copies.pop(lease, None)
                 else:
-                    self._check_at[lease] = due
+                    self._copies[lease] = copy
         finally:
             for check in checks.values():
                 check.cancel()
 
-    def _check(self, lease: int) -> float | None:
-        """Return the time of the lease's next check; None: the source does not have it."""
+    def _check(self, lease: int) -> _Copy | None:
+        """Grant or renew the copy of a lease if necessary; None: the source does not have the lease."""
         began = time.monotonic()
         # Read the copy first. Within one cluster it is the original, and must not appear to expire before itself.
         copy = self._sink.lease_info(lease)
@@ -94,7 +115,7 @@ class MirrorLeases:
             return None
         try:
             if copy is None:
-                if lease in self._check_at:
+                if lease in self._copies:
                     self.lost.add(lease)
                 remaining = self._sink.lease(original.ttl, lease_id=lease).ttl
             elif copy.remaining < original.remaining:
@@ -103,8 +124,13 @@ class MirrorLeases:
                 remaining = copy.remaining
         except (errors.LeaseExist, errors.LeaseNotFound):
             # The copy was granted or has expired since it was read.
-            return began
-        return began + remaining / 4
+            remaining = 0
+        except errors.PermissionDenied:
+            if copy is None:
+                raise
+            # The copy has keys of another user, who must renew it.
+            remaining = copy.remaining
+        return _Copy(check_at=began + remaining / 4, expires_at=began + remaining)
 
     def _substitute(self, lease: int) -> int:
         """Grant a lease for the keys of one transaction, in place of one that cannot be copied."""

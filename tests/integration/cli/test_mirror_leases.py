@@ -2,13 +2,16 @@
 
 import contextlib
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
+from raftctl import mirror_leases
 from raftctl.mirror_leases import ENDED_TTL, MirrorLeases
-from raftkv.client import Client
+from raftkv.client import Client, LeaseInfo
 from raftkv.testing import InProcessMember, until
 from tests.support.mirrors import mirror
+from tests.support.raftctl import LONG_TIMEOUTS, raftctl
 
 TTL = 600
 
@@ -82,3 +85,50 @@ def test_a_resumed_mirror_copes_with_leases_that_ended_on_either_side(
         until(lambda: new.get("done"), "the mirror has caught up")
     assert {item.key: item.lease for item in new.scan()} == {item.key: item.lease for item in old.scan()}
     assert {new.lease_info(lease).ttl for lease in new.lease_ids()} == {TTL, ENDED_TTL}
+
+
+def test_a_user_omits_only_the_leases_with_keys_of_others(clients: list[Client], endpoints: list[str]) -> None:
+    old, new = clients
+    own, shared = old.lease(TTL).id, old.lease(2 * TTL).id
+    old.put("/own", "1", lease=own)
+    old.put("/shared", "1", lease=shared)
+    new.put("foreign", "1", lease=new.lease(TTL, lease_id=shared))
+    for endpoint, permission in zip(endpoints, ("read", "readwrite"), strict=True):
+        for command in (
+            "role add mirror",
+            f"role grant-permission mirror {permission} / --prefix",
+            "user add mirror:secret",
+            "user grant-role mirror mirror",
+            "user add root --no-password",
+            "auth enable",
+        ):
+            assert raftctl("--endpoints", endpoint, *LONG_TIMEOUTS, *command.split()).status == 0
+    with (
+        mirror(*endpoints, "--prefix", "/", "--user", "mirror:secret", "--dest-user", "mirror:secret") as running,
+        Client(endpoints[1], user="mirror", password="secret", timeout=60) as reader,
+    ):
+        until(lambda: reader.count("/") == 2, "the keys are copied")
+        assert [item.lease for item in reader.scan(prefix="/")] == [own, 0]
+        assert "without their leases" in running.stderr.readline()
+
+
+def test_thousands_of_long_leases_do_not_delay_a_short_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    short, ttl, everything = 1, 2, range(1, 3001)
+    checked: list[int] = []
+
+    def now() -> float:
+        return len(checked) * 0.002
+
+    def info(lease: int) -> LeaseInfo:
+        seconds = ttl if lease == short else TTL
+        return LeaseInfo(lease, seconds, seconds, [])
+
+    monkeypatch.setattr(mirror_leases, "time", SimpleNamespace(monotonic=now))
+    source = SimpleNamespace(
+        lease_info=lambda lease: checked.append(lease) or info(lease), lease_ids=lambda: everything
+    )
+    with contextlib.closing(MirrorLeases(source, SimpleNamespace(lease_info=info), copy_all=True)) as leases:
+        leases.provide({short})
+        leases.renew()
+    assert set(checked) == set(everything)
+    assert checked.count(short) > 2 * now() / ttl
