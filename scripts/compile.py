@@ -6,6 +6,7 @@ setup.py runs this for wheels, and `make sim COMPILED=1` for the simulation.
 import argparse
 import ast
 import contextlib
+import gc
 import importlib.metadata
 import os
 import shlex
@@ -17,7 +18,12 @@ import tempfile
 import tomllib
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from setuptools import Extension
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -82,6 +88,19 @@ ignore_errors = True
 """The generated code depends on the types that mypy finds. It sees no library other than the pinned stubs of protobuf,
 so that users get the code that was tested, whatever else they have installed."""
 
+UNITS = 12
+"""Number of translation units for all modules. Each parses 1 MB of declarations, but larger ones need more memory."""
+PRELUDE = """
+#include <Python.h>
+#include <CPy.h>
+#pragma GCC visibility push(hidden)
+#include "__native_internal_raftkv.h"
+#pragma GCC visibility pop
+"""
+"""Declares the library's variables as hidden, which `-fvisibility` does only in the unit that defines them."""
+C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w"]
+"""The first two save an indirection in each call. Nobody can act on warnings about generated code."""
+
 
 def main() -> None:
     """Compile the copy that the command line names."""
@@ -94,7 +113,7 @@ def main() -> None:
         parser.error("compile a copy: Python would load the extension modules instead of edited sources")
     if problem := missing():
         sys.exit(f"cannot compile: install {problem}")
-    print("compiling; this takes a minute or two …", flush=True)
+    print("compiling …", flush=True)
     with tempfile.TemporaryDirectory() as scratch, contextlib.chdir(scratch):
         compile_modules((*MODULES, *SIMULATOR) if arguments.simulator else MODULES, target)
 
@@ -138,23 +157,6 @@ def unsafe(source: str) -> list[int]:
 def compile_modules(modules: Sequence[str], target: Path) -> None:
     """Add extension modules to `target`, with intermediate files in the current directory. Exit on errors."""
     from mypyc.build import mypycify
-    from setuptools import Extension, setup
-    from setuptools.command.build_ext import build_ext
-
-    class ParallelBuild(build_ext):  # type: ignore[misc]  # setuptools has no types
-        """Almost all files belong to one extension, which setuptools would compile on one processor."""
-
-        def build_extension(self, extension: Extension) -> None:
-            def build(source: str) -> str:
-                # Calls between hidden functions are direct, and may be inlined.
-                flags = [*extension.extra_compile_args, "-fvisibility=hidden"]
-                options = {"include_dirs": extension.include_dirs, "extra_postargs": flags}
-                return str(self.compiler.compile([source], self.build_temp, **options)[0])
-
-            with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
-                extension.extra_objects += pool.map(build, extension.sources[1:])
-            del extension.sources[1:]
-            super().build_extension(extension)
 
     shutil.copytree(target / "raftkv", "raftkv")
     shutil.copytree(str(importlib.metadata.distribution("types-protobuf").locate_file("google-stubs")), "stubs/google")
@@ -163,14 +165,76 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
     for file in files:
         if lines := unsafe(Path(file).read_text(encoding="utf-8")):
             sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
+    # mypyc keeps most of its objects to the end, so collections would only cost time, also when the process exits.
+    gc.disable()
+    library, *shims = mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")
+    gc.freeze()
+    build(library, shims, target)
+
+
+def build(library: "Extension", shims: Sequence["Extension"], target: Path) -> None:
+    """Compile the library with all the code, and the shims: one small extension for each module, which loads it."""
+    from setuptools import Extension, setup
+    from setuptools.command.build_ext import build_ext
+
+    class ParallelBuild(build_ext):  # type: ignore[misc]  # setuptools has no types
+        """Compiles the files of an extension in parallel. setuptools does that only with whole extensions."""
+
+        def build_extension(self, extension: Extension) -> None:
+            def compile_unit(source: str) -> str:
+                options = {"include_dirs": library.include_dirs, "extra_postargs": library.extra_compile_args + C_FLAGS}
+                return str(self.compiler.compile([source], self.build_temp, **options)[0])
+
+            with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
+                extension.extra_objects += pool.map(compile_unit, extension.sources)
+            extension.sources = []
+            super().build_extension(extension)
+
+    packages: dict[str, list[Extension]] = {}
+    for shim in shims:
+        packages.setdefault(shim.name.rpartition(".")[0], []).append(shim)
+    extensions = [Extension(library.name, library_units(library.sources))]
+    extensions += [Extension(group[0].name, [shim_unit(group)]) for group in packages.values()]
     setup(
         name="raftkv",
         packages=[],
-        # Level 1 compiles in half the time of level 3, and the result is as fast.
-        ext_modules=mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv"),
+        ext_modules=extensions,
         cmdclass={"build_ext": ParallelBuild},
-        script_args=["--quiet", "build_ext", "--build-lib", str(target)],
+        script_args=["--quiet", "build_ext", "--parallel", "2", "--build-lib", str(target)],
     )
+    for group in packages.values():
+        built, *copies = (target / (shim.name.replace(".", "/") + EXTENSION_SUFFIXES[0]) for shim in group)
+        for copy in copies:
+            shutil.copy(built, copy)
+
+
+def library_units(sources: Sequence[str]) -> list[str]:
+    """Combine the library's C files into a few translation units, and return their paths, the largest first."""
+    generated = sorted((one for one in sources if "__native" in one), key=os.path.getsize, reverse=True)
+    runtime = [one for one in sources if one not in generated]
+    units = [write_unit(f"modules{number}", PRELUDE + includes(generated[number::UNITS])) for number in range(UNITS)]
+    return [*units, write_unit("runtime", includes(runtime))]
+
+
+def shim_unit(shims: Sequence["Extension"]) -> str:
+    """Combine the shims of one package, and return the path. Python chooses the entry point by the module's name."""
+    # Every shim also defines this function, which only a compiled `__init__.py` would need.
+    parts = (
+        f"#define PyInit___init__ unused{number}\n{includes(shim.sources)}#undef PyInit___init__\n"
+        for number, shim in enumerate(shims)
+    )
+    return write_unit(shims[0].name, "".join(parts))
+
+
+def includes(sources: Sequence[str]) -> str:
+    """Return the C code that includes these files."""
+    return "".join(f'#include "{source}"\n' for source in sources)
+
+
+def write_unit(name: str, code: str) -> str:
+    """Write a translation unit to the current directory, and return its path."""
+    Path(f"{name}.c").write_text(code)
+    return f"{name}.c"
 
 
 if __name__ == "__main__":
