@@ -168,7 +168,7 @@ $(SPHINX)/ready: requirements/site.lock | $(RUNS)
 # The unpacked files of the compiled wheel, with the bytecode that pip would add. The wheel itself stays in dist.
 .PHONY: no-wheel
 build/compiled: $(SOURCES) $(if $(wildcard dist/raftkv-*-cp3*.whl),,no-wheel) | $(READY)
-	@echo "building the compiled wheel; this takes a minute or two …"
+	@echo "building the compiled wheel …"
 	@rm -rf $@ $@.part dist/raftkv-*-cp3*.whl
 	@RAFTKV_PURE= $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir dist .
 	@test -e dist/raftkv-*-cp3*.whl || { echo "cannot compile: install a C compiler and Python's header files" >&2; exit 1; }

@@ -24,8 +24,17 @@ class CompileModules(build_ext):
     """Compile the copy of the sources that becomes the wheel."""
 
     def run(self) -> None:
+        announce("Compiling raftkv, which takes about two minutes of CPU time. RAFTKV_PURE=1 skips this.")
         if subprocess.run([sys.executable, SCRIPT, self.build_lib], check=False).returncode:
             sys.exit("raftkv could not be compiled. Set RAFTKV_PURE=1 to install it as plain Python.")
+
+
+def announce(notice: str) -> None:
+    """Print a notice, also on the terminal if there is one, because pip hides the output of a build that succeeds."""
+    print(notice, file=sys.stderr, flush=True)
+    if not sys.stderr.isatty():
+        with contextlib.suppress(OSError), open("/dev/tty", "w") as terminal:
+            print(f"\n{notice}", file=terminal)
 
 
 def should_compile() -> bool:
@@ -33,12 +42,7 @@ def should_compile() -> bool:
     if "bdist_wheel" not in sys.argv or os.environ.get("RAFTKV_PURE") == "1":
         return False
     if missing := runpy.run_path(SCRIPT)["missing"]():
-        notice = f"raftkv is built as plain Python, which is slower. To compile it, install {missing} and build again."
-        print(notice, file=sys.stderr)
-        # pip hides the output of a build that succeeds.
-        if not sys.stderr.isatty():
-            with contextlib.suppress(OSError), open("/dev/tty", "w") as terminal:
-                print(f"\n{notice}", file=terminal)
+        announce(f"raftkv is built as plain Python, which is slower. To compile it, install {missing} and build again.")
     return not missing
 
 

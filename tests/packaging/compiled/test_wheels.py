@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from tests.packaging.compiled.compiler import needs_compiler
 from tests.support.installation import PIP, environment, install
 from tests.support.paths import ROOT
 
+IN_TERMINAL = (sys.executable, "-c", "import pty, sys; pty.spawn(sys.argv[1:])")
 UNPACKED = str(ROOT / "build" / "compiled")
 
 
@@ -86,10 +88,21 @@ def source(tmp_path: Path) -> Path:
 
 
 def test_a_build_without_a_compiler_is_plain_and_says_so_on_the_terminal(source: Path) -> None:
-    in_terminal = (sys.executable, "-c", "import pty, sys; pty.spawn(sys.argv[1:])")
-    done = run(*in_terminal, *PIP, "wheel", "--no-deps", "--no-build-isolation", "--no-cache-dir", source, CC="no-cc")
+    done = run(*IN_TERMINAL, *PIP, "wheel", "--no-deps", "--no-build-isolation", "--no-cache-dir", source, CC="no-cc")
     assert "built as plain Python, which is slower. To compile it, install a C compiler (no-cc)" in done.stdout
     assert list(Path.cwd().glob("raftkv-*-py3-none-any.whl")), done.stdout
+
+
+@needs_compiler
+def test_a_build_says_on_the_terminal_that_it_compiles(source: Path) -> None:
+    with tarfile.open(source) as archive:
+        archive.extractall("unpacked", filter="data")
+    (tree,) = Path.cwd().glob("unpacked/*")
+    # The notice does not depend on the compiler's work, so skip that.
+    (tree / "scripts/compile.py").write_text("def missing(): return None")
+    done = run(*IN_TERMINAL, *PIP, "wheel", "--no-deps", "--no-build-isolation", "--no-cache-dir", tree)
+    assert "Compiling raftkv, which takes" in done.stdout
+    assert list(Path.cwd().glob("raftkv-*-cp3*.whl")), done.stdout
 
 
 def test_an_editable_installation_leaves_no_extension_module_in_the_sources() -> None:
