@@ -184,6 +184,9 @@ def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
 
 def _read_file(path: str) -> dict[str, _Given]:
     """Read a YAML file whose keys are names of flags. Empty keys are left out."""
+    if path == os.devnull:
+        # Supervisors pass this to hide the default file. Their members start faster without the parser.
+        return {}
     import yaml
 
     try:

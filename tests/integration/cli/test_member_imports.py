@@ -8,7 +8,7 @@ from raftkv.testing import Program
 from tests.support.processes import Cluster
 
 MAX_OWN_MODULES = 390
-LIBRARIES = {"bcrypt", "google", "google_crc32c", "h11", "hpack", "sortedcontainers", "uvloop", "yaml"}
+LIBRARIES = {"bcrypt", "google", "google_crc32c", "h11", "hpack", "sortedcontainers", "uvloop"}
 OPTIONAL = {"raftkv.backup.archive", "raftkv.backup.archiver", "raftkv.client", "raftkv.testing", "raftkv.tools"}
 LIST_MODULES = """
 import sys
