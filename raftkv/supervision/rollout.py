@@ -23,6 +23,8 @@ MAX_OPENING_SECONDS = 600.0
 """Time that it has to open its data. With a large store, the old launch would be no faster."""
 FROZEN_PROBES = 5
 """Number of consecutive probes without a sign of life before a member counts as frozen. They take about 10 s."""
+BLOCKED_PROBES = 60
+"""Likewise for a starting member that no signal has stopped. It may be waiting for a disk, or for DNS."""
 _PROBE_INTERVAL_SECONDS = 2.0
 _FIRST_RESTART_SECONDS, _MAX_RESTART_SECONDS = 0.1, 10.0
 _CAUSE_BYTES = 16 << 10
@@ -133,7 +135,10 @@ class Rollout:
             return
         self._probe_at = time.monotonic() + _PROBE_INTERVAL_SECONDS
         self._silent_probes = self._silent_probes + 1 if self._is_silent() else 0
-        if self._silent_probes >= FROZEN_PROBES:
+        if self._silent_probes < FROZEN_PROBES:
+            return
+        pid = self.member.pid
+        if self._ready_pid == pid or processes.is_stopped(pid) or self._silent_probes >= BLOCKED_PROBES:
             logger.error("killing the member, because it does not respond")
             self.member.kill()
 

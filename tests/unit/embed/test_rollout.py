@@ -63,3 +63,19 @@ def test_a_member_that_has_never_responded_is_killed_once_it_stops_computing(tmp
         assert not survives_probes(lambda: None)
     finally:
         start.member.kill()
+
+
+def test_a_start_may_wait_for_a_disk_but_not_for_ever(tmp_path, monkeypatch):
+    now = 0.0
+    monkeypatch.setattr(rollout, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(rollout.processes, "cpu_mark", lambda _: "1")
+    monkeypatch.setattr(Launch, "program", lambda _: Program([sys.executable, "-c", "import time; time.sleep(600)"]))
+    monkeypatch.setattr(RunDirectory, "problem", lambda *_: RunDirectory.NOT_STARTED)
+    start = rollout.Rollout(RunDirectory(tmp_path), Launch([], 0, {}, "", ""))
+    try:
+        while start.member.running() and now < 600:
+            now += 2
+            start.check()
+        assert 120 <= now < 130
+    finally:
+        start.member.kill()
