@@ -1,8 +1,9 @@
-"""Saves the garbage collector's work while a program imports its modules."""
+"""Keeps the cost of imports out of a program's start."""
 
 import contextlib
 import gc
-from collections.abc import Iterator
+import importlib
+from collections.abc import Iterable, Iterator
 
 
 @contextlib.contextmanager
@@ -17,3 +18,10 @@ def exempt_from_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def preload(names: Iterable[str]) -> None:
+    """Import modules ahead of their first use. If that fails, the first use tries again and reports the error."""
+    for name in names:
+        with contextlib.suppress(ImportError, OSError):
+            importlib.import_module(name)

@@ -4,7 +4,7 @@ This module keeps no counters of its own, except the number of scrapes. The repl
 plain numbers, which are cheap to update, and `Metrics` reads them for each scrape. A few names break the conventions of
 Prometheus (a counter without `_total`, a gauge with it). They are etcd's, and dashboards depend on them.
 
-The first scrape imports `prometheus_client`, which brings an HTTP client and server and would slow down the start.
+`prometheus_client` brings an HTTP client and server, so it is imported only after the start (`main.DEFERRED_MODULES`).
 """
 
 import contextlib

@@ -186,7 +186,7 @@ class Http1(asyncio.Protocol):
         self._task.add_done_callback(self._task_done)
 
     def _upgrade(self, scope: Scope) -> None:
-        # Few members ever see a WebSocket, and the others start faster without these modules.
+        # A member starts faster without these modules (`main.DEFERRED_MODULES`).
         import wsproto.utilities
 
         from raftkv.transport.http.websocket import WebSocket
