@@ -3,7 +3,7 @@
 import weakref
 from collections.abc import Awaitable, Callable, Iterable, MutableMapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from raftkv.client._async.connections import CLOSED, AsyncConnections
 from raftkv.client._async.lease_stream import AsyncLeaseStream
@@ -15,9 +15,6 @@ from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.settings import Settings
 from raftkv.client._process import defaults, forks
 from raftkv.client.errors import ClientError, is_transient
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
 
 T = TypeVar("T")
 
@@ -60,7 +57,8 @@ class AsyncSession:
         self.locks: MutableMapping[object, MutableMapping[bytes, Any]] = weakref.WeakKeyDictionary()
         """The lock objects that each task has entered, by their stored names."""
         self._settings = settings
-        self._links: dict[AbstractEventLoop | None, _Link] = {}
+        self._links: dict[Any, _Link] = {}
+        """The links by the result of `running_loop`."""
         self._closed = False
         forks.HOOK.notice_fork()
         forks.HOOK.add(self)
@@ -102,7 +100,7 @@ class AsyncSession:
     def _all_links(self) -> list[_Link]:
         return list(self._links.copy().values())
 
-    def _drop(self, loops: Iterable["AbstractEventLoop | None"], reason: str) -> None:
+    def _drop(self, loops: Iterable[object], reason: str) -> None:
         for loop in loops:
             if link := self._links.pop(loop, None):
                 link.abandon(reason)

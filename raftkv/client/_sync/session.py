@@ -4,7 +4,7 @@
 import weakref
 from collections.abc import Callable, Iterable, MutableMapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.endpoints import targets
@@ -16,9 +16,6 @@ from raftkv.client._sync.lease_stream import LeaseStream
 from raftkv.client._sync.runtime import running_loop, sleep
 from raftkv.client._sync.watch_stream import WatchStream
 from raftkv.client.errors import ClientError, is_transient
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
 
 T = TypeVar("T")
 
@@ -61,7 +58,8 @@ class Session:
         self.locks: MutableMapping[object, MutableMapping[bytes, Any]] = weakref.WeakKeyDictionary()
         """The lock objects that each thread has entered, by their stored names."""
         self._settings = settings
-        self._links: dict[AbstractEventLoop | None, _Link] = {}
+        self._links: dict[Any, _Link] = {}
+        """The links by the result of `running_loop`."""
         self._closed = False
         forks.HOOK.notice_fork()
         forks.HOOK.add(self)
@@ -103,7 +101,7 @@ class Session:
     def _all_links(self) -> list[_Link]:
         return list(self._links.copy().values())
 
-    def _drop(self, loops: Iterable["AbstractEventLoop | None"], reason: str) -> None:
+    def _drop(self, loops: Iterable[object], reason: str) -> None:
         for loop in loops:
             if link := self._links.pop(loop, None):
                 link.abandon(reason)
