@@ -69,6 +69,18 @@ def test_puts_outlast_the_timeout_of_a_request_at_a_member_that_does_not_drain()
         assert [error for began, error in puts.failures if began > since] == []
 
 
+def test_puts_are_not_forwarded_to_a_silent_leader() -> None:
+    """The follower keeps its leader for at least 3 s, and a forwarded put would time out after 11 s."""
+    if reason := go_client.missing(STEADY):
+        pytest.skip(reason)
+    with Cluster(2, flags=["--heartbeat-interval=50", "--election-timeout=3000"]) as cluster:
+        urls = [f"http://{cluster.followers()[0].direct_endpoint}"]
+        with steady_puts(urls, 10, timeout=WAIT_TIMEOUT_SECONDS) as puts, cluster.pause(cluster.leader()):
+            since = time.time() + 2.0
+            time.sleep(15.0)
+        assert [error for began, error in puts.failures if began > since] == []
+
+
 def test_no_put_fails_because_a_member_is_repaired() -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)

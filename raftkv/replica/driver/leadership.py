@@ -13,6 +13,9 @@ from raftkv.system.timeouts import TRANSFER_TIMEOUT_SECONDS
 
 logger = logging.getLogger(__name__)
 
+DOUBT_TICKS = 3
+"""Ticks without a sign of a quorum after which the leader is in doubt. A heartbeat is due at every tick."""
+
 
 class Leadership:
     """Tracks the current leader."""
@@ -38,6 +41,8 @@ class Leadership:
         self._max_leaderless_ticks = 3 * election_ticks
         self.changes = 0
         """Leaders seen, for metrics."""
+        self.in_doubt = False
+        """Whether a leader is known, but at the last tick had shown no sign of a quorum for `DOUBT_TICKS`."""
         # A dict, not a set: calls end in the order in which they started, which makes runs reproducible.
         self.calls: dict[Any, None] = {}
         """Callbacks that end the streams of clients that require a leader; each takes the error."""
@@ -57,15 +62,24 @@ class Leadership:
             Timeout: there has been no leader since this member started.
         """
         if not self._node.leader:
-            future = self._loop.create_future()
-            self._waiters[future] = indefinitely
-            try:
-                await future
-            finally:
-                self._waiters.pop(future, None)
+            await self._wait(indefinitely)
+
+    async def wait_for_quorum(self) -> None:
+        """Wait until a leader is known, and not `in_doubt`."""
+        if not self._node.leader or self.in_doubt:
+            await self._wait(True)
+
+    async def _wait(self, indefinitely: bool) -> None:
+        future = self._loop.create_future()
+        self._waiters[future] = indefinitely
+        try:
+            await future
+        finally:
+            self._waiters.pop(future, None)
 
     def changed(self, leader: NodeId) -> None:
         """Record the new leader; 0: there is none."""
+        self.in_doubt = False
         if leader:
             self.changes += 1
             self._leaderless_ticks = 0
@@ -92,16 +106,18 @@ class Leadership:
             waiter.set_result(None)
 
     def tick(self) -> None:
-        """End `calls` when there has been no leader for too many ticks.
+        """Update `in_doubt`, and end `calls` when there has been no leader for too many ticks.
 
         Ticks are counted, not seconds: while a member is suspended, no leader can reach it.
         """
         # Test `_led_by` rather than `node.leader`, which is already cleared in the tick that starts an election.
         # `changed` is only called after that tick.
         if self._led_by:
-            # Wake the waiters here too: `changed` is not called if the leader was lost and returned between two runs of
-            # the Ready loop.
-            self._wake_waiters()
+            self.in_doubt = self._node.ticks_since_quorum() >= DOUBT_TICKS
+            if not self.in_doubt:
+                # This also covers a leader that was lost and returned between two runs of the Ready loop, for which
+                # `changed` is not called.
+                self._wake_waiters()
             return
         self._leaderless_ticks += 1
         if self._leaderless_ticks < self._max_leaderless_ticks:

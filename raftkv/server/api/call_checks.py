@@ -15,7 +15,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
-from raftkv.server.api.drain import KEEP_ALIVE, WATCH, ClientDrain, after_election, awaits_election, requires_leader
+from raftkv.server.api.drain import KEEP_ALIVE, WATCH, ClientDrain, awaits_quorum, requires_leader, with_quorum
 from raftkv.server.api.local_calls import RELAY, STATUS
 from raftkv.transport.grpc import Context, FramedMessages, Kind, Method, Response, respond_after
 
@@ -80,7 +80,7 @@ def with_call_checks(
         RuntimeError: the access rule cannot be enforced for this kind of method.
     """
     handler = method.handler
-    status, auth = replica.status, replica.state.auth
+    status, auth, leadership = replica.status, replica.state.auth, replica.leadership
     rule, needs_data = RULES[path], path != STATUS
     # The handlers of methods with the rule EACH_REQUEST check every request themselves.
     restricted = rule not in (Rule.ANYONE, Rule.EACH_REQUEST)
@@ -93,11 +93,11 @@ def with_call_checks(
             raise unavailable(reason)
         if status.learner:
             check_learner_support(path, request)
-        if not status.leader:
-            if requires_leader(context) and path != AUTHENTICATE:
+        if not status.leader or leadership.in_doubt:
+            if not status.leader and requires_leader(context) and path != AUTHENTICATE:
                 raise errors.NoLeader
-            if awaits_election(path, request, context):
-                return after_election(replica.leadership, partial(unary, request, context))
+            if awaits_quorum(path, request, context):
+                return with_quorum(leadership, partial(unary, request, context))
         if auth.enabled and restricted:
             return call_authorized(replica, rule, handler, request, context)
         response: Awaitable[Response] = handler(request, context)
@@ -115,9 +115,7 @@ def with_call_checks(
         if not status.leader and requires_leader(context):
             # Wait for a leader, and send `NoLeader` only after three election timeouts without one. Clients often
             # resume their watches during an election, and etcd's client gives up a watch that ends with this error.
-            return respond_after(
-                partial(replica.leadership.wait, indefinitely=False), partial(stream, request, context)
-            )
+            return respond_after(partial(leadership.wait, indefinitely=False), partial(stream, request, context))
         if auth.enabled and restricted:
             return respond_after(partial(authorize, replica, rule, context), partial(handler, request, context))
         responses: AsyncIterator[bytes | FramedMessages] = handler(request, context)

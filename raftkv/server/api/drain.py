@@ -34,8 +34,8 @@ CUT_OFF_PAUSE_SECONDS = 7.0
 """Longest delay at a member without a leader: the time for which etcd holds each attempt."""
 MAX_PAUSE_SECONDS = 1.0
 """Longest delay for the other causes, with which the other members probably serve."""
-ELECTION_SECONDS = 2.0
-"""Time for which a Go call waits for a leader at a member that does not drain."""
+QUORUM_SECONDS = 2.0
+"""Time for which a Go call waits for a quorum at a member that does not drain."""
 REMEMBERED_CALLS = 1 << 14
 """Number of calls whose refusals are counted."""
 
@@ -142,20 +142,20 @@ class ClientDrain:
         raise StatusError(Code.UNAVAILABLE, text)
 
 
-def awaits_election(path: str, message: bytes, context: Context) -> bool:
-    """Return whether a unary call at a member without a leader should go through `after_election`."""
+def awaits_quorum(path: str, message: bytes, context: Context) -> bool:
+    """Return whether a unary call at a member whose leader is unknown or in doubt should go through `with_quorum`."""
     return _is_go_client(context) and not requires_leader(context) and not is_local(path, message)
 
 
-async def after_election(leadership: Leadership, start: Callable[[], Awaitable[Response]]) -> Response:
-    """Start a call once there is a leader. If it timed out in the queue of proposals, its client could not repeat it.
+async def with_quorum(leadership: Leadership, start: Callable[[], Awaitable[Response]]) -> Response:
+    """Start a call once there is a leader with a quorum. If it timed out as a proposal, its client could not repeat it.
 
     Raises:
-        StatusError: there is no leader in time. The Go client repeats the call.
+        StatusError: there is no such leader in time. The Go client repeats the call.
     """
     try:
-        async with asyncio.timeout(ELECTION_SECONDS):
-            await leadership.wait()
+        async with asyncio.timeout(QUORUM_SECONDS):
+            await leadership.wait_for_quorum()
     except TimeoutError:
         raise StatusError(Code.UNAVAILABLE, GO_RETRY_MESSAGE) from None
     return await start()

@@ -16,6 +16,7 @@ from raftkv.testing import Cluster, MemberProcess
 from tests.support.syncs import NotPermitted, syncs
 from tests.support.watching import SECONDS, Stream
 
+LOST_QUORUM = "lost quorum"
 RESTART = "rolling restart"
 MEMORY = "memory limit"
 """The fault that runs on a single member in a control group."""
@@ -76,7 +77,7 @@ def fill_memory(cluster: Cluster, member: MemberProcess, seconds: float) -> None
 
 
 FAULTS: dict[str, Callable[[Cluster, MemberProcess, float], None]] = {
-    "lost quorum": lose_quorum,
+    LOST_QUORUM: lose_quorum,
     "cut-off member": cut_off,
     "one disk stalls": stall_disk,
     "all disks stall": stall_all_disks,

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.supervision.program import RAFTKV, Program
-from tests.interop.survival.faults import FAULTS, MEMORY, RESTART
-from tests.interop.survival.trial import CLIENTS, GO_SURVIVOR, WATCH, trial
+from tests.interop.survival.faults import FAULTS, LOST_QUORUM, MEMORY, RESTART
+from tests.interop.survival.trial import CLIENTS, GO_CLIENTS, GO_SURVIVOR, WATCH, trial
 from tests.support.etcd_programs import ETCD, required
 from tests.support.load import go_client
 from tests.support.load.outage import DEFAULT_TIMEOUTS
@@ -44,7 +44,8 @@ def missing(expected: Row, found: Row) -> Row:
     return {name: lost for name in CLIENTS if (lost := expected[name] - found[name])}
 
 
-def always_kept(program: Program, directory: Path, fault: str) -> Row:
+def measure(program: Program, directory: Path, fault: str) -> tuple[Row, Counter[str]]:
+    """Return what each client has kept in all runs, and how many of its puts failed."""
     rows, failed = [], Counter[str]()
     for run in range(RUNS):
         with trial(program, directory / str(run), LEASES, limited=fault == MEMORY, flags=DEFAULT_TIMEOUTS) as running:
@@ -53,15 +54,18 @@ def always_kept(program: Program, directory: Path, fault: str) -> Row:
     kept = {name: set.intersection(*(row[name] for row in rows)) for name in CLIENTS}
     cells = ["".join(one for one in (WATCH, *LEASES) if one in kept[name]) for name in CLIENTS]
     print(f"{directory.name}: | {fault} | {' | '.join(cells)} |, failed puts: {[*failed.values()]}")
-    return kept
+    return kept, failed
 
 
 @required
 @pytest.mark.soak
 @pytest.mark.parametrize("fault", FAULTS)
 def test_what_survives_on_etcd_survives_on_raftkv(fault: str, tmp_path: Path) -> None:
-    on_etcd = always_kept(ETCD, tmp_path / "etcd", fault)
-    assert not missing(on_etcd, always_kept(RAFTKV, tmp_path / "raftkv", fault))
+    kept_on_etcd, failed_on_etcd = measure(ETCD, tmp_path / "etcd", fault)
+    kept, failed = measure(RAFTKV, tmp_path / "raftkv", fault)
+    assert not missing(kept_on_etcd, kept)
+    if fault == LOST_QUORUM:
+        assert sum(failed[name] for name in GO_CLIENTS) <= sum(failed_on_etcd[name] for name in GO_CLIENTS)
 
 
 @pytest.mark.parametrize("limited", [False, True])

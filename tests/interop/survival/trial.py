@@ -15,7 +15,8 @@ from tests.support.etcd_build import build_program
 from tests.support.load.go_client import SOURCES
 
 GO_SURVIVOR = SOURCES / "survivor"
-CLIENTS = ("Go", "Go, one endpoint", *LIBRARIES)
+GO_CLIENTS = ("Go", "Go, one endpoint")
+CLIENTS = (*GO_CLIENTS, *LIBRARIES)
 WITH_ALL_ENDPOINTS = ("Go", "raftkv")
 WATCH = "W"
 

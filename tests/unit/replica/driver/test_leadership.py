@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from raftkv import errors
+from raftkv.replica.driver.leadership import DOUBT_TICKS
 from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
     HEARTBEAT,
@@ -30,3 +31,28 @@ async def test_only_unlimited_waits_outlast_three_leaderless_elections(had_leade
     one.node.step(HEARTBEAT)
     leadership.changed(2)
     await unlimited
+
+
+@pytest.mark.loop("virtual")
+async def test_a_silent_leader_is_in_doubt_until_its_next_heartbeat() -> None:
+    one = Follower()
+    leadership = one.leadership
+
+    async def tick() -> None:
+        one.node.tick()
+        leadership.tick()
+        await settle()
+
+    one.node.step(HEARTBEAT)
+    leadership.changed(2)
+    for _ in range(DOUBT_TICKS):
+        assert not leadership.in_doubt
+        await tick()
+    await leadership.wait()
+    waiting = asyncio.create_task(leadership.wait_for_quorum())
+    await settle()
+    await tick()
+    assert not waiting.done()
+    one.node.step(HEARTBEAT)
+    await tick()
+    assert waiting.done()
