@@ -37,9 +37,11 @@ def full_links(facts: Facts) -> Iterator[Finding]:
         rate = received / facts.seconds if facts.seconds else 0.0
         if rate and min(first, last) >= max(FULL_BYTES, rate * FULL_SECONDS):
             summary = f"The link from {sender.name} to {receiver.name} is full."
+            # A message counts only once it is complete, so a few bytes are heartbeats, and no measure of the link.
+            delivered = f"It delivered {size(rate)}/s." if received >= FULL_BYTES else "No large entry arrived in full."
             evidence = [
                 f"{size(first)} of entries waited for it, and {size(last)} after {facts.seconds:g} s.",
-                f"It delivered {size(rate)}/s.",
+                delivered,
             ]
             yield Finding("warning", "full-link", [receiver.name], summary, evidence, advise(Remedy.MORE_BANDWIDTH))
 
@@ -62,16 +64,27 @@ def _load_seconds(facts: Facts) -> float:
     return 2 * max(typical, default=0.0)
 
 
+def _waits_for_a_round(follower: MemberFacts, facts: Facts) -> bool:
+    """Return whether its reads include the leader's round of heartbeats (docs/decisions/0046)."""
+    voters = sum(not one.member.is_learner for one in facts.members)
+    return voters > 3 or follower.member.is_learner or not follower.seen.is_raftkv
+
+
 def slow_links(facts: Facts) -> Iterator[Finding]:
-    """Report slow links. A follower is blamed only for the time by which its reads are slower than the leader's."""
+    """Report slow links. If the leader is far from a majority, only followers that are much further are reported."""
     if (leader := facts.leader) is None:
         return
     behind_full_link = {name for found in full_links(facts) for name in found.members}
     # Accept a round trip up to the configured heartbeat interval. etcd does not report its interval, so the default is
     # assumed.
     limit = max(SLOW_SECONDS, leader.seen.after.total("raftkv_heartbeat_interval_seconds")) + _load_seconds(facts)
+    round_seconds = _peer_seconds(leader.seen)
     for one in facts.members:
-        seconds = _peer_seconds(one.seen) - (0 if one is leader else _peer_seconds(leader.seen))
+        seconds = _peer_seconds(one.seen)
+        if one is not leader and _waits_for_a_round(one, facts):
+            seconds -= round_seconds
+        if one is not leader and round_seconds >= limit and seconds < round_seconds + limit:
+            continue
         involved = facts.members if one is leader else [one, leader]
         if seconds < limit or any(waits_for_disk(other.seen, leader.seen) for other in involved):
             continue

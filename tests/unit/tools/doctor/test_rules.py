@@ -373,6 +373,8 @@ def test_a_full_link_is_told_from_a_burst_a_slow_link_and_a_dead_member(world: W
     world.seen[3].reads = [ReadProbe(0.25)] * 7
     assert world.found() == ["warning full-link m3"]
     assert "It delivered 1.0 MiB/s." in world.findings()[0].evidence
+    world.metric(3, _received(1), 0, 1800)
+    assert "No large entry arrived in full." in world.findings()[0].evidence
     world.kill(3)
     assert world.found() == ["warning down m3"]
 
@@ -431,6 +433,14 @@ def test_followers_are_not_blamed_for_the_round_of_the_leader(world: World) -> N
     for n in world.numbers:
         world.seen[n].reads = [ReadProbe(0.25)] * 7
     assert world.found() == ["warning slow-link m1"]
+
+
+@pytest.mark.parametrize(("raftkv", "found"), [(True, ["warning slow-link m3"]), (False, [])])
+def test_only_the_reads_of_etcds_followers_include_the_round_of_the_leader(raftkv: bool, found: list[str]) -> None:
+    world = World(raftkv=raftkv)
+    for n, seconds in zip(world.numbers, (0.06, 0.06, 0.15), strict=True):
+        world.seen[n].reads = [ReadProbe(seconds)] * 7
+    assert world.found() == found
 
 
 @pytest.mark.parametrize(
