@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.raft import Heartbeat, ReadIndex, ReadIndexResponse
+from raftkv.raft import AppendEntriesResponse, Heartbeat, ReadIndex, ReadIndexResponse
 from tests.unit.raft.group import Group
 
 
@@ -54,6 +54,17 @@ def test_a_recovering_follower_does_not_count() -> None:
 def test_no_request_counts_during_a_membership_change() -> None:
     group = led()
     group.nodes[1].propose_conf_change(b"+4")
+    assert needs_a_round(group, request(group, 2))
+
+
+def test_no_request_counts_before_the_leader_has_committed_in_its_term() -> None:
+    group = led()
+    leader = group.nodes[3]
+    group.nodes[1].transfer_leader(3)
+    group.take(1)
+    group.settle(drop=lambda message: isinstance(message, AppendEntriesResponse))
+    group.tick(3)
+    assert leader.log.term(leader.log.commit) != leader.term
     assert needs_a_round(group, request(group, 2))
 
 
