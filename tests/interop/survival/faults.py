@@ -8,10 +8,12 @@ import signal
 import time
 from collections.abc import Callable
 
+import grpc
 import pytest
 
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.server.config.memory import memory_budget
 from raftkv.testing import Cluster, MemberProcess
 from tests.support.syncs import NotPermitted, syncs
 from tests.support.watching import SECONDS, Stream
@@ -21,6 +23,7 @@ RESTART = "rolling restart"
 MEMORY = "memory limit"
 """The fault that runs on a single member in a control group."""
 MEMORY_BYTES = 384 << 20
+LONG_KEY_BYTES = 100_000
 
 
 def lose_quorum(cluster: Cluster, member: MemberProcess, seconds: float) -> None:
@@ -64,7 +67,10 @@ def restart_all(cluster: Cluster, member: MemberProcess, seconds: float) -> None
 
 
 def fill_memory(cluster: Cluster, member: MemberProcess, seconds: float) -> None:
-    """Add 2,000 watchers and 51,200 small versions for each second, beside a watch that is never read."""
+    """Add 2,000 watchers and 51,200 small versions for each second, beside a watch that is never read.
+
+    Then ask for more watchers with long keys than raftkv's budget holds.
+    """
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=b"load/%d" % key, value=bytes(16))) for key in range(128)]
     with Stream(member.direct_endpoint) as quiet, Stream(member.direct_endpoint, read=False) as unread:
         unread.create(key=b"load/", range_end=b"load0")
@@ -74,6 +80,11 @@ def fill_memory(cluster: Cluster, member: MemberProcess, seconds: float) -> None
         with member.client(direct=True, timeout=SECONDS) as client, contextlib.suppress(ClientError):
             for _ in range(int(400 * seconds)):
                 client.call(rpcs.TXN, pb.TxnRequest(success=puts))
+        with Stream(member.direct_endpoint) as greedy, contextlib.suppress(grpc.RpcError):
+            for number in range(memory_budget(MEMORY_BYTES).max_bytes // LONG_KEY_BYTES):
+                greedy.create(key=b"long/%d" % number, range_end=b"m" * LONG_KEY_BYTES)
+                greedy.next()
+            time.sleep(0.3 * seconds)
 
 
 FAULTS: dict[str, Callable[[Cluster, MemberProcess, float], None]] = {

@@ -64,6 +64,8 @@ def test_what_survives_on_etcd_survives_on_raftkv(fault: str, tmp_path: Path) ->
     kept_on_etcd, failed_on_etcd = measure(ETCD, tmp_path / "etcd", fault)
     kept, failed = measure(RAFTKV, tmp_path / "raftkv", fault)
     assert not missing(kept_on_etcd, kept)
+    # etcd may have been killed for its memory.
+    assert not missing(documented(fault), kept)
     if fault == LOST_QUORUM:
         assert sum(failed[name] for name in GO_CLIENTS) <= sum(failed_on_etcd[name] for name in GO_CLIENTS)
 
