@@ -1,11 +1,11 @@
 """The one account of a member's memory (docs/decisions/0042).
 
-Everything that can grow is counted with `reserve` and `release`, and nothing has a share of its own. Counting never
-fails. What differs is the question that a user asks first:
+Everything that can grow is counted with `reserve` and `release`, and no part of `max_bytes` is set aside for one use.
+Counting never fails. Users differ in the question that they ask first:
 
-- Whatever is large, or stays for as long as a client likes, asks `has_room(size)`. It can use all of `max_bytes`.
-- Whatever must work on a full member asks `has_room(size, essential=True)`, and can also use `reserve_bytes`: small
-  calls, a page of a list, and the connections that carry them.
+- Large calls, streams and watchers ask `has_room(size)`. They can use all of `max_bytes`.
+- Small calls, a page of a list, and the connections that carry them must work on a full member. They ask
+  `has_room(size, essential=True)`, and can also use `reserve_bytes`.
 - Raft, applying and lease renewals do not ask. What the member keeps for them is a `Holding`, including the queues
   of its peers. `window_bytes` bounds what is on its way.
 
@@ -31,8 +31,8 @@ EVICT_SECONDS = 1.0
 """Time without progress after which a waiting call evicts clients that do not read."""
 
 Relief = Callable[[int], None]
-"""Is asked to release a number of bytes. It runs inside `has_room`, so it must be cheap if it has nothing to release,
-and must schedule any work that could disturb the caller, such as closing a connection."""
+"""A function that tries to release a number of bytes. It runs inside `has_room`, so it must be cheap if it has nothing
+to release, and must schedule any work that could disturb the caller, such as closing a connection."""
 
 
 class MemoryBudget:
@@ -116,6 +116,14 @@ class MemoryBudget:
         self.shortages += 1
         return essential and self.evict(size - self.reserve_bytes)
 
+    def crowds_out(self, held_bytes: int, size: int) -> bool:
+        """Return whether a connection that has `held_bytes` of watchers or responses must leave `size` more to others.
+
+        It can use free memory like any other. But with half of what the index leaves, it cannot take the last eighth.
+        """
+        is_large = held_bytes > 0 and 2 * (held_bytes + size) > self.max_bytes - self.index_bytes > 0
+        return is_large and not self._relieve(self.reclaimers, self.max_bytes - self.max_bytes // 8 - size)
+
     def evict(self, free_bytes: int) -> bool:
         """Take memory back from clients until `free_bytes` are free. Return whether they are already."""
         if 0 < free_bytes <= self.free_bytes and not self._process_has_room(free_bytes):
@@ -132,6 +140,8 @@ class MemoryBudget:
         if self._fits is None or self.used_bytes + size < self._lowest_bytes + MEASURED_BYTES:
             return True
         if not self._fits(size):
+            # The count does not show how much is missing, so drop all caches.
+            self._relieve(self.reclaimers, 0)
             return False
         self._lowest_bytes = self.used_bytes
         return True

@@ -24,6 +24,7 @@ from raftkv.store.mvcc import TxnExecutor, estimate
 from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, UNRESERVED_BYTES, VERSION_BYTES
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.transport.grpc import Deferred, Response
+from raftkv.transport.http.account import Account
 
 Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 """A range, or a transaction without writes."""
@@ -67,11 +68,19 @@ class KeyReader:
         self.shared = SharedRanges(state.store, scheduler, status.header, clock)
         """Serves the ranges that are requested repeatedly."""
 
-    def read(self, request: Read, caller: Caller | None, serializable: bool) -> Deferred | asyncio.Future[Response]:
+    def read(
+        self, request: Read, caller: Caller | None, serializable: bool, account: Account | None = None
+    ) -> Deferred | asyncio.Future[Response]:
         """Start a valid range or read-only transaction, and return its encoded response as an awaitable.
 
         The awaitable raises `Timeout` if the read cannot be made linearizable, and the errors of `Authorizer` and of
         the store.
+
+        Args:
+            request: the range or transaction.
+            caller: the authenticated user, if any.
+            serializable: whether the read may be stale.
+            account: the account of the caller's connection, whose large responses are capped together.
 
         Raises:
             Stopped: the read is not `serializable`, and this member has failed or is closed.
@@ -82,8 +91,8 @@ class KeyReader:
             # The newest version of one key is usually cached, so the scheduler would only add overhead.
             return Deferred(ready, partial(self._at_once, request, caller, requested))
         if isinstance(request, rpc_pb2.RangeRequest) and request.range_end:
-            return Deferred(ready, partial(self._list, request, caller, requested))
-        return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready)
+            return Deferred(ready, partial(self._list, request, caller, requested, account))
+        return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready, account=account)
 
     def may_be_too_large(self, bounded_bytes: int, intervals: int) -> bool:
         """Return whether a write needs `check_response`, without looking at any key.
@@ -109,14 +118,16 @@ class KeyReader:
         if size > UNRESERVED_BYTES:
             yield reserve(size)
 
-    def _list(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> asyncio.Future[Response]:
+    def _list(
+        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float, account: Account | None
+    ) -> asyncio.Future[Response]:
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         encoded = request.SerializeToString()
         if self.shared.is_repeated(encoded):
             record = partial(self._record_shared, request, requested)
             self.shared.serve(encoded, request, RangeCall(future, partial(self._authorize, request, caller), record))
         else:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future)
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future, account=account)
         return future
 
     def _record_shared(self, request: Read, requested: float, took: float, response: SharedMessage | None) -> None:

@@ -10,6 +10,7 @@ from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system.budget import EVICT_SECONDS, WAIT_SECONDS, MemoryBudget
 from raftkv.system.resources import UNLIMITED
+from raftkv.transport.http.account import Account
 
 GATHER_SECONDS = 0.005
 """Delay from a release until the waiting reads are examined. Releases share a pass, because thousands may wait."""
@@ -18,16 +19,20 @@ GATHER_SECONDS = 0.005
 class Reservation:
     """The memory of one read."""
 
-    __slots__ = ("bytes", "deadline", "passed", "required", "then", "wanted")
+    __slots__ = ("account", "bytes", "deadline", "passed", "required", "then", "wanted")
 
-    def __init__(self, then: Callable[[Exception | None], None], *, required: bool = False) -> None:
+    def __init__(
+        self, then: Callable[[Exception | None], None], account: Account | None = None, *, required: bool = False
+    ) -> None:
         """Create an empty reservation.
 
         Args:
             then: called at the end of each wait, with the error if the memory was refused.
+            account: the account of the caller's connection; None: the read does not count against its cap.
             required: whether it must not be refused, because its call has already changed data.
         """
         self.then = then
+        self.account = account
         self.required = required
         self.bytes = 0
         self.wanted = 0
@@ -40,7 +45,8 @@ class ReadMemory:
     """The queue of the reads that wait for the budget. Smaller ones may pass larger ones.
 
     After `WAIT_SECONDS`, a read is refused, a required reservation exceeds the budget, and a page keeps waiting. After
-    `EVICT_SECONDS` without a grant, one page stops waiting for small calls, because new ones may arrive forever.
+    `EVICT_SECONDS` without a grant, one page stops waiting for small calls, because new ones may arrive forever. A read
+    also waits while the other responses of its connection crowd out other clients.
 
     Invariants:
     1. Two waiting reservations that hold memory could wait for each other. So the second is refused, or is overdue
@@ -79,7 +85,7 @@ class ReadMemory:
         if reservation.bytes + size > self.max_response_bytes and not reservation.required:
             raise self._too_large(reservation.bytes + size)
         reservation.wanted = size
-        if self._has_room(reservation):
+        if not self._is_capped(reservation) and self._has_room(reservation):
             self._grant(reservation)
             return True
         may_deadlock = reservation.bytes > 0 and any(other.bytes for other in self._waiting)
@@ -97,6 +103,8 @@ class ReadMemory:
         self._waiting.pop(reservation, None)
         size, reservation.bytes = reservation.bytes, 0
         self.budget.release(size)
+        if reservation.account is not None:
+            reservation.account.response_bytes -= size
         self._finished[0] += size
         self._schedule()
 
@@ -124,6 +132,12 @@ class ReadMemory:
             needed = min(needed - self.budget.page_bytes, -reservation.bytes - self.budget.reserve_bytes // 4)
         return needed + sum(self._finished)
 
+    def _is_capped(self, reservation: Reservation) -> bool:
+        # A read that holds memory is never capped, because the other responses may be waiting for it to end.
+        if reservation.account is None or reservation.bytes:
+            return False
+        return self.budget.crowds_out(reservation.account.response_bytes, reservation.wanted + sum(self._finished))
+
     def _has_room(self, reservation: Reservation) -> bool:
         if self.budget.has_room(reservation.wanted + sum(self._finished)):
             return True
@@ -144,6 +158,8 @@ class ReadMemory:
     def _grant(self, reservation: Reservation) -> None:
         reservation.bytes += reservation.wanted
         self.budget.reserve(reservation.wanted)
+        if reservation.account is not None:
+            reservation.account.response_bytes += reservation.wanted
 
     def _schedule(self) -> None:
         if self._pass is None:
@@ -155,9 +171,13 @@ class ReadMemory:
         now, refused, may_exceed = loop.time(), UNLIMITED, True
         held = sum(other.bytes for other in self._waiting)
         for reservation in list(self._waiting):
+            overdue = now >= reservation.deadline
+            if self._is_capped(reservation):
+                if overdue and not self._keeps_waiting(reservation):
+                    self._end_wait(reservation, self._refusal())
+                continue
             # After one refusal, skip the larger ones: thousands may wait, and each check may measure the process.
             granted = (reservation.bytes > 0 or reservation.wanted < refused) and self._has_room(reservation)
-            overdue = now >= reservation.deadline
             if not granted and overdue and reservation.required and may_exceed:
                 granted, may_exceed = self._may_exceed(), False
             if granted or self._may_pass(reservation, held):
@@ -189,6 +209,7 @@ class ReadMemory:
         """Free the reserve, and make room for the smallest waiting read. The next pass also ends the overdue ones."""
         self._eviction = None
         if self._waiting:
-            self.budget.evict(max(0, min(map(self._needed, self._waiting))))
+            needs = (self._needed(reservation) for reservation in self._waiting if not self._is_capped(reservation))
+            self.budget.evict(max(0, min(needs, default=0)))
             self._stuck = True
             self._schedule()

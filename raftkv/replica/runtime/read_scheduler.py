@@ -15,6 +15,7 @@ from raftkv.replica.runtime.read_memory import ReadMemory, Reservation
 from raftkv.store.cooperative import LARGE, Job, Task, reserved_bytes
 from raftkv.store.mvcc import StoreReplacedError
 from raftkv.system.budget import MemoryBudget
+from raftkv.transport.http.account import Account
 
 T = TypeVar("T")
 
@@ -38,9 +39,16 @@ def _at_once(job: Job, then: Callable[[], None]) -> None:
 
 
 class _Read:
-    __slots__ = ("begin", "future", "required", "reservation", "task")
+    __slots__ = ("account", "begin", "future", "required", "reservation", "task")
 
-    def __init__(self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]", required: bool = False) -> None:
+    def __init__(
+        self,
+        begin: Callable[[], Task[Any]],
+        future: "asyncio.Future[Any]",
+        required: bool = False,
+        account: Account | None = None,
+    ) -> None:
+        self.account = account
         self.begin = begin
         self.required = required
         self.future = future
@@ -86,38 +94,60 @@ class ReadScheduler:
         """Number of reads that wait for memory."""
         return len(self._starved)
 
-    def run(self, begin: Callable[[], Task[T]], *, after: "asyncio.Future[None] | None" = None) -> "asyncio.Future[T]":
+    def run(
+        self,
+        begin: Callable[[], Task[T]],
+        *,
+        after: "asyncio.Future[None] | None" = None,
+        account: Account | None = None,
+    ) -> "asyncio.Future[T]":
         """Run the task that `begin` returns, as soon as `after` is done. Return a future for its result or error.
 
         The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
-        snapshot replaces the store during the read.
+        snapshot replaces the store during the read. `account` belongs to the connection that gets the response.
         """
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         if after is None:
-            self.start(begin, future)
+            self.start(begin, future, account=account)
         elif after.done():
-            self._start_after(begin, future, after)
+            self._start_after(begin, future, account, after)
         else:
-            after.add_done_callback(partial(self._start_after, begin, future))
+            after.add_done_callback(partial(self._start_after, begin, future, account))
         return future
 
     def _start_after(
-        self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]", after: "asyncio.Future[None]"
+        self,
+        begin: Callable[[], Task[Any]],
+        future: "asyncio.Future[Any]",
+        account: Account | None,
+        after: "asyncio.Future[None]",
     ) -> None:
         error = after.exception()
         if future.done():
             return
         if error is None:
-            self.start(begin, future)
+            self.start(begin, future, account=account)
         else:
             future.set_exception(error)
 
-    def start(self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]", *, required: bool = False) -> None:
+    def start(
+        self,
+        begin: Callable[[], Task[Any]],
+        future: "asyncio.Future[Any]",
+        *,
+        required: bool = False,
+        account: Account | None = None,
+    ) -> None:
         """Like `run`, for an existing future. The first step always runs now, so it should be a cheap one.
 
-        A `required` read belongs to a write that has taken effect. It may wait for memory, but is never refused.
+        Args:
+            begin: returns the task.
+            future: gets its result or error.
+            required: whether it belongs to a write that has taken effect. It may then wait for memory, but is never
+                refused.
+            account: the account of the connection that gets the response.
         """
-        self._left_for_new = self._advance(_Read(begin, future, required), self._left_for_new)
+        self._left_for_new = self._advance(_Read(begin, future, required, account), self._left_for_new)
         self._schedule()
 
     def run_check(self, begin: Callable[[], Task[T]]) -> "asyncio.Future[T]":
@@ -204,7 +234,7 @@ class ReadScheduler:
     def _reserve(self, read: _Read, size: int) -> bool:
         """Return whether a read may allocate `size` bytes now. Errors are those of `ReadMemory.reserve`."""
         if read.reservation is None:
-            read.reservation = Reservation(partial(self._wait_ended, read), required=read.required)
+            read.reservation = Reservation(partial(self._wait_ended, read), read.account, required=read.required)
         if self.memory.reserve(read.reservation, size):
             return True
         self._starved[read] = None

@@ -81,7 +81,7 @@ class ClientDrain:
 
     def ends_stream(self, path: str, context: Context) -> bool:
         """Return whether an open stream should end, because its client will resume it on another member."""
-        return path in _RESUMED and not self._serves(path, b"") and (_is_own_client(context) or _is_go_client(context))
+        return path in _RESUMED and not self._serves(path, b"") and resumes_streams(context)
 
     def refusal(self, path: str, request: bytes | AsyncIterator[bytes], context: Context) -> Refusal | None:
         """Return the refusal of a call whose handler has not started; None if the call is not drained."""
@@ -164,6 +164,11 @@ async def with_quorum(leadership: Leadership, start: Callable[[], Awaitable[Resp
 def requires_leader(context: Context) -> bool:
     """Return whether the call asks to fail if this member has no leader (`hasleader: true`)."""
     return context.metadata.get("hasleader") == "true"
+
+
+def resumes_streams(context: Context) -> bool:
+    """Return whether the caller is known to resume a watch or keep-alive stream that has ended."""
+    return _is_own_client(context) or _is_go_client(context)
 
 
 def _is_own_client(context: Context) -> bool:

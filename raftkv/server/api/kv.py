@@ -46,7 +46,7 @@ class KVService:
         """Return the keys in a range."""
         wanted = decode(rpc_pb2.RangeRequest, request)
         validate.check_range(wanted)
-        return self._reader.read(wanted, context.caller, wanted.serializable)
+        return self._reader.read(wanted, context.caller, wanted.serializable, context.account)
 
     def range_stream(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
         """Return the keys in a range in several responses, all at the same revision."""
@@ -106,7 +106,7 @@ class KVService:
         self, proposal: Proposal, request_bytes: int, summary: validate.TxnSummary, context: Context
     ) -> Awaitable[Response]:
         if summary.read_only:
-            return self._reader.read(proposal.request, context.caller, summary.serializable)
+            return self._reader.read(proposal.request, context.caller, summary.serializable, context.account)
         context.writes = True
         intervals = summary.returned_intervals
         bounded_bytes = summary.returned_keys * self._max_request_bytes + intervals * request_bytes

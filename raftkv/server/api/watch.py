@@ -14,7 +14,7 @@ from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import authenticate
-from raftkv.server.api.drain import WATCH, ClientDrain
+from raftkv.server.api.drain import WATCH, ClientDrain, resumes_streams
 from raftkv.server.api.messages import decode
 from raftkv.server.api.watch_access import WatchAccess
 from raftkv.server.api.watch_progress import ProgressTimers
@@ -84,7 +84,7 @@ class WatchService:
             is_short = memory.used_bytes > target_bytes or self._replica.hub.memory.queues_full
             if is_short and self._queues_are_large():
                 stream.end(Overloaded("events wait for clients that do not read them"))
-        # These streams are not to blame for the watchers of locks.
+        # Leave out the watchers of locks, because ending a stream does not free them.
         watcher_bytes = sum(stream.outlet.watches.watcher_bytes for stream in self._streams)
         if self._take_the_reserve(watcher_bytes):
             for stream in sorted(self._streams, key=lambda stream: -stream.outlet.watches.watcher_bytes):
@@ -118,6 +118,11 @@ class _Stream:
         self._progress = progress
         self.outlet = Outlet(replica.hub, sender, context)
         self._watches = self.outlet.watches
+        self._account = context.account
+        self._waited_in_vain = False
+        """Whether a wait for memory has failed. Further waits would hold up the cancellations behind them."""
+        self._counted_bytes = 0
+        """The memory of this stream's watchers in `_account`."""
         self._reader: asyncio.Task[None] | None = asyncio.get_running_loop().create_task(self._read(requests))
         self._reader.add_done_callback(self._reader_done)
 
@@ -173,6 +178,15 @@ class _Stream:
             # Break the reference cycle with the exception of the task, so that both are freed immediately.
             self._reader = None
         self._watches.close()
+        self._count_watchers()
+
+    def _count_watchers(self) -> int:
+        """Update the account, and return the memory (bytes) of all watchers of the connection."""
+        if self._account is None:
+            return self._watches.watcher_bytes
+        self._account.watcher_bytes += self._watches.watcher_bytes - self._counted_bytes
+        self._counted_bytes = self._watches.watcher_bytes
+        return self._account.watcher_bytes
 
     async def _read(self, requests: AsyncIterator[bytes]) -> None:
         async for data in requests:
@@ -187,7 +201,9 @@ class _Stream:
                     refusal = await self._refusal(request.create_request)
                 if refusal is None:
                     grant = self._access.grant(self._user, watched_interval(request.create_request))
-                    code = self._watches.create(request.create_request, grant=grant)
+                    code = self._watches.create(
+                        request.create_request, connection_bytes=self._count_watchers(), grant=grant
+                    )
                     if request.create_request.progress_notify:
                         self._progress.add(self._watches)
                 else:
@@ -199,26 +215,33 @@ class _Stream:
                 self._watches.cancel(request.cancel_request.watch_id)
             elif kind == "progress_request":
                 self._watches.request_progress()
+            self._count_watchers()
         self.outlet.half_close()
 
     async def _wait_for_memory(self, request: rpc_pb2.WatchRequest) -> bool:
         """Wait if others leave no memory for a new watcher. Return whether it waited.
 
         etcd's clients give up a rejected watcher, but resume a stream that has ended, perhaps on another member. That
-        would not help a stream that holds most of the memory itself, so its watcher is left to be rejected.
+        would not help a connection that holds most of the memory itself, and other clients would lose all watchers of
+        the stream. In these cases, the new watcher is left to be rejected.
 
         Raises:
-            Overloaded: there is still no memory.
+            Overloaded: there is still no memory, and the stream should end.
         """
         hub, memory = self._replica.hub, self._replica.memory
-        if not hub.memory.watchers_full or 2 * self._watches.watcher_bytes >= memory.max_bytes - memory.index_bytes > 0:
+        if not hub.memory.watchers_full:
+            self._waited_in_vain = False
+            return False
+        if self._waited_in_vain or hub.memory.crowds_out(self._count_watchers()):
             return False
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WAIT_SECONDS):
                 await wait_for_room(memory, memory.has_room, 1, MEMORY_WAIT_SECONDS)
-        if not hub.admit_watcher():
+        may_end = not self._watches.watchers or resumes_streams(self._context)
+        if may_end and not hub.admit_watcher():
             self._record(request, Code.UNAVAILABLE)
             raise _too_many_watchers()
+        self._waited_in_vain = hub.memory.watchers_full
         return True
 
     def _record(self, request: rpc_pb2.WatchRequest, code: Code) -> None:

@@ -177,9 +177,9 @@ class WatchHub(StreamHub):
         events = self._closed_events + sum(stream.events_sent for stream in streams)
         return WatchCounters(len(streams), watchers, self._unsynced, events)
 
-    def admit_watcher(self) -> bool:
+    def admit_watcher(self, connection_bytes: int = 0) -> bool:
         """Return whether there is memory for another watcher, and count the rejection otherwise."""
-        full = self.memory.watchers_full
+        full = self.memory.watchers_full or self.memory.crowds_out(connection_bytes)
         self.rejected += full
         return not full
 

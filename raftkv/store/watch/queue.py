@@ -38,6 +38,10 @@ class WatchMemory:
         """Whether no more watchers may be created."""
         return not self._budget.has_room()
 
+    def crowds_out(self, connection_bytes: int) -> bool:
+        """Return whether a connection whose watchers take `connection_bytes` must leave the free memory to others."""
+        return self._budget.crowds_out(connection_bytes, 1)
+
     @property
     def queues_full(self) -> bool:
         """Whether only empty queues accept responses. The other events can be read from the history later."""

@@ -148,13 +148,23 @@ class WatchStream:
 
     # Requests of the client
 
-    def create(self, request: rpc_pb2.WatchCreateRequest, *, bounded: bool = True, grant: Grant | None = None) -> Code:
+    def create(
+        self,
+        request: rpc_pb2.WatchCreateRequest,
+        *,
+        bounded: bool = True,
+        connection_bytes: int = 0,
+        grant: Grant | None = None,
+    ) -> Code:
         """Create a watcher and return the status. If it is rejected, queue a response with the reason.
 
-        With `bounded`, watchers are rejected while all of them together use their maximum of memory.
-        `grant` is the permission that the watcher relies on; None: it needs none.
+        Args:
+            request: the client's request.
+            bounded: whether it is rejected if there is no free memory, or if its connection crowds out others.
+            connection_bytes: the memory of all watchers of the client's connection.
+            grant: the permission that the watcher relies on; None: it needs none.
         """
-        code, reason = self._check(request, bounded)
+        code, reason = self._check(request, bounded, connection_bytes)
         if code is not Code.OK:
             self.reject(reason)
             return code
@@ -172,7 +182,7 @@ class WatchStream:
         """Tell the client why a watcher was not created."""
         self.queue.add(wire.encode_canceled(self._hub.header(), wire.NO_ID, created=True, reason=reason))
 
-    def _check(self, request: rpc_pb2.WatchCreateRequest, bounded: bool) -> tuple[Code, str]:
+    def _check(self, request: rpc_pb2.WatchCreateRequest, bounded: bool, connection_bytes: int) -> tuple[Code, str]:
         if request.start_revision < 0:
             return errors.Compacted.CODE, errors.Compacted.TEXT
         first, end = watched_interval(request)
@@ -180,7 +190,7 @@ class WatchStream:
             return Code.INVALID_ARGUMENT, EMPTY_RANGE
         if request.watch_id in self.watchers and request.watch_id:
             return Code.INVALID_ARGUMENT, DUPLICATE_ID
-        if bounded and not self._hub.admit_watcher():
+        if bounded and not self._hub.admit_watcher(connection_bytes):
             return Code.RESOURCE_EXHAUSTED, TOO_MANY
         return Code.OK, ""
 
@@ -291,7 +301,7 @@ class StreamHub:
         """Return an encoded response header, by default with the store's revision."""
 
     @abstractmethod
-    def admit_watcher(self) -> bool:
+    def admit_watcher(self, connection_bytes: int = 0) -> bool:
         """Return whether there is memory for another watcher, and count the rejection otherwise."""
 
     @abstractmethod

@@ -63,7 +63,8 @@ class Context:
             try_send: `StreamResponses.try_send`, if the server supports only that.
             account: that of the call's connection, if the server keeps one.
         """
-        self._account = account
+        self.account = account
+        """The memory of the call's connection, if the server counts it."""
         self._headers = headers
         self._peer = peer
         self._metadata: Mapping[str, str | bytes] | None = None
@@ -85,8 +86,8 @@ class Context:
 
     def trust_connection(self) -> None:
         """Note that the caller's credentials are valid, so that its connection is no longer a stranger's."""
-        if self._account is not None and self._account.on_credentials is not None:
-            self._account.on_credentials()
+        if self.account is not None and self.account.on_credentials is not None:
+            self.account.on_credentials()
 
     def observe_requests(self, observer: Callable[[Any, Code], None]) -> None:
         """Register the function that `report_request` calls. It may raise an error to refuse the request."""

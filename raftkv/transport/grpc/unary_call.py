@@ -231,4 +231,9 @@ class UnaryCall(CancelScope):
         if isinstance(outcome, StatusError):
             await send_status(send, outcome, started=False)
         else:
-            await send_response(send, outcome, self._load)
+            size = 0 if isinstance(outcome, SharedMessage) else len(outcome)
+            self._account.response_bytes += size
+            try:
+                await send_response(send, outcome, self._load)
+            finally:
+                self._account.response_bytes -= size

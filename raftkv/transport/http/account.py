@@ -60,8 +60,8 @@ class Ledger:
         self.strangers_fixed_bytes = 0
         self.waiting = WaitingCalls(memory.reserve_bytes // 2)
         self.spare_bytes = memory.reserve_bytes // 32
-        """Unused part of the memory that only small calls get whose turn has come, however much all others hold.
-        Without it, a flood of urgent calls would keep out every page."""
+        """Unused part of the memory that is kept for small calls at the head of their queue. Without it, a flood of
+        urgent calls would keep out every page."""
         self.min_strangers_bytes = memory.reserve_bytes // 4
         """Memory that strangers can use on a full member, because probes and new clients are among them."""
         self._max_strangers_bytes = max(min(memory.max_bytes // 4, MAX_STRANGERS_BYTES), self.min_strangers_bytes)
@@ -110,6 +110,10 @@ class Account:
         """The part of `total_bytes` that stays for as long as the client likes: streams and unfinished requests."""
         self.privileged_bytes = 0
         """The part of `lasting_bytes` that has been admitted like a short call."""
+        self.watcher_bytes = 0
+        self.response_bytes = 0
+        """Memory of its watchers, and of the large responses that are read or sent for it. Their owners count them in
+        the budget, and ask `MemoryBudget.crowds_out`. They are not part of `total_bytes`."""
         self.input_bytes = 0
         self.output_bytes = 0
         self.waiting_calls = 0
@@ -158,7 +162,7 @@ class Account:
         return ledger.total_bytes + size <= extra
 
     def _share(self, priority: Priority, is_next: bool) -> int:
-        """Return the share of the reserve that a call may use, in 32nds."""
+        """Return the share of the reserve that a call may use, in 32nds. `Priority` explains the numbers."""
         if priority is Priority.LASTING:
             return 4
         if priority is Priority.URGENT:
@@ -166,7 +170,7 @@ class Account:
         if self.privileged_bytes > SMALL_BYTES:
             return 24
         if is_next:
-            # `Ledger.spare_bytes` are the 28th.
+            # One less than seven eighths, because `Ledger.spare_bytes` come on top.
             return 27
         return 26 if self.total_bytes - self.fixed_bytes - self.lasting_bytes < SMALL_BYTES else 24
 

@@ -1,6 +1,6 @@
 """Decides which connections a member keeps, on all of its ports, when descriptors or memory run out.
 
-Nobody knows who a new connection is, so refusing it would keep out members and probes too. Instead, every connection is
+A new connection has no identity yet, so refusing it would keep out members and probes too. Instead, every connection is
 accepted as a stranger, and strangers make room for each other. Clients cannot take the strangers' last places.
 
 A client is evicted only for its buffers, or for keeping the half of the reserve that short calls need. A member is

@@ -66,7 +66,9 @@ def test_renewals_work_while_watchers_use_up_the_budget(tmp_path: Path) -> None:
             assert len(reasons) in (7, 8, 9)
             assert "ResourceExhausted" in reasons[-1]
             assert 1_800_000 <= gauge(member, "raftkv_watch_bytes") < 2_300_000
-            # Another stream is not to blame, so it ends with a code after which clients resume it.
+            # Another connection gets the rest.
+            opened.enter_context(opened.enter_context(member.client()).watch("k" * 130_000))
+            # A third is not to blame, so its stream ends with a code after which clients resume it.
             code, text = call(member.endpoint, "/etcdserverpb.Watch/Watch", "", create)
             assert (code, "too many " in text) == (grpc.StatusCode.UNAVAILABLE, True)
             with Client(member.endpoint) as client:

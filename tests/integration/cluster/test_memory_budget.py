@@ -72,7 +72,8 @@ def greedy_clients(member: Process) -> Iterator[None]:
             ) > MIB:
                 count = int(min(free, 16 * MIB)) // 102_000
                 streams.append(watch_many(stack.enter_context(connect(member)), count, 50_000))
-                assert all(next(streams[-1]).created for _ in range(count))
+                if any(next(streams[-1]).canceled for _ in range(count)):
+                    break
         for number in range(16):
             read = stack.enter_context(connect(member, reads=False)).unary_stream("/etcdserverpb.KV/Range")
             request = pb.RangeRequest(key=b"page/", range_end=b"page0", limit=1000 + number, serializable=True)
@@ -139,6 +140,26 @@ def test_large_puts_wait_for_their_window_instead_of_failing(tmp_path: Path) -> 
         (member,) = running.members
         at_once([partial(fill, member, 1, 1_000_000)] * 16)
         assert not metric(member, "raftkv_refused_calls_total")
+
+
+@pytest.mark.parametrize("held", ["watchers", "responses"])
+def test_one_connection_leaves_memory_to_the_others(tmp_path: Path, held: str) -> None:
+    with cluster(tmp_path, 1, "--memory-limit-bytes", str(192 * MIB)) as running:
+        (member,) = running.members
+        fill(member, 4, 1_000_000)
+        with connect(member, reads=False) as greedy:
+            if held == "watchers":
+                streams = [watch_many(greedy, 260, 50_000) for _ in range(4)]
+                assert sum(next(stream).canceled for stream in streams for _ in range(260))
+            else:
+                read = greedy.unary_stream("/etcdserverpb.KV/Range")
+                requests = [pb.RangeRequest(**ALL, limit=100 + number) for number in range(30)]
+                streams = [read(request.SerializeToString(), SECONDS) for request in requests]
+                until(lambda: metric(member, "raftkv_reads_waiting_for_memory"), "reads wait")
+            assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < 90 * MIB
+            with connect(member) as other:
+                assert not next(watch_many(other, 1)).canceled
+                other.unary_unary("/etcdserverpb.KV/Put")(pb.PutRequest(key=b"k", value=bytes(MIB)).SerializeToString())
 
 
 def test_a_full_member_with_greedy_clients_does_what_is_essential(tmp_path: Path) -> None:

@@ -75,3 +75,11 @@ def test_clients_are_evicted_if_only_the_measurement_shows_a_shortage() -> None:
     budget.evictors.append(evict)
     assert not budget.evict(MEASURED_BYTES)
     evict.assert_called_once_with(20)
+
+
+def test_caches_are_dropped_if_only_the_measurement_shows_a_shortage() -> None:
+    budget, drop = MemoryBudget(10 * MEASURED_BYTES, 20, fits=lambda size: False), Mock()
+    budget.reclaimers.append(drop)
+    budget.reserve(MEASURED_BYTES)
+    assert not budget.has_room(MEASURED_BYTES)
+    drop.assert_called_once_with(MEASURED_BYTES)

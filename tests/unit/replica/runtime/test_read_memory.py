@@ -16,6 +16,7 @@ from raftkv.store.cooperative import Task, reserve, reserved_bytes
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.system.budget import EVICT_SECONDS, MEASURED_BYTES, WAIT_SECONDS, MemoryBudget
+from raftkv.transport.http.account import Account
 from tests.support.store_steps import apply_put
 
 pytestmark = pytest.mark.loop("virtual")
@@ -31,8 +32,8 @@ class World:
         self.scheduler = ReadScheduler(10, memory=self.memory)
         self.most = 0
 
-    def read(self, *units: float) -> asyncio.Future[None]:
-        return self.scheduler.run(partial(self._task, units))
+    def read(self, *units: float, account: Account | None = None) -> asyncio.Future[None]:
+        return self.scheduler.run(partial(self._task, units), account=account)
 
     def respond_to_write(self, *units: float) -> asyncio.Future[None]:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -50,6 +51,31 @@ async def test_reads_take_turns_and_leave_room_for_requests() -> None:
     world = World()
     await asyncio.gather(*[world.read(2) for _ in range(20)])
     assert (world.most, world.memory.used_bytes, world.scheduler.memory.refused) == (6, 0, 0)
+
+
+async def test_a_read_that_waits_for_its_own_connection_delays_no_other() -> None:
+    world, slow = World(), Account()
+    world.memory.reserve(6 * UNIT)
+    slow.response_bytes = 6 * UNIT
+    page, large = world.read(0.25, account=slow), world.read(0.75, account=slow)
+    await world.read(1, account=Account())
+    with pytest.raises(Overloaded):
+        await large
+    assert not page.done()
+    slow.response_bytes = 0
+    world.memory.release(5 * UNIT)
+    await page
+    assert slow.response_bytes == 0
+
+
+async def test_a_read_that_waits_for_its_own_connection_prevents_no_eviction() -> None:
+    world, slow = World(), Account()
+    world.memory.reserve(6 * UNIT)
+    slow.response_bytes = 6 * UNIT
+    world.memory.evictors.append(world.memory.release)
+    page = world.read(0.25, account=slow)
+    await world.read(3, account=Account())
+    await page
 
 
 async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_it() -> None:

@@ -10,7 +10,10 @@ import pytest
 
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.drain import USER_AGENT
+from raftkv.protocol.overload import Overloaded
 from raftkv.server.api.watch import MEMORY_WAIT_SECONDS, WatchService
+from raftkv.store.watch.stream import TOO_MANY
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.framing import PREFIX_BYTES
 from tests.support.replica.controlled import follower
@@ -58,3 +61,29 @@ async def test_no_stream_is_ended_for_the_watchers_of_locks(tmp_path: Path) -> N
                 memory.evict(1)
                 await asyncio.sleep(0)
                 assert len(ended) == ends
+
+
+@pytest.mark.parametrize("agent", [USER_AGENT, "grpc-python"])
+@pytest.mark.loop("virtual")
+async def test_a_lack_of_memory_ends_other_watchers_only_if_their_client_resumes(tmp_path: Path, agent: str) -> None:
+    async def three_requests() -> AsyncIterator[bytes]:
+        yield await anext(create_request())
+        await asyncio.sleep(1)
+        member.api.memory.reserve(member.api.memory.free_bytes + (1 << 10))
+        yield await anext(create_request())
+        yield await anext(create_request())
+
+    async with follower(tmp_path) as member:
+        requests: Any = three_requests()
+        context = Context([(b"user-agent", agent.encode())], None, None)
+        call: Any = WatchService(member.api, progress_seconds=60).watch(requests, context)
+        async with aclosing(call):
+            await anext(call)
+            if agent == USER_AGENT:
+                with pytest.raises(Overloaded):
+                    await anext(call)
+            else:
+                assert TOO_MANY.encode() in (await anext(call)).data
+                async with asyncio.timeout(MEMORY_WAIT_SECONDS):
+                    assert TOO_MANY.encode() in (await anext(call)).data
+                assert member.api.hub.count().watchers == 1
