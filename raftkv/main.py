@@ -29,7 +29,7 @@ from raftkv.server.config.memory import MIN_LIMIT_BYTES, describe
 from raftkv.server.config.tls import tls_warnings
 from raftkv.system import failpoints, logs, memory, platforms, resources, signals, systemd
 from raftkv.system.build_info import VERSION
-from raftkv.system.imports import exempt_from_collection, preload
+from raftkv.system.imports import exempt_from_collection
 from raftkv.system.stdio import run_command
 
 if TYPE_CHECKING:
@@ -39,10 +39,6 @@ logger = logging.getLogger("raftkv")
 
 NOTIFY_RETRY_SECONDS = 0.2
 """Pause after a notification has not reached systemd."""
-DEFERRED_MODULES = ("prometheus_client", "raftkv.transport.http.websocket")
-"""Modules that a start does not need, but a request may. By then, a deployment may have replaced their files."""
-PRELOAD_SECONDS = 2.0
-"""Time after the start at which they are imported."""
 YOUNG_OBJECTS = 25_000
 """Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""
 
@@ -207,7 +203,6 @@ async def _start_and_serve(member: "MemberServer", config: Config, asked: "async
         logs.log_to_files(logger, problem)
         return _refuse(problem)
     _tune_interpreter()
-    asyncio.get_running_loop().call_later(PRELOAD_SECONDS, preload, DEFERRED_MODULES)
     logger.info(
         "raftkv %s: member %s (%x) of cluster %x; clients on %s, peers on %s, data in %s",
         VERSION,

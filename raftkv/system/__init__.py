@@ -26,6 +26,6 @@ The other modules are the same on every system:
 - `slices`: ending many calls over several event loop iterations.
 - `idle`: the periods in which an embedded member was not used.
 - `histogram`: bucket counts for metrics.
-- `imports`: importing without garbage collections, or after the start.
+- `imports`: importing without garbage collections.
 - `build_info`: how this installation was built.
 """

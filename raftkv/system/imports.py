@@ -1,9 +1,8 @@
-"""Keeps the cost of imports out of a program's start."""
+"""Saves the garbage collector's work while a program imports its modules."""
 
 import contextlib
 import gc
-import importlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 
 @contextlib.contextmanager
@@ -18,10 +17,3 @@ def exempt_from_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
-
-
-def preload(names: Iterable[str]) -> None:
-    """Import modules ahead of their first use. If that fails, the first use tries again and reports the error."""
-    for name in names:
-        with contextlib.suppress(ImportError, OSError):
-            importlib.import_module(name)

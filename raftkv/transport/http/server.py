@@ -8,7 +8,7 @@ import os
 import socket
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias, cast
+from typing import Any, TypeAlias, cast
 
 from raftkv.system import files, sockets
 from raftkv.system.timeouts import MAX_HAND_OVER_SECONDS
@@ -23,9 +23,7 @@ from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.requests import address_of
 from raftkv.transport.http.revocations import CertificateRefused
 from raftkv.transport.http.tls import ListenerTls, Tls
-
-if TYPE_CHECKING:
-    from raftkv.transport.http.websocket import WebSocket
+from raftkv.transport.http.websocket import WebSocket
 
 logger = logging.getLogger(__name__)
 

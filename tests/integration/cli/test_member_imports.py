@@ -1,47 +1,32 @@
 """What a member imports until it serves. Imports take most of the CPU time of a start."""
 
 import re
-import socket
 import sys
 from pathlib import Path
-from urllib.parse import urlsplit
 
-from raftkv.testing import Program, until
+from raftkv.testing import Program
 from tests.support.processes import Cluster
 
 MAX_OWN_MODULES = 390
-LIBRARIES = {"bcrypt", "google", "google_crc32c", "h11", "hpack", "sortedcontainers", "uvloop"}
+LIBRARIES = {
+    "bcrypt",
+    "google",
+    "google_crc32c",
+    "h11",
+    "hpack",
+    "prometheus_client",
+    "sortedcontainers",
+    "uvloop",
+    "wsproto",
+}
 OPTIONAL = {"raftkv.backup.archive", "raftkv.backup.archiver", "raftkv.client", "raftkv.testing", "raftkv.tools"}
 LIST_MODULES = """
 import sys
 before = set(sys.modules)
 from raftkv.__main__ import main
-sys.modules["raftkv.main"].PRELOAD_SECONDS = 3600
 main()
 print("imported:", *set(sys.modules) - before, file=sys.stderr)
 """
-LOSE_INSTALLATION = """
-import sys
-from raftkv import main
-from raftkv.system.imports import preload
-
-class Deleted:
-    def find_spec(name, *_):
-        if name.partition(".")[0] not in sys.stdlib_module_names:
-            raise ModuleNotFoundError(name)
-
-def preload_and_delete(names):
-    preload(names)
-    sys.meta_path.insert(0, Deleted)
-    print("the installation is gone", file=sys.stderr)
-
-main.preload, main.PRELOAD_SECONDS = preload_and_delete, 0
-main.main()
-"""
-UPGRADE = (
-    b"GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
-    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
-)
 
 
 def test_a_member_imports_no_feature_that_it_does_not_use(tmp_path: Path) -> None:
@@ -56,16 +41,3 @@ def test_a_member_imports_no_feature_that_it_does_not_use(tmp_path: Path) -> Non
     # The modules that Cython and mypyc create have no submodules.
     packages = {name.partition(".")[0] for name in loaded if "." in name} - sys.stdlib_module_names
     assert packages <= {"raftkv", *LIBRARIES}
-
-
-def test_a_member_serves_metrics_and_websockets_after_its_installation_is_deleted(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1) as cluster:
-        (member,) = cluster.members
-        member.start(Program([sys.executable, "-P", "-c", LOSE_INSTALLATION], {}))
-        cluster.wait_ready()
-        until(lambda: "the installation is gone" in member.log(), "the member has imported its modules")
-        assert member.responds("/metrics", 60)
-        url = urlsplit(member.client_url)
-        with socket.create_connection((url.hostname, url.port), 60) as connection:
-            connection.sendall(UPGRADE)
-            assert connection.recv(4096).startswith(b"HTTP/1.1 101")
