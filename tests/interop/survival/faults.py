@@ -14,7 +14,7 @@ import pytest
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.server.config.memory import memory_budget
-from raftkv.testing import Cluster, MemberProcess
+from raftkv.testing import Cluster, MemberProcess, until
 from tests.support.syncs import NotPermitted, syncs
 from tests.support.watching import SECONDS, Stream
 
@@ -85,6 +85,8 @@ def fill_memory(cluster: Cluster, member: MemberProcess, seconds: float) -> None
                 greedy.create(key=b"long/%d" % number, range_end=b"m" * LONG_KEY_BYTES)
                 greedy.next()
             time.sleep(0.3 * seconds)
+    # A killed process closes its sockets before it has ended, and only then can it be restarted.
+    until(lambda: not member.running() or member.responds("/livez"), "the member responds, or has ended")
 
 
 FAULTS: dict[str, Callable[[Cluster, MemberProcess, float], None]] = {
