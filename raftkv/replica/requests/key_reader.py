@@ -125,7 +125,8 @@ class KeyReader:
         encoded = request.SerializeToString()
         if self.shared.is_repeated(encoded):
             record = partial(self._record_shared, request, requested)
-            self.shared.serve(encoded, request, RangeCall(future, partial(self._authorize, request, caller), record))
+            call = RangeCall(future, partial(self._authorize, request, caller), record, account)
+            self.shared.serve(encoded, request, call)
         else:
             self._scheduler.start(partial(self._read_task, request, caller, requested), future, account=account)
         return future

@@ -23,6 +23,7 @@ from raftkv.store.cooperative import BYTES_PER_UNIT, Task
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import interval
 from raftkv.transport.grpc import Response
+from raftkv.transport.http.account import Account
 
 MAX_RANGES = 256
 """Maximum number of ranges that are shared at a time."""
@@ -48,13 +49,14 @@ CALL_BYTES: Final = 32 << 10
 class RangeCall:
     """One client's call for a shared range."""
 
-    __slots__ = ("authorize", "future", "record")
+    __slots__ = ("account", "authorize", "future", "record")
 
     def __init__(
         self,
         future: "asyncio.Future[Response]",
         authorize: Callable[[], None],
         record: Callable[[float, SharedMessage | None], None],
+        account: Account | None = None,
     ) -> None:
         """Describe a call.
 
@@ -62,7 +64,9 @@ class RangeCall:
             future: receives the response or the error. Cancelling it withdraws the call.
             authorize: raises a `StatusError` unless the caller may read the range now.
             record: called with the seconds spent reading for this call, and its response, or None after an error.
+            account: the account of the caller's connection, if any.
         """
+        self.account = account
         self.future = future
         self.authorize = authorize
         self.record = record
@@ -89,6 +93,8 @@ class _Range:
         self.generation = self.position = 0
         """The `Keyspace.generation` and `Keyspace.position` at which the current round began."""
         self.reading: asyncio.Future[SharedBody] | None = None
+        self.account: Account | None = None
+        """The connection against whose cap the read counts, because all calls of the round are its own."""
         self.read_seconds = 0.0
         """Duration of the read. It is attributed to the first response only, so that a slow one is logged once."""
         self.busy = False
@@ -171,6 +177,9 @@ class SharedRanges:
             shared = self._ranges[encoded] = _Range(request)
         shared.arrived.append(call)
         shared.used = True
+        if shared.reading is not None and shared.account is not None and call.account is not shared.account:
+            # This call must not wait for the cap of another connection. Begin the round again, for both.
+            shared.reading.cancel()
         if not shared.busy:
             shared.busy = True
             self._uncount(shared)
@@ -271,8 +280,10 @@ class SharedRanges:
         store.counts.ranges += len(shared.admitted) - (1 if shared.body is None else 0)
         if shared.body is None:
             self.reads += 1
+            first = shared.admitted[0].account
+            shared.account = first if all(call.account is first for call in shared.admitted) else None
             # The scheduler runs the first step now, which opens the view at this position.
-            shared.reading = self._scheduler.run(partial(self._read, shared))
+            shared.reading = self._scheduler.run(partial(self._read, shared), account=shared.account)
             if shared.reading.done():
                 self._take_result(shared, shared.reading)
             else:
@@ -318,7 +329,7 @@ class SharedRanges:
             self._work()
 
     def _take_result(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
-        shared.reading = None
+        shared.reading = shared.account = None
         error = None if reading.cancelled() else reading.exception()
         if reading.cancelled() or shared.generation != self._store.generation:
             # After a snapshot, the scheduler has read the new store, which matches neither header nor permissions.

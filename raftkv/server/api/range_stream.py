@@ -32,7 +32,7 @@ async def range_stream(
     header = replica.status.header()
     stream = RangeStream(replica.state.store, wanted, max_bytes)
     while True:
-        part = await replica.scheduler.run(stream.next_part)
+        part = await replica.scheduler.run(stream.next_part, account=context.account)
         if replica.state.auth.enabled:
             replica.state.auth.recheck_read(caller(context).user, interval(wanted.key, wanted.range_end))
         if part.last:

@@ -233,7 +233,9 @@ class App:
         counts = is_stream and not scope.get(COUNTED_STREAM)
         load.streams += counts
         try_send = scope["extensions"].get(TRY_SEND)
-        responses = StreamResponses(send, self._max_send_bytes, method.calls, load, direct, try_send)
+        responses = StreamResponses(
+            send, self._max_send_bytes, method.calls, load, load.account_of(scope), direct, try_send
+        )
         # Calls with a single request, such as RangeStream, are small even if they are served as streams.
         overhead = self._reservation(
             scope, Priority.SMALL if method.kind in (Kind.UNARY, Kind.SERVER_STREAM) else Priority.BULK

@@ -15,6 +15,7 @@ from raftkv.transport.grpc.framing import (
 )
 from raftkv.transport.grpc.inflight import check_response_fits
 from raftkv.transport.grpc.responses import EMPTY_BODY, START, send_all_but_last
+from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import Send
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream
@@ -33,6 +34,7 @@ class StreamResponses:
     _max_bytes: int
     _calls: MethodCounters
     _load: ServerLoad
+    _account: Account
     _direct: Stream | None
     _try_send: Callable[[bytes], bool] | None = None
     """The extension `TRY_SEND`, if the server has it."""
@@ -74,6 +76,7 @@ class StreamResponses:
         if not self.started:
             await self.start()
         self._busy = True
+        self._account.response_bytes += size
         try:
             if isinstance(body, ChunkedMessage):
                 check_response_fits(self._load, size)
@@ -83,6 +86,7 @@ class StreamResponses:
             raise Disconnected from error
         finally:
             self._busy = False
+            self._account.response_bytes -= size
         self._count(size, count)
 
     def try_send(self, messages: FramedMessages) -> bool:

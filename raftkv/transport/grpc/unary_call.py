@@ -231,7 +231,7 @@ class UnaryCall(CancelScope):
         if isinstance(outcome, StatusError):
             await send_status(send, outcome, started=False)
         else:
-            size = 0 if isinstance(outcome, SharedMessage) else len(outcome)
+            size = len(outcome)
             self._account.response_bytes += size
             try:
                 await send_response(send, outcome, self._load)

@@ -142,7 +142,7 @@ def test_large_puts_wait_for_their_window_instead_of_failing(tmp_path: Path) -> 
         assert not metric(member, "raftkv_refused_calls_total")
 
 
-@pytest.mark.parametrize("held", ["watchers", "responses"])
+@pytest.mark.parametrize("held", ["watchers", "ranges", "repeated ranges", "streamed ranges"])
 def test_one_connection_leaves_memory_to_the_others(tmp_path: Path, held: str) -> None:
     with cluster(tmp_path, 1, "--memory-limit-bytes", str(192 * MIB)) as running:
         (member,) = running.members
@@ -152,8 +152,10 @@ def test_one_connection_leaves_memory_to_the_others(tmp_path: Path, held: str) -
                 streams = [watch_many(greedy, 260, 50_000) for _ in range(4)]
                 assert sum(next(stream).canceled for stream in streams for _ in range(260))
             else:
-                read = greedy.unary_stream("/etcdserverpb.KV/Range")
-                requests = [pb.RangeRequest(**ALL, limit=100 + number) for number in range(30)]
+                read = greedy.unary_stream("/etcdserverpb.KV/Range" + "Stream" * (held == "streamed ranges"))
+                requests = [pb.RangeRequest(**ALL, limit=100 + number) for number in range(120)]
+                if held == "repeated ranges":
+                    requests = 4 * requests[:30]
                 streams = [read(request.SerializeToString(), SECONDS) for request in requests]
                 until(lambda: metric(member, "raftkv_reads_waiting_for_memory"), "reads wait")
             assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < 90 * MIB

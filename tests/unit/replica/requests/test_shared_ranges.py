@@ -19,6 +19,7 @@ from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.system.budget import MemoryBudget
+from raftkv.transport.http.account import Account
 from tests.support.store_steps import apply_delete, apply_put
 
 pytestmark = pytest.mark.loop("virtual")
@@ -43,9 +44,14 @@ class World:
             self.store, ReadScheduler(30, memory=self.memory), lambda: headers.encode(self.store.revision, 1), float
         )
 
-    def call(self, request: pb.RangeRequest = ALL, authorize: Callable[[], None] = lambda: None) -> asyncio.Future[Any]:
+    def call(
+        self,
+        request: pb.RangeRequest = ALL,
+        authorize: Callable[[], None] = lambda: None,
+        account: Account | None = None,
+    ) -> asyncio.Future[Any]:
         future = asyncio.get_running_loop().create_future()
-        self.shared.serve(request.SerializeToString(), request, RangeCall(future, authorize, lambda *_: None))
+        self.shared.serve(request.SerializeToString(), request, RangeCall(future, authorize, lambda *_: None, account))
         return future
 
     def put(self, key: bytes) -> None:
@@ -242,3 +248,14 @@ async def test_a_page_that_cannot_be_kept_is_read_again(monkeypatch: pytest.Monk
     responses = await asyncio.gather(*[world.call(request) for request in requests * 100])
     assert {decoded(response).count for response in responses} == {2}
     assert world.shared.reads > len(requests)
+
+
+async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
+    world, greedy = World(value=bytes(10_000)), Account()
+    greedy.response_bytes = world.memory.max_bytes * 7 // 8
+    world.memory.reserve(greedy.response_bytes)
+    capped = world.call(account=greedy)
+    await asyncio.sleep(1)
+    assert not capped.done()
+    async with asyncio.timeout(1):
+        assert decoded(await world.call(account=Account())).count == decoded(await capped).count == 20
