@@ -24,6 +24,7 @@ from raftkv.store.watch.stream import cancel_reason
 from raftkv.system.budget import WAIT_SECONDS
 from raftkv.system.budget_wait import wait_for_room
 from raftkv.transport.grpc import Context, FramedMessages, Requests
+from raftkv.transport.http.account import Account
 
 MEMORY_WAIT_SECONDS = 1.0
 """Shortest time between two attempts of a new watcher to get memory. Thousands may wait, and releases are frequent."""
@@ -118,11 +119,10 @@ class _Stream:
         self._progress = progress
         self.outlet = Outlet(replica.hub, sender, context)
         self._watches = self.outlet.watches
-        self._account = context.account
+        self._account = context.account or Account()
+        self._watches.on_watcher_bytes = self._account.count_watchers
         self._waited_in_vain = False
         """Whether a wait for memory has failed. Further waits would hold up the cancellations behind them."""
-        self._counted_bytes = 0
-        """The memory of this stream's watchers in `_account`."""
         self._reader: asyncio.Task[None] | None = asyncio.get_running_loop().create_task(self._read(requests))
         self._reader.add_done_callback(self._reader_done)
 
@@ -178,15 +178,6 @@ class _Stream:
             # Break the reference cycle with the exception of the task, so that both are freed immediately.
             self._reader = None
         self._watches.close()
-        self._count_watchers()
-
-    def _count_watchers(self) -> int:
-        """Update the account, and return the memory (bytes) of all watchers of the connection."""
-        if self._account is None:
-            return self._watches.watcher_bytes
-        self._account.watcher_bytes += self._watches.watcher_bytes - self._counted_bytes
-        self._counted_bytes = self._watches.watcher_bytes
-        return self._account.watcher_bytes
 
     async def _read(self, requests: AsyncIterator[bytes]) -> None:
         async for data in requests:
@@ -202,7 +193,7 @@ class _Stream:
                 if refusal is None:
                     grant = self._access.grant(self._user, watched_interval(request.create_request))
                     code = self._watches.create(
-                        request.create_request, connection_bytes=self._count_watchers(), grant=grant
+                        request.create_request, connection_bytes=self._account.watcher_bytes, grant=grant
                     )
                     if request.create_request.progress_notify:
                         self._progress.add(self._watches)
@@ -215,15 +206,14 @@ class _Stream:
                 self._watches.cancel(request.cancel_request.watch_id)
             elif kind == "progress_request":
                 self._watches.request_progress()
-            self._count_watchers()
         self.outlet.half_close()
 
     async def _wait_for_memory(self, request: rpc_pb2.WatchRequest) -> bool:
         """Wait if others leave no memory for a new watcher. Return whether it waited.
 
         etcd's clients give up a rejected watcher, but resume a stream that has ended, perhaps on another member. That
-        would not help a connection that holds most of the memory itself, and other clients would lose all watchers of
-        the stream. In these cases, the new watcher is left to be rejected.
+        would not help a connection that holds most of the memory itself, and a client that does not resume would lose
+        all watchers of the stream. In these cases, the new watcher is left to be rejected.
 
         Raises:
             Overloaded: there is still no memory, and the stream should end.
@@ -232,7 +222,7 @@ class _Stream:
         if not hub.memory.watchers_full:
             self._waited_in_vain = False
             return False
-        if self._waited_in_vain or hub.memory.crowds_out(self._count_watchers()):
+        if self._waited_in_vain or hub.memory.crowds_out(self._account.watcher_bytes):
             return False
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WAIT_SECONDS):

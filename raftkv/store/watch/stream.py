@@ -109,6 +109,7 @@ class WatchStream:
         "closed",
         "events_sent",
         "future",
+        "on_watcher_bytes",
         "progress_requested",
         "queue",
         "reported_revision",
@@ -145,6 +146,8 @@ class WatchStream:
         self.events_sent = 0
         self.watcher_bytes = 0
         """Memory of this stream's watchers."""
+        self.on_watcher_bytes: Callable[[int], None] | None = None
+        """Called with each change of `watcher_bytes`."""
 
     # Requests of the client
 
@@ -173,7 +176,7 @@ class WatchStream:
         watcher.rely_on(grant)
         self.watchers[watcher.id] = watcher
         self._hub.memory.add_watcher(watcher.held_bytes)
-        self.watcher_bytes += watcher.held_bytes
+        self._count(watcher.held_bytes)
         self.queue.add(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
         self._hub.join(watcher, request.start_revision)
         return Code.OK
@@ -243,15 +246,20 @@ class WatchStream:
         self._send_now = None
         self._hub.closed(self)
         self._hub.memory.remove_watcher(self.watcher_bytes)
-        self.watcher_bytes = 0
+        self._count(-self.watcher_bytes)
         self.watchers, self.future, self._progress_due = {}, {}, []
 
     def _remove(self, watcher: Watcher) -> None:
         del self.watchers[watcher.id]
         self.future.pop(watcher, None)
         self._hub.memory.remove_watcher(watcher.held_bytes)
-        self.watcher_bytes -= watcher.held_bytes
+        self._count(-watcher.held_bytes)
         self._hub.leave(watcher)
+
+    def _count(self, change: int) -> None:
+        self.watcher_bytes += change
+        if self.on_watcher_bytes is not None:
+            self.on_watcher_bytes(change)
 
     # Responses
 

@@ -189,6 +189,10 @@ class Account:
             if change > 0 and (too_large or ledger.strangers_bytes > ledger.strangers_cap()):
                 self._report_excess()
 
+    def count_watchers(self, change: int) -> None:
+        """Add `change` bytes to `watcher_bytes`."""
+        self.watcher_bytes += change
+
     def mark_lasting(self, change: int, priority: Priority) -> None:
         """Record that counted bytes stay for as long as the client likes, or no longer do if `change` is negative."""
         self.lasting_bytes += change

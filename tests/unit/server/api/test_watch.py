@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -16,6 +16,7 @@ from raftkv.server.api.watch import MEMORY_WAIT_SECONDS, WatchService
 from raftkv.store.watch.stream import TOO_MANY
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.framing import PREFIX_BYTES
+from raftkv.transport.http.account import Account
 from tests.support.replica.controlled import follower
 
 CREATE = pb.WatchCreateRequest(key=b"secret")
@@ -87,3 +88,22 @@ async def test_a_lack_of_memory_ends_other_watchers_only_if_their_client_resumes
                 async with asyncio.timeout(MEMORY_WAIT_SECONDS):
                     assert TOO_MANY.encode() in (await anext(call)).data
                 assert member.api.hub.count().watchers == 1
+
+
+@pytest.mark.loop("virtual")
+async def test_a_watcher_that_the_server_cancels_no_longer_counts_against_its_connection(tmp_path: Path) -> None:
+    async def requests() -> AsyncIterator[bytes]:
+        yield await anext(create_request())
+        await asyncio.Event().wait()
+
+    async with follower(tmp_path) as member:
+        account, source = Account(), cast(Any, requests())
+        call: Any = WatchService(member.api, progress_seconds=60).watch(
+            source, Context([], None, None, account=account)
+        )
+        async with aclosing(call):
+            await anext(call)
+            assert account.watcher_bytes == member.api.hub.memory.watcher_bytes > 0
+            (stream,) = member.api.hub._streams
+            stream.cancel(0, "revoked")
+            assert account.watcher_bytes == 0
