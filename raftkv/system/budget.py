@@ -140,7 +140,7 @@ class MemoryBudget:
         if self._fits is None or self.used_bytes + size < self._lowest_bytes + MEASURED_BYTES:
             return True
         if not self._fits(size):
-            # The count does not show how much is missing, so drop all caches.
+            # The count does not show how much is missing, so reclaim everything.
             self._relieve(self.reclaimers, 0)
             return False
         self._lowest_bytes = self.used_bytes

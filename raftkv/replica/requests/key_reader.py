@@ -89,7 +89,7 @@ class KeyReader:
         ready = self._consensus.current if serializable else self._consensus.linearizable()
         if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
             # The newest version of one key is usually cached, so the scheduler would only add overhead.
-            return Deferred(ready, partial(self._at_once, request, caller, requested))
+            return Deferred(ready, partial(self._at_once, request, caller, requested, account))
         if isinstance(request, rpc_pb2.RangeRequest) and request.range_end:
             return Deferred(ready, partial(self._list, request, caller, requested, account))
         return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready, account=account)
@@ -139,18 +139,23 @@ class KeyReader:
             self._authorizer.check_range(caller or NOBODY, request)
 
     def _at_once(
-        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
+        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float, account: Account | None
     ) -> Response | asyncio.Future[Response]:
         response = self._cached(request, caller, requested)
         if response is not None:
             return response
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Response] = loop.create_future()
-        loop.call_soon(self._after_miss, future, request, caller, requested)
+        loop.call_soon(self._after_miss, future, request, caller, requested, account)
         return future
 
     def _after_miss(
-        self, future: asyncio.Future[Response], request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
+        self,
+        future: asyncio.Future[Response],
+        request: rpc_pb2.RangeRequest,
+        caller: Caller | None,
+        requested: float,
+        account: Account | None,
     ) -> None:
         """Retry a get that missed the cache, and use a thread only if it misses again.
 
@@ -164,7 +169,7 @@ class KeyReader:
             future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
             return
         if response is None:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future)
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future, account=account)
         else:
             future.set_result(response)
 

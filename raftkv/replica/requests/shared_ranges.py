@@ -177,9 +177,6 @@ class SharedRanges:
             shared = self._ranges[encoded] = _Range(request)
         shared.arrived.append(call)
         shared.used = True
-        if shared.reading is not None and shared.account is not None and call.account is not shared.account:
-            # This call must not wait for the cap of another connection. Begin the round again, for both.
-            shared.reading.cancel()
         if not shared.busy:
             shared.busy = True
             self._uncount(shared)
@@ -187,10 +184,16 @@ class SharedRanges:
             self._work()
 
     def tick(self) -> None:
-        """Drop the cancelled calls behind a slow read, and forget the ranges that nobody requests."""
+        """Drop the cancelled calls behind a slow read, and forget the ranges that nobody requests.
+
+        A read that may wait for the cap of its connection begins again without it, if other connections wait too.
+        """
         for shared in self._ranges.values():
             if shared.reading is not None:
                 shared.arrived = [call for call in shared.arrived if not call.future.done()]
+                may_be_capped = shared.account is not None and self._scheduler.waiting_for_memory > 0
+                if may_be_capped and any(call.account is not shared.account for call in shared.arrived):
+                    shared.reading.cancel()
         if self._remembered or self._ranges:
             now = self._loop.time()
             if now - self._forgot_at >= IDLE_SECONDS:
@@ -280,8 +283,9 @@ class SharedRanges:
         store.counts.ranges += len(shared.admitted) - (1 if shared.body is None else 0)
         if shared.body is None:
             self.reads += 1
-            first = shared.admitted[0].account
-            shared.account = first if all(call.account is first for call in shared.admitted) else None
+            # Denied calls count too, or they could restart the read at every tick.
+            first = calls[0].account
+            shared.account = first if all(call.account is first for call in calls) else None
             # The scheduler runs the first step now, which opens the view at this position.
             shared.reading = self._scheduler.run(partial(self._read, shared), account=shared.account)
             if shared.reading.done():

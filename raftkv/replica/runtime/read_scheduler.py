@@ -7,6 +7,7 @@ import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
+from itertools import chain
 from typing import Any, TypeVar
 
 from raftkv.protocol.status import StatusError
@@ -27,7 +28,8 @@ PUTS_PER_BUDGET = 32
 that budget."""
 MAX_EXTRA_BUDGETS = 4
 MAX_LARGE_READS = 2
-"""Maximum number of large responses assembled concurrently. The list of their keys does not count as in flight."""
+"""Maximum number of large responses assembled concurrently. The list of their keys does not count as in flight.
+A connection whose responses take more than a page gets only one place, because its read may wait there for its cap."""
 MAX_JOBS = 64
 """Maximum number of jobs that are passed to the threads. Entries and watchers need the same threads, and must not wait
 for a backlog of reads."""
@@ -63,8 +65,8 @@ class ReadScheduler:
 
     Invariants:
     1. An unfinished read is in `_running`, in `_waiting`, in `_reading`, in `_queued` or in `_starved`.
-    2. `_large` holds the other reads that have yielded `LARGE`, up to `MAX_LARGE_READS`. `_waiting` is empty unless
-       there are that many.
+    2. `_large` holds the other reads that have yielded `LARGE`, up to `MAX_LARGE_READS`. `_waiting` is empty if
+       `_large` is.
     3. `_queued` is empty unless `_reading` holds `MAX_JOBS` reads.
     """
 
@@ -83,7 +85,8 @@ class ReadScheduler:
         self._puts = 0
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
-        self._waiting: deque[_Read] = deque()
+        self._waiting: OrderedDict[Account | _Read, deque[_Read]] = OrderedDict()
+        """The reads that wait for a place in `_large`. Connections take turns, as do reads without one."""
         self._starved: dict[_Read, None] = {}
         """The reads that wait for memory."""
         self.memory = ReadMemory(memory or MemoryBudget())
@@ -164,7 +167,8 @@ class ReadScheduler:
 
     def fail_all(self, error: Callable[[], Exception]) -> None:
         """End every unfinished read when the member stops."""
-        for read in (*self._running, *self._waiting, *self._reading, *self._queued, *self._starved):
+        waiting = chain.from_iterable(self._waiting.values())
+        for read in (*self._running, *waiting, *self._reading, *self._queued, *self._starved):
             read.task.close()
             self._release(read)
             if not read.future.done():
@@ -208,11 +212,11 @@ class ReadScheduler:
                 elif cost != LARGE:
                     if not self._reserve(read, reserved_bytes(cost)):
                         return left
-                elif read in self._large or len(self._large) < MAX_LARGE_READS:
+                elif read in self._large or self._has_place(read.account):
                     self._large.add(read)
                 elif read.reservation is None:
                     # A read that holds memory continues, because the large ones may be waiting for that memory.
-                    self._waiting.append(read)
+                    self._waiting.setdefault(read.account or read, deque()).append(read)
                     return left
                 if left <= 0:
                     self._running.append(read)
@@ -230,6 +234,12 @@ class ReadScheduler:
             read.future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
         self._ended(read)
         return left
+
+    def _has_place(self, account: Account | None) -> bool:
+        may_be_capped = account is not None and account.response_bytes > self.memory.budget.page_bytes
+        if may_be_capped and any(other.account is account for other in self._large):
+            return False
+        return len(self._large) < MAX_LARGE_READS
 
     def _reserve(self, read: _Read, size: int) -> bool:
         """Return whether a read may allocate `size` bytes now. Errors are those of `ReadMemory.reserve`."""
@@ -285,7 +295,15 @@ class ReadScheduler:
             self._release(read)
         if read in self._large:
             self._large.remove(read)
-            if self._waiting:
-                following = self._waiting.popleft()
-                self._large.add(following)
-                self._running.append(following)
+            self._fill_place()
+
+    def _fill_place(self) -> None:
+        for owner, queue in self._waiting.items():
+            if self._has_place(queue[0].account):
+                self._large.add(queue[0])
+                self._running.append(queue.popleft())
+                if queue:
+                    self._waiting.move_to_end(owner)
+                else:
+                    del self._waiting[owner]
+                return

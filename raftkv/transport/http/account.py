@@ -113,7 +113,8 @@ class Account:
         self.watcher_bytes = 0
         self.response_bytes = 0
         """Memory of its watchers, and of the large responses that are read or sent for it. Their owners count them in
-        the budget, and ask `MemoryBudget.crowds_out`. They are not part of `total_bytes`."""
+        the budget, and ask `MemoryBudget.crowds_out`. They are not part of `total_bytes`. Unlike in the budget, a
+        shared body counts once for each call."""
         self.input_bytes = 0
         self.output_bytes = 0
         self.waiting_calls = 0

@@ -256,6 +256,18 @@ async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
     world.memory.reserve(greedy.response_bytes)
     capped = world.call(account=greedy)
     await asyncio.sleep(1)
+    world.shared.tick()
+    await asyncio.sleep(1)
     assert not capped.done()
+    other = world.call(account=Account())
+    world.shared.tick()
     async with asyncio.timeout(1):
-        assert decoded(await world.call(account=Account())).count == decoded(await capped).count == 20
+        assert decoded(await other).count == decoded(await capped).count == 20
+
+
+async def test_another_connection_does_not_restart_a_read_that_has_memory() -> None:
+    world = World(keys=200)
+    calls = [world.call(account=Account()), world.call(account=Account())]
+    world.shared.tick()
+    await asyncio.gather(*calls)
+    assert world.shared.reads == 1

@@ -12,7 +12,7 @@ from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.store.cooperative import Task, reserve, reserved_bytes
+from raftkv.store.cooperative import LARGE, Task, reserve, reserved_bytes
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.system.budget import EVICT_SECONDS, MEASURED_BYTES, WAIT_SECONDS, MemoryBudget
@@ -47,6 +47,12 @@ class World:
             yield from [10] * 5
 
 
+def large(units: float = 0.25) -> Task[None]:
+    yield LARGE
+    yield reserve(int(units * UNIT))
+    yield from [10] * 5
+
+
 async def test_reads_take_turns_and_leave_room_for_requests() -> None:
     world = World()
     await asyncio.gather(*[world.read(2) for _ in range(20)])
@@ -76,6 +82,36 @@ async def test_a_read_that_waits_for_its_own_connection_prevents_no_eviction() -
     page = world.read(0.25, account=slow)
     await world.read(3, account=Account())
     await page
+
+
+async def test_a_connection_that_waits_for_its_cap_leaves_a_place_for_large_reads() -> None:
+    world, slow = World(), Account()
+    world.memory.reserve(6 * UNIT)
+    slow.response_bytes = 6 * UNIT
+    pages = [world.scheduler.run(large, account=slow) for _ in range(5)]
+    async with asyncio.timeout(1):
+        await asyncio.gather(*[world.scheduler.run(large, account=Account()) for _ in range(5)])
+        assert not any(page.done() for page in pages)
+        slow.response_bytes = 0
+        world.memory.release(6 * UNIT)
+        await asyncio.gather(*pages)
+
+
+async def test_a_large_page_passes_a_list_of_its_connection_that_waits() -> None:
+    world, account = World(), Account()
+    world.memory.reserve(4 * UNIT)
+    waiting = world.scheduler.run(partial(large, 5), account=account)
+    await world.scheduler.run(large, account=account)
+    assert not waiting.done()
+    waiting.cancel()
+
+
+async def test_large_reads_without_a_connection_get_a_turn_each() -> None:
+    world, accounts = World(), [Account() for _ in range(10)]
+    others = [world.scheduler.run(large, account=account) for account in 10 * accounts]
+    await asyncio.gather(*[world.scheduler.run(large) for _ in range(10)])
+    assert sum(other.done() for other in others) < 30
+    await asyncio.gather(*others)
 
 
 async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_it() -> None:
