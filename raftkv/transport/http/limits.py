@@ -10,14 +10,14 @@ from raftkv.system import sockets
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.http.account import Account, Ledger, Role
 from raftkv.transport.http.asgi import ACCOUNT, Scope
-from raftkv.transport.http.pacer import Pacer
+from raftkv.transport.http.pacer import MIN_SLICE_SECONDS, Pacer
 
 BATCH_WORK = 32
 """Work units of one batch, as `Connection` counts them; about a millisecond."""
 MAX_BATCH_WORK = 16 * BATCH_WORK
 """Work units up to which a batch grows while other connections are busy."""
 WORK_SECONDS = 0.00001
-"""Cost of a work unit for the pacer, which thus allows 400 to 1,000 in an iteration."""
+"""Cost of a work unit for the pacer, which thus allows 400 in an iteration."""
 SEND_WORK = 16
 """Work units spent on requests that entitle a large response to send another `stream.ITERATION_BYTES` without yielding
 to the event loop."""
@@ -49,8 +49,9 @@ class FairScheduler:
 
     new_work: int = 0
     """Work done since the last batch for connections that were not deferred."""
-    pacer: Pacer = field(default_factory=Pacer)
-    """Paces the new data of all connections, each of which may be within its own budget."""
+    pacer: Pacer = field(default_factory=lambda: Pacer(MIN_SLICE_SECONDS))
+    """Paces the new data of all connections, each of which may be within its own budget. Its slice does not grow:
+    a get can cost five times `WORK_SECONDS`, so its own jobs would keep the iterations long."""
     _unpaced_work: int = 0
     _send_credit: int = 0
     _deferred: deque[Callable[[], int]] = field(default_factory=deque)

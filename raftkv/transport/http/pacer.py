@@ -26,7 +26,9 @@ Job = Callable[[], float]
 class Pacer:
     """Runs jobs in order, for a limited time in each iteration. Work that does not use the pacer overtakes them."""
 
-    def __init__(self) -> None:
+    def __init__(self, max_seconds: float = MAX_SLICE_SECONDS) -> None:
+        """`max_seconds` is the time up to which a slice grows in long iterations."""
+        self._max_seconds = max_seconds
         self._jobs: deque[Job] = deque()
         self._left = MIN_SLICE_SECONDS
         self._used = False
@@ -63,7 +65,7 @@ class Pacer:
             self._began, self._left = None, MIN_SLICE_SECONDS
             return
         self._began, self._used = now, False
-        self._left = min(max((now - began) * SHARE, MIN_SLICE_SECONDS), MAX_SLICE_SECONDS)
+        self._left = min(max((now - began) * SHARE, MIN_SLICE_SECONDS), self._max_seconds)
         # Schedule first, so that a job that raises an exception does not strand the others.
         asyncio.get_running_loop().call_soon(self._renew)
         while self._jobs and self._left > 0:

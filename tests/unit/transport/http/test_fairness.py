@@ -5,13 +5,14 @@ import contextlib
 import itertools
 import logging
 import socket
+import time
 
 import pytest
 
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen
 from raftkv.transport.http.http2 import FRAMES_PER_WORK
 from raftkv.transport.http.limits import BATCH_WORK, MAX_BATCH_WORK, WORK_SECONDS
-from raftkv.transport.http.pacer import MAX_SLICE_SECONDS
+from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS
 from raftkv.transport.http.server import ACCEPT_SECONDS
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
@@ -77,7 +78,9 @@ async def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> Non
         await run_iterations(1)
 
 
-async def test_connections_within_their_budgets_share_a_limit() -> None:
+async def test_connections_within_their_budgets_share_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Every iteration seems to take a second, as on a very slow processor.
+    monkeypatch.setattr(time, "thread_time", itertools.count().__next__)
     app, load = App(), ServerLoad()
     clients = [Client(app, load=load) for _ in range(100)]
     for first in (1, 41):
@@ -85,7 +88,7 @@ async def test_connections_within_their_budgets_share_a_limit() -> None:
             client.send(*[client.headers(stream, GET) for stream in range(first, first + 40, 2)])
     while (before := len(app.requests)) < 100 * 40:
         await run_iterations(1)
-        assert len(app.requests) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
+        assert (len(app.requests) - before) * (1 + connection.TASK_WORK) <= 2 * MIN_SLICE_SECONDS / WORK_SECONDS
 
 
 async def test_earlier_work_does_not_add_up_to_a_huge_batch() -> None:
