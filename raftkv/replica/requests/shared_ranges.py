@@ -186,7 +186,7 @@ class SharedRanges:
     def tick(self) -> None:
         """Drop the cancelled calls behind a slow read, and forget the ranges that nobody requests.
 
-        A read that may wait for the cap of its connection begins again without it, if other connections wait too.
+        While any read waits for memory, one that another connection has joined begins again without a cap.
         """
         for shared in self._ranges.values():
             if shared.reading is not None:

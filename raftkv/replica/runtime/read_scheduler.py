@@ -29,7 +29,7 @@ that budget."""
 MAX_EXTRA_BUDGETS = 4
 MAX_LARGE_READS = 2
 """Maximum number of large responses assembled concurrently. The list of their keys does not count as in flight.
-A connection whose responses take more than a page gets only one place, because its read may wait there for its cap."""
+A connection that has reached its cap gets no second place, because its reads would wait there."""
 MAX_JOBS = 64
 """Maximum number of jobs that are passed to the threads. Entries and watchers need the same threads, and must not wait
 for a backlog of reads."""
@@ -86,7 +86,7 @@ class ReadScheduler:
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
         self._waiting: OrderedDict[Account | _Read, deque[_Read]] = OrderedDict()
-        """The reads that wait for a place in `_large`. Connections take turns, as do reads without one."""
+        """The reads that wait for a place in `_large`. Connections take turns, and any other read has its own."""
         self._starved: dict[_Read, None] = {}
         """The reads that wait for memory."""
         self.memory = ReadMemory(memory or MemoryBudget())
@@ -236,10 +236,12 @@ class ReadScheduler:
         return left
 
     def _has_place(self, account: Account | None) -> bool:
-        may_be_capped = account is not None and account.response_bytes > self.memory.budget.page_bytes
-        if may_be_capped and any(other.account is account for other in self._large):
+        if len(self._large) >= MAX_LARGE_READS:
             return False
-        return len(self._large) < MAX_LARGE_READS
+        if account is None or all(other.account is not account for other in self._large):
+            return True
+        budget = self.memory.budget
+        return not budget.crowds_out(account.response_bytes, budget.page_bytes)
 
     def _reserve(self, read: _Read, size: int) -> bool:
         """Return whether a read may allocate `size` bytes now. Errors are those of `ReadMemory.reserve`."""

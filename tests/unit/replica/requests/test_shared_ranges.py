@@ -265,7 +265,7 @@ async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
         assert decoded(await other).count == decoded(await capped).count == 20
 
 
-async def test_another_connection_does_not_restart_a_read_that_has_memory() -> None:
+async def test_another_connection_does_not_restart_a_read_while_memory_is_free() -> None:
     world = World(keys=200)
     calls = [world.call(account=Account()), world.call(account=Account())]
     world.shared.tick()

@@ -100,6 +100,7 @@ async def test_a_connection_that_waits_for_its_cap_leaves_a_place_for_large_read
 async def test_a_large_page_passes_a_list_of_its_connection_that_waits() -> None:
     world, account = World(), Account()
     world.memory.reserve(4 * UNIT)
+    account.response_bytes = UNIT
     waiting = world.scheduler.run(partial(large, 5), account=account)
     await world.scheduler.run(large, account=account)
     assert not waiting.done()
