@@ -18,7 +18,7 @@ from benchmarks.reports import json_file
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.phases import measure
 from benchmarks.runner.plan import Plan
-from benchmarks.scenarios.repeated_request import WORKS
+from benchmarks.scenarios.repeated_request import POINTS, WORKS
 from benchmarks.servers import trees
 from benchmarks.servers.contenders import missing, sources
 from benchmarks.servers.engines import EngineError
@@ -64,6 +64,10 @@ def main(options: argparse.Namespace) -> int:
         except (EngineError, CheckFailed) as error:
             print(error, file=sys.stderr)
             return 1
+        if not cells:
+            usual = ",".join(f"{load.connections}x{load.streams}" for load in POINTS)
+            print(f"--load selects none of the loads of --work: try some of {usual}", file=sys.stderr)
+            return 2
         properties = describe(directory, {})
     for name in ("machine", "disk", "h2load"):
         print(f"- {name}: {properties[name]}")
