@@ -186,7 +186,7 @@ class SharedRanges:
     def tick(self) -> None:
         """Drop the cancelled calls behind a slow read, and forget the ranges that nobody requests.
 
-        While any read waits for memory, one that another connection has joined begins again without a cap.
+        While memory is short, a read that a second connection has joined is restarted without the cap of the first.
         """
         for shared in self._ranges.values():
             if shared.reading is not None:

@@ -86,7 +86,7 @@ class ReadScheduler:
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
         self._waiting: OrderedDict[Account | _Read, deque[_Read]] = OrderedDict()
-        """The reads that wait for a place in `_large`. Connections take turns, and any other read has its own."""
+        """The reads that wait for a place in `_large`. Connections take turns; a read without one queues alone."""
         self._starved: dict[_Read, None] = {}
         """The reads that wait for memory."""
         self.memory = ReadMemory(memory or MemoryBudget())
