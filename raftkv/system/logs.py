@@ -132,6 +132,13 @@ class TextFormatter(logging.Formatter):
         return line
 
 
+def _caller(record: logging.LogRecord) -> str:
+    """Return the file and line of a statement. Compiled code has no frames, so its line is 0."""
+    if str(getattr(sys.modules.get(record.name), "__file__", "")).endswith(".so"):
+        return f"{record.name.rpartition('.')[2]}.py:0"
+    return f"{record.module}.py:{record.lineno}"
+
+
 class JsonFormatter(logging.Formatter):
     """One JSON object per line: level, ts, caller, msg, the fields of the line, and stacktrace if there is one."""
 
@@ -139,7 +146,7 @@ class JsonFormatter(logging.Formatter):
         fields = {
             "level": _NAMES.get(record.levelno, record.levelname.lower()),
             "ts": timestamp(record.created),
-            "caller": f"{record.module}.py:{record.lineno}",
+            "caller": _caller(record),
             "msg": record.getMessage(),
             **_fields(record),
         }

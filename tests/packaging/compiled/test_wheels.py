@@ -79,6 +79,18 @@ def test_both_forms_behave_identically_in_simulations() -> None:
     assert compiled == plain
 
 
+@needs_compiler
+@pytest.mark.usefixtures("wheels")
+def test_the_json_log_names_a_compiled_module_and_not_its_interpreted_caller() -> None:
+    program = """
+from raftkv.system import logs
+from raftkv.transport.http import connection
+logs.set_up("info", "json")
+connection.logger.error("failed")
+"""
+    assert json.loads(run(sys.executable, "-c", program, PYTHONPATH=UNPACKED).stderr)["caller"] == "connection.py:0"
+
+
 @pytest.fixture
 def source(tmp_path: Path) -> Path:
     """The source distribution."""
