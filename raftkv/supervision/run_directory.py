@@ -47,7 +47,8 @@ class Launch:
 
     def program(self, module: str = "raftkv") -> Program:
         """Return the program that runs a module of this launch's installation."""
-        return Program((self.python, "-P", "-m", module), {"PYTHONPATH": self.python_path})
+        # A deployment may delete the installation while its member still runs.
+        return Program((self.python, "-P", "-m", module), {"PYTHONPATH": self.python_path, "RAFTKV_PRELOAD": "1"})
 
     def differences(self, other: "Launch", names: Iterable[str] | None = None) -> list[str]:
         """Describe how the settings of a later launch differ: all of them, or those with these names."""

@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from raftkv.system.slices import end_in_slices
 from raftkv.transport.http import frames, limits
@@ -26,47 +27,47 @@ from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES, UnreadRe
 
 logger = logging.getLogger(__name__)
 
-STREAM_WINDOW_BYTES = 4 << 20
+STREAM_WINDOW_BYTES: Final = 4 << 20
 """Flow-control window of a request: bytes accepted before the application reads them."""
-CONNECTION_WINDOW_BYTES = 16 * STREAM_WINDOW_BYTES
+CONNECTION_WINDOW_BYTES: Final = 16 * STREAM_WINDOW_BYTES
 """Flow-control window of a connection. If it were as small as a stream's, one unread request would block all others."""
 PROGRESS_SECONDS = 1.0
 """Interval at which a member gets a WINDOW_UPDATE while its data arrives. On a slow link its pings wait behind that
 data, so it could not otherwise tell a slow connection from a dead one."""
-MAX_STREAMS = (1 << 32) - 1
-ITERATION_WORK = 128
+MAX_STREAMS: Final = (1 << 32) - 1
+ITERATION_WORK: Final = 128
 """Work units that a connection may use in the event-loop iteration that receives its data. A header block costs one
 unit, and one more per 64 bytes. The remaining data is processed later by the `FairScheduler`."""
-FIRST_READ_WORK = 16
+FIRST_READ_WORK: Final = 16
 """Work units for the first data of a connection. They are fewer than `ITERATION_WORK`, because a flooding client could
 get a new budget by opening a new connection."""
-TASK_WORK = 3
+TASK_WORK: Final = 3
 """Work units that the pacer counts for starting or cancelling the task of a request."""
-MAX_PACED_REQUESTS = 8
+MAX_PACED_REQUESTS: Final = 8
 """Maximum streaming requests of a connection that wait for the pacer. More start at once, within the work budget."""
-MAX_PACED_BYTES = 4 << 10
+MAX_PACED_BYTES: Final = 4 << 10
 """Maximum body of a request that waits for the pacer."""
-GRPC_GO_BDP_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+GRPC_GO_BDP_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
-BDP_PING_SECONDS = 0.05
+BDP_PING_SECONDS: Final = 0.05
 """Delay of the response to a BDP ping: the duration of a long event-loop iteration.
 
 A client receives at most one window per iteration. grpc-go enlarges its window only when it measures a higher bandwidth
 than ever before. Without the delay, an idle member would set a record that a busy one cannot beat, and the window would
 stay too small under load.
 """
-FIRST_BDP_PING_SECONDS = 0.005
-SECOND_BDP_PING_SECONDS = 0.02
+FIRST_BDP_PING_SECONDS: Final = 0.005
+SECOND_BDP_PING_SECONDS: Final = 0.02
 """Shorter delays for a connection that begins with a large response, which gets only 64 KiB per round trip."""
-LARGE_RESPONSE_BYTES = 512 << 10
+LARGE_RESPONSE_BYTES: Final = 512 << 10
 """Data that must still wait for the shorter delays to apply. It leads to a window of twice the size."""
-BDP_SAMPLE_BYTES = 32 << 10
+BDP_SAMPLE_BYTES: Final = 32 << 10
 """Data that must be sent between two responses to BDP pings before `BDP_PING_SECONDS` begin.
 
 grpc-go follows every message with a ping, unless one is unanswered. That triples the system calls of a lease renewal or
 an event. The response is of no use until the client has received two thirds of its window, which has at least 64 KiB.
 """
-IDLE_BDP_PING_SECONDS = 60.0
+IDLE_BDP_PING_SECONDS: Final = 60.0
 """Delay of the response to a BDP ping if less data is sent."""
 
 
@@ -81,6 +82,8 @@ class Connection(StreamOwner):
     5. `_unread` exists from its first use until the connection is lost. It refers to the connection, and
        would otherwise keep it in memory until the next garbage collection.
     """
+
+    awaits_request = False
 
     def __init__(
         self,
