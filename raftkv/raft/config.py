@@ -3,6 +3,7 @@
 import random
 from dataclasses import dataclass
 from enum import Enum
+from typing import NamedTuple
 
 from .configuration import NOBODY, NodeId
 
@@ -16,7 +17,7 @@ class Role(Enum):
     LEADER = "leader"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(eq=False, frozen=True, slots=True, kw_only=True)
 class RaftConfig:
     """Settings of one node. Times are in ticks, sizes in bytes of entry data.
 
@@ -48,8 +49,7 @@ class RaftConfig:
             raise ValueError(f"election {self.election_ticks} ticks, heartbeat {self.heartbeat_ticks} ticks")
 
 
-@dataclass(frozen=True, slots=True)
-class DiskStatus:
+class DiskStatus(NamedTuple):
     """The condition of the node's disk. It affects who leads and who gets entries, but safety never depends on it."""
 
     ticks: int = 0

@@ -15,7 +15,7 @@ class Read:
     index: int
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class Round:
     """Reads confirmed by one round of heartbeats, and the followers that have acknowledged it."""
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from .configuration import NodeId
 from .messages import Entry, HardState, Message, SnapshotMetadata
@@ -15,8 +16,7 @@ class ReadState:
     index: int
 
 
-@dataclass(frozen=True, slots=True)
-class Fetch:
+class Fetch(NamedTuple):
     """A leader's request for the compacted entries from `first` to `last`, or as many as fit into one append.
 
     The entry `first` precedes the append, and only its term is used. `room_bytes` is from the peer's `DiskStatus`.
@@ -52,7 +52,7 @@ class Ready:
         return bool(self.entries) or self.hard_state is not None or self.snapshot is not None
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class Outbox:
     """Output collected for the next Ready."""
 

@@ -4,8 +4,7 @@ No public attribute of these components leads to the Raft node, the log or the R
 services from importing `Replica`, its wiring, the Ready loop, the log writer, the applier and the inbox.
 """
 
-from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from raftkv.replica.driver.consensus import Consensus
 from raftkv.replica.driver.leadership import Leadership
@@ -63,8 +62,7 @@ class StateView(Protocol):
         """Index of the last applied entry."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReplicaApi:
+class ReplicaApi(NamedTuple):
     """The interface between the services and a replica."""
 
     consensus: Consensus

@@ -30,7 +30,7 @@ APPLY_BUDGET = 500
 entries that expire leases with a million keys, and must answer heartbeats in between."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(eq=False, repr=False, frozen=True, slots=True, kw_only=True)
 class Environment:
     """Everything through which a replica reaches the outside: network, threads, clock and randomness."""
 
@@ -76,7 +76,7 @@ class Environment:
     """Called when a snapshot is complete on disk and about to be installed."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(eq=False, repr=False, frozen=True, slots=True, kw_only=True)
 class ReplicaOptions:
     """Options of one replica; the defaults are those of `raftkv`."""
 

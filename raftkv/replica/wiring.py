@@ -10,7 +10,6 @@ that of the Ready loop to the `Wakeup` (docs/decisions/0019).
 import asyncio
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
@@ -85,8 +84,7 @@ from raftkv.system.budget import Holding
 TOKEN_TTL_SECONDS = 300.0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Components:
+class Components(NamedTuple):
     """All components of a replica, for code that starts, stops, measures or simulates a member.
 
     No component receives this record.

@@ -62,7 +62,7 @@ def metadata_of(tables: Tables) -> SnapshotMetadata:
     return SnapshotMetadata(index=index, term=term, conf_state=stored_conf_state(tables))
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class LoadedStore:
     """A received store, complete on disk and with its index in memory."""
 

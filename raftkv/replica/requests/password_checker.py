@@ -44,7 +44,7 @@ class Origin(NamedTuple):
         return self.host, self.logged_in
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class _Job:
     work: Callable[[], Any]
     result: "asyncio.Future[Any]"

@@ -13,7 +13,6 @@ No step leaves the healthy voters without a majority, even if callers with diffe
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from raftkv.pb.members_pb2 import ReconcileStep
@@ -33,8 +32,7 @@ class Refusal(StatusError):
         super().__init__(Code.FAILED_PRECONDITION, f"raftkv: {reason}")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Observation:
+class Observation(NamedTuple):
     """What the leader has just found out about its cluster."""
 
     members: Sequence[Member]

@@ -34,7 +34,7 @@ ORDER_SECONDS = 0.25
 """Time for which a renewal that needs the log keeps its place. A healthy cluster commits an entry much sooner."""
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class _Renewal:
     lease_id: int
     start: bytes

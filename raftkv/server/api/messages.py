@@ -1,6 +1,6 @@
 """The limits on requests, and the encoding of responses."""
 
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from google.protobuf.message import Message
 
@@ -8,8 +8,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.transport.grpc.framing import decode as decode
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RequestLimits:
+class RequestLimits(NamedTuple):
     """Limits on one request, with etcd's defaults."""
 
     max_request_bytes: int = 1_572_864

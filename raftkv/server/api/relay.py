@@ -5,7 +5,7 @@ The receiver treats it like a call at its client port: it checks the caller's cr
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from typing import NamedTuple
 from urllib.parse import parse_qs
 
 from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
@@ -54,8 +54,7 @@ async def send(peers: PeerClient, call: members_pb2.RelayRequest, context: Conte
     return answer.response
 
 
-@dataclass(frozen=True, slots=True)
-class Receiver:
+class Receiver(NamedTuple):
     """Answers relayed calls with the routes of the client port."""
 
     methods: Mapping[str, Method]

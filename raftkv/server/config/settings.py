@@ -44,7 +44,7 @@ def _setting(default: T, help: str, kind: kinds.FlagType | None = None, *, shown
     return made
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(repr=False, frozen=True, slots=True, kw_only=True)
 class Config:
     """The settings of one member, checked and complete.
 

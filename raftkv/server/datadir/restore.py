@@ -15,6 +15,7 @@ import os
 import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from raftkv.backup.snapshot.conversion import ALL_KEYS, convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
@@ -50,8 +51,7 @@ INDEX, TERM = 1, 1
 REVISION_MAX = (1 << 63) - 1
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class Plan(NamedTuple):
     """The source and the options of a restore. `flags` are the `raftkv` flags of the new member's first start."""
 
     path: str
@@ -62,7 +62,7 @@ class Plan:
     segment_bytes: int = SEGMENT_BYTES
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class Restored:
     """The result of a restore. `notes` are messages for the operator."""
 

@@ -6,8 +6,8 @@ method's name is a separate part: Cluster.MemberAdd is /v3/cluster/member/add. T
 
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from functools import cache
+from typing import NamedTuple
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -31,8 +31,7 @@ _SECOND_PATHS = {f"/v3/lease/{name}": f"/v3/kv/lease/{name}" for name in ("revok
 _PARTS = re.compile(r"(?:Lease|Auth(?!enticate))?(Member|User|Role)?(\w+)")
 
 
-@dataclass(frozen=True, slots=True)
-class Route:
+class Route(NamedTuple):
     """A method: its gRPC path, its message types, and which sides stream."""
 
     call: str

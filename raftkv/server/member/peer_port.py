@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from typing import NamedTuple
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
@@ -44,8 +45,7 @@ MAX_ANNOUNCEMENTS = 64
 """Number of callers' announcements that are remembered. The one that was repeated longest ago is dropped first."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReplicaCalls:
+class ReplicaCalls(NamedTuple):
     """The handlers that need both a replica and its network or its files."""
 
     identity: Identity

@@ -8,7 +8,7 @@ from raftkv.server.config import Config
 from raftkv.server.datadir.identity import RestoredToken, derived_identity
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class Offers:
     """The result of asking every other member once."""
 

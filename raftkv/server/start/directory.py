@@ -81,7 +81,7 @@ class Directory:
         return self.identity is None and self.lost is None
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class Files:
     """The log and the store, as far as `look` could open them. Opening is too slow to be done twice."""
 

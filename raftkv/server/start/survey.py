@@ -11,6 +11,7 @@ URL only says where to ask. Whether the answer counts depends on the cluster tha
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from raftkv.pb.peer_pb2 import Description, KnownMembers
 from raftkv.pb.rpc_pb2 import Member
@@ -28,8 +29,7 @@ Callers = Sequence[tuple[NodeId, Announcement]]
 """The members that have called the peer port, and the URLs that they have announced."""
 
 
-@dataclass(frozen=True, slots=True)
-class Cluster:
+class Cluster(NamedTuple):
     """The answers of the members of one history."""
 
     identity: Identity
@@ -65,7 +65,7 @@ class Cluster:
         return own is not None and not own.name and all(own.ID != one.ID for one in self.known.initial_members)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(eq=False, frozen=True, slots=True, kw_only=True)
 class Survey:
     """The result of asking every peer once."""
 

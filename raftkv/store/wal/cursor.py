@@ -32,7 +32,7 @@ class _Position(NamedTuple):
     chain: int
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class _Span:
     """The entries from `first` to `last`, which follow each other in one segment."""
 

@@ -57,7 +57,7 @@ class EntryLike(Protocol):
     def data(self) -> bytes: ...
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class RecordGroup:
     """Encoded records that are written together, and the state of the log after them."""
 
@@ -128,7 +128,7 @@ class WalContents:
         return (term, 0) if term > self.hard_state[0] else (self.hard_state[0], self.hard_state[1])
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class _Segment:
     path: str
     sequence: int

@@ -1,12 +1,13 @@
 """Counters of calls, for metrics."""
 
 from dataclasses import dataclass, field
+from typing import Final
 
 from raftkv.protocol.status import Code
 from raftkv.system.histogram import Histogram
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class MethodCounters:
     """Counters of one method. Sizes are those of messages, uncompressed and without their prefixes."""
 
@@ -31,9 +32,9 @@ class ClientVersionCounter:
 
     __slots__ = ("_header", "counts")
 
-    UNKNOWN = b"unknown"
-    MAX_VALUES = 64
-    MAX_BYTES = 64
+    UNKNOWN: Final = b"unknown"
+    MAX_VALUES: Final = 64
+    MAX_BYTES: Final = 64
 
     def __init__(self, header: bytes) -> None:
         """Count by `header`, whose name must be in lower case."""
@@ -44,6 +45,8 @@ class ClientVersionCounter:
     def count(self, headers: dict[bytes, bytes], unary: bool) -> None:
         """Count one call with these request headers."""
         key = unary, headers.get(self._header, self.UNKNOWN)
-        if key not in self.counts and (len(self.counts) >= self.MAX_VALUES or len(key[1]) > self.MAX_BYTES):
+        calls = self.counts.get(key, 0)
+        if not calls and (len(self.counts) >= self.MAX_VALUES or len(key[1]) > self.MAX_BYTES):
             key = unary, self.UNKNOWN
-        self.counts[key] = self.counts.get(key, 0) + 1
+            calls = self.counts.get(key, 0)
+        self.counts[key] = calls + 1

@@ -19,11 +19,11 @@ _PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = 5
 COPIED_BYTES: Final = 4 << 10
 """Size up to which a shared body is copied for each call, because that is cheaper than sharing it."""
-_GZIP = 31
-_UNITS = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
+_GZIP: Final = 31
+_UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class FramedMessages:
     """Messages that already have their prefixes, sent as one chunk."""
 
@@ -57,12 +57,12 @@ def frame_response(message: Response, max_bytes: int) -> bytes | ChunkedMessage:
     """
     if isinstance(message, bytes) and len(message) <= CHUNK_BYTES - PREFIX_BYTES:
         return frame(message, max_bytes)
-    size = sum(map(len, message)) if isinstance(message, list) else len(message)
+    size = sum(len(part) for part in message) if isinstance(message, list) else len(message)
     if size > max_bytes:
         raise _too_large("trying to send message larger", size, max_bytes)
     prefix = _PREFIX.pack(0, size)
     if PREFIX_BYTES + size <= CHUNK_BYTES:
-        return b"".join((prefix, *message))
+        return b"".join([prefix, *message])
     if not isinstance(message, ChunkedMessage):
         chunks = [message] if isinstance(message, bytes) else list(message)
         message = ChunkedMessage()

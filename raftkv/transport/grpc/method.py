@@ -132,7 +132,7 @@ ClientStream = Callable[[Requests, Context], Awaitable[bytes]]
 Bidi = Callable[[Requests, Context], AsyncIterator[bytes | FramedMessages]]
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class Method:
     """An RPC method. Its handler fails a call by raising `StatusError`; other exceptions are bugs: logged, INTERNAL."""
 

@@ -21,7 +21,7 @@ from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class StreamResponses:
     """Sends the responses of a streaming call.
 

@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Final
 
 from raftkv.protocol.shared import SharedBody
 from raftkv.system import sockets
@@ -12,31 +13,31 @@ from raftkv.transport.http.account import Account, Ledger, Role
 from raftkv.transport.http.asgi import ACCOUNT, Scope
 from raftkv.transport.http.pacer import MIN_SLICE_SECONDS, Pacer
 
-BATCH_WORK = 32
+BATCH_WORK: Final = 32
 """Work units of one batch, as `Connection` counts them; about a millisecond."""
-MAX_BATCH_WORK = 16 * BATCH_WORK
+MAX_BATCH_WORK: Final = 16 * BATCH_WORK
 """Work units up to which a batch grows while other connections are busy."""
-WORK_SECONDS = 0.00001
+WORK_SECONDS: Final = 0.00001
 """Cost of a work unit for the pacer, which thus allows 400 in an iteration."""
-SEND_WORK = 16
+SEND_WORK: Final = 16
 """Work units spent on requests that entitle a large response to send another `stream.ITERATION_BYTES` without yielding
 to the event loop."""
-MAX_SEND_CREDIT = 8 * SEND_WORK
+MAX_SEND_CREDIT: Final = 8 * SEND_WORK
 FRAME_SECONDS = 30.0
 """Maximum time from the first to the last byte of a frame, or of the headers of a request."""
 STALLED_RESPONSE_SECONDS = 60.0
 """Maximum time in which a client may read nothing of a complete response."""
-PING_STRIKES = 2
+PING_STRIKES: Final = 2
 """Number of early pings that are tolerated, as in grpc-go."""
-_PING_TOLERANCE = 0.9
+_PING_TOLERANCE: Final = 0.9
 """Fraction of the minimum interval after which a ping is not early: clocks differ, and the network adds jitter."""
-_LINGER_SECONDS = 1.0
+_LINGER_SECONDS: Final = 1.0
 """How long a closed connection stays open for a client that keeps sending."""
-_OUTPUT_SECONDS = 10.0
+_OUTPUT_SECONDS: Final = 10.0
 """How long the client of a closed connection may take to receive the remaining output."""
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class FairScheduler:
     """Shares the event loop among connections that send more than their work budget allows.
 
@@ -147,7 +148,7 @@ class IterationBudget:
             asyncio.get_running_loop().call_soon(self._renew)
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class ServerLoad:
     """What the servers and applications of one port share.
 
@@ -205,7 +206,7 @@ class ServerLoad:
             self.memory.release(body.bytes)
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class PingLimiter:
     """Counts early pings while the connection carries no requests or responses.
 

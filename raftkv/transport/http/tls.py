@@ -39,7 +39,7 @@ _REMEDIES = {
 alone, where Go tries the signature of each candidate. Python has no way to change that."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(init=False, eq=False, repr=False, frozen=True, slots=True, kw_only=True)
 class _Versions:
     """TLS versions and ciphers to accept."""
 
@@ -76,7 +76,7 @@ class _Versions:
         return context
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(repr=False, frozen=True, slots=True, kw_only=True)
 class Tls(_Versions):
     """TLS settings of a listener. Certificates and keys are PEM files; the revocation list is PEM or DER."""
 
@@ -123,7 +123,7 @@ class Tls(_Versions):
         return self._configure(context, self.certificate, self.key, self.client_ca)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(repr=False, frozen=True, slots=True, kw_only=True)
 class DialTls(_Versions):
     """TLS settings of connections to other members."""
 

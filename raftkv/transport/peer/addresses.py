@@ -7,7 +7,6 @@ go to the listed URLs.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -35,14 +34,13 @@ class Announcement(NamedTuple):
         return self.as_of, -len(self.urls)
 
 
-@dataclass(frozen=True, slots=True)
-class AddressBook:
+class AddressBook(NamedTuple):
     """What one member knows about the peer URLs of all members."""
 
     urls: Mapping[NodeId, Sequence[str]]
     as_of: int = 0
     """Log index of the last membership change that this member has applied."""
-    own: Announcement = Announcement()  # noqa: RUF009
+    own: Announcement = Announcement()
     """What this member announces. It comes from the log and never from flags, so a copy of the data directory that runs
     elsewhere announces the original's address, and receives nothing."""
 

@@ -79,7 +79,7 @@ ACCEPTED_SECONDS = 1.0
 """Time without a refusal after which a retried stream is logged as connected. Peers do not confirm a stream."""
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class _Caller:
     """The sender of an incoming stream."""
 
