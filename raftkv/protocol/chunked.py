@@ -3,11 +3,12 @@
 from collections import deque
 from collections.abc import Iterator
 from itertools import chain
+from typing import Final
 
 CHUNK_BYTES = 128 << 10
 """Larger bodies are sent in chunks of this size. Otherwise, a body that a slow client reads would block the other
 streams of its connection."""
-_SMALL_BYTES = 4 << 10
+_SMALL_BYTES: Final = 4 << 10
 """Size below which a part is joined with the next one, instead of being sent alone."""
 
 Part = tuple[list[bytes], int]

@@ -18,7 +18,7 @@ from typing import Final
 
 from .messages import ConflictingHistories, Entry, EntryKind, InvariantViolation, LostEntries
 
-_TERM = attrgetter("term")
+_TERM: Final = attrgetter("term")
 
 ENTRY_OVERHEAD_BYTES: Final = 512
 """Allowance for the memory of an entry that waits for the disk, besides its data."""

@@ -20,14 +20,15 @@ The budget belongs to the thread of the event loop. It has no clock, so it is de
 """
 
 from collections.abc import Callable
+from typing import Final
 
 from raftkv.system.resources import UNLIMITED
 
-MEASURED_BYTES = 1 << 20
+MEASURED_BYTES: Final = 1 << 20
 """Growth after which the process is measured again."""
 WAIT_SECONDS = 10.0
 """Longest wait for memory. A call then fails with UNAVAILABLE, so that its client can try another member."""
-EVICT_SECONDS = 1.0
+EVICT_SECONDS: Final = 1.0
 """Time without progress after which a waiting call evicts clients that do not read."""
 
 Relief = Callable[[int], None]

@@ -27,5 +27,7 @@ class Histogram:
 
     def observe(self, seconds: float) -> None:
         """Record a duration."""
-        self.counts[bisect_left(self.bounds, seconds)] += 1
+        # Most durations are in the first bucket.
+        bucket = 0 if seconds <= self.bounds[0] else bisect_left(self.bounds, seconds)
+        self.counts[bucket] += 1
         self.total += seconds

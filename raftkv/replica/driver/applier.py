@@ -6,6 +6,7 @@ Ticks and messages are processed in between, so neither a large entry nor a cold
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from raftkv.raft import Entry, RaftNode
 from raftkv.replica.driver.proposals import Proposals
@@ -21,7 +22,7 @@ from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, Job, Task, 
 from raftkv.store.engine.files import REREAD_SECONDS
 from raftkv.store.engine.history import ColdRead
 
-OVERLOADED_SECONDS = 0.5
+OVERLOADED_SECONDS: Final = 0.5
 """Time that committed entries may wait to be applied before watchers lose their share for catching up."""
 
 

@@ -1,6 +1,7 @@
 """The two ways in which a request uses Raft: a write is proposed, and a read waits until it is linearizable."""
 
 import asyncio
+from typing import Final
 
 from raftkv import errors
 from raftkv.raft import RaftNode
@@ -13,7 +14,7 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.cluster_version import BASE_VERSION, OPERATION_VERSIONS
 
-WRAPPER_BYTES = 1 << 10
+WRAPPER_BYTES: Final = 1 << 10
 """Allowance for what a proposal adds to its request: the ID and the caller."""
 
 

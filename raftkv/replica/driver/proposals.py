@@ -13,6 +13,7 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Callable
+from typing import Final
 
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
@@ -24,18 +25,18 @@ from raftkv.store.auth import Caller
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc.framing import decode
 
-COPIES = 2
+COPIES: Final = 2
 """Number of times that a waiting proposal is in memory, besides its request: encoded and decoded."""
 SMALL_BYTES = 16 << 10
 """Size up to which a proposal is never refused for lack of memory."""
-WINDOW_PARTS = 4
+WINDOW_PARTS: Final = 4
 """A member submits only one of this many parts of a window at a time, and one more batch. The proposals of all members
 should fit into the leader's log together."""
 MAX_SUBMITTED_BYTES = 8 << 20
 """Upper limit on that part, because the leader may have less memory than this member."""
-PROBE_SECONDS = 1.0
+PROBE_SECONDS: Final = 1.0
 """Interval at which one proposal is submitted beyond that limit. If the earlier ones were lost, its result shows it."""
-URGENT_OPERATION = "lease_checkpoints"
+URGENT_OPERATION: Final = "lease_checkpoints"
 """The operation that overtakes all others in the queue and is never throttled, because renewals wait for it."""
 
 

@@ -17,6 +17,7 @@ gives up its turn, and continues in a later one.
 import asyncio
 import enum
 from collections.abc import Callable
+from typing import Final
 
 from raftkv.replica.driver.fan_out import FanOut
 from raftkv.replica.runtime.fail_stop import FailStop
@@ -25,9 +26,9 @@ from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.cooperative import Task, advance
 from raftkv.store.watch import WatchHub
 
-WATCH_BUDGET = 8_000
+WATCH_BUDGET: Final = 8_000
 """Cost of the steps in one event loop iteration. It covers the events of the small writes applied in one iteration."""
-PARK_AFTER_SECONDS = 0.1
+PARK_AFTER_SECONDS: Final = 0.1
 """Time after which a `sync` is parked, if it waits for the disk or the applier waits for it."""
 
 

@@ -38,8 +38,8 @@ _GRANT_TTL: Final = field_tag(rpc_pb2.LeaseGrantResponse, "TTL")
 
 TIMELINE_MARKER: Final = b"archive_mark"
 """Name of the newest `raftkvpb.TimelineMarker` in the metadata."""
-_APPLIED = b"applied"
-_APPLIED_FORMAT = struct.Struct(">QQ")
+_APPLIED: Final = b"applied"
+_APPLIED_FORMAT: Final = struct.Struct(">QQ")
 
 
 def applied_position(tables: Tables) -> tuple[int, int]:

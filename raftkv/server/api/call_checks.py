@@ -6,7 +6,7 @@ the call, if the caller requires a leader and there is none, or if the access ru
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
@@ -47,9 +47,9 @@ def end_without_leader(replica: ReplicaApi, context: Context) -> None:
         context.cancel_scope.join(replica.leadership.calls)
 
 
-AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
+AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 """The path of a login, whose handler waits for a leader."""
-_LEARNER_METHODS = (STATUS, "/etcdserverpb.Maintenance/Snapshot", RELAY)
+_LEARNER_METHODS: Final = (STATUS, "/etcdserverpb.Maintenance/Snapshot", RELAY)
 
 
 def check_learner_support(path: str, request: bytes = b"") -> None:

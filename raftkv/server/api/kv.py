@@ -9,7 +9,7 @@ replica's scheduler.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
@@ -24,7 +24,7 @@ from raftkv.transport.grpc import Context, Deferred, Response
 
 T = TypeVar("T")
 
-SMALL_TXN_BYTES = 512
+SMALL_TXN_BYTES: Final = 512
 """Size up to which a transaction is checked without the scheduler."""
 
 

@@ -7,6 +7,7 @@ queue fills up. If the client's flow-control window or the socket is full, the t
 import asyncio
 from collections import deque
 from functools import partial
+from typing import Final
 
 from raftkv.store.watch import SEND_BYTES, WatchHub, WatchStream
 from raftkv.transport.grpc.framing import FramedMessages
@@ -15,9 +16,9 @@ from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.frames import FRAME_BYTES
 from raftkv.transport.http.limits import IterationBudget
 
-STREAMS_PER_ITERATION = 500
+STREAMS_PER_ITERATION: Final = 500
 """Number of streams whose responses are sent per event loop iteration, which takes a few milliseconds."""
-BYTES_PER_ITERATION = 32 << 20
+BYTES_PER_ITERATION: Final = 32 << 20
 """Bytes sent to all streams per event loop iteration, which takes about 30 ms."""
 
 

@@ -15,7 +15,7 @@ _MOD: Final = rpc_pb2.Compare.MOD
 _EQUAL: Final = rpc_pb2.Compare.EQUAL
 
 PUT_OVERHEAD_BYTES: Final = 256
-LEASE_BYTES = 64
+LEASE_BYTES: Final = 64
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:

@@ -15,30 +15,30 @@ and covers the marker's offset, so a copy of a marker inside a value does not ve
 import struct
 from collections.abc import Iterator
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import google_crc32c
 
 from raftkv.store.wal.reader import Reader
 
-SECTOR_BYTES = 512
+SECTOR_BYTES: Final = 512
 """The largest unit that a disk writes atomically."""
 
 FORMAT_VERSION = 2
 
-_HEADER = struct.Struct("<IB3xI")
-_CHECKED = struct.Struct("<IB")
-_VERSION = struct.Struct("<I")
-_SEGMENT = struct.Struct("<QII QQQ QQI")
-_MARKER = struct.Struct("<8sQI")
-STATE = struct.Struct("<QQQ")
-ENTRY = struct.Struct("<QQB")
+_HEADER: Final = struct.Struct("<IB3xI")
+_CHECKED: Final = struct.Struct("<IB")
+_VERSION: Final = struct.Struct("<I")
+_SEGMENT: Final = struct.Struct("<QII QQQ QQI")
+_MARKER: Final = struct.Struct("<8sQI")
+STATE: Final = struct.Struct("<QQQ")
+ENTRY: Final = struct.Struct("<QQB")
 """Term, index and kind, which are followed by the data."""
-SNAPSHOT = struct.Struct("<QQ")
+SNAPSHOT: Final = struct.Struct("<QQ")
 """Index and term, which are followed by the conf state."""
-_MAGIC = b"rkvmark\x01"
-HEADER_BYTES = _HEADER.size
-MARKER_BYTES = HEADER_BYTES + _MARKER.size
+_MAGIC: Final = b"rkvmark\x01"
+HEADER_BYTES: Final = _HEADER.size
+MARKER_BYTES: Final = HEADER_BYTES + _MARKER.size
 
 
 class WalError(Exception):
@@ -139,8 +139,8 @@ _FIELD_BYTES: dict[int, int] = {
     RecordType.RESTORE: SNAPSHOT.size,
     RecordType.IDENTITY: 0,
 }
-_HEAD_BYTES = HEADER_BYTES + max(_FIELD_BYTES.values())
-_TYPES = {int(kind): kind for kind in RecordType}
+_HEAD_BYTES: Final = HEADER_BYTES + max(_FIELD_BYTES.values())
+_TYPES: Final = {int(kind): kind for kind in RecordType}
 
 
 def checksum(chain: int, data: bytes) -> int:

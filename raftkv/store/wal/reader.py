@@ -1,10 +1,12 @@
 """Reads a segment chunk by chunk, so that it is never in memory as a whole."""
 
+from typing import Final
+
 from raftkv.system.disk import File
 
-WINDOW_BYTES = 64 << 10
+WINDOW_BYTES: Final = 64 << 10
 """Minimum size of a read from the file."""
-_ZEROS = bytes(WINDOW_BYTES)
+_ZEROS: Final = bytes(WINDOW_BYTES)
 
 
 class Reader:

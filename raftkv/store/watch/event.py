@@ -18,9 +18,9 @@ NO_PUT: Final = 2
 NO_DELETE: Final = 4
 """Options of a watcher, as bits: send previous values, filter out puts, filter out deletions."""
 
-NO_ID = -1
+NO_ID: Final = -1
 """Watch ID of responses that concern no watcher, or all watchers of a stream."""
-MAX_HEAD_BYTES = 128
+MAX_HEAD_BYTES: Final = 128
 MERGE_BYTES = 256 << 10
 """Size above which no further revision is added to a response. The events of one revision always share a response."""
 ENCODE_BYTES: Final = 1 << 20
@@ -34,7 +34,7 @@ _FRAGMENT: Final = true_field(rpc_pb2.WatchResponse, "fragment")
 _WATCH_ID: Final = field_tag(rpc_pb2.WatchResponse, "watch_id")
 _WATCH_COMPACT_REVISION: Final = field_tag(rpc_pb2.WatchResponse, "compact_revision")
 _WATCH_CANCEL_REASON: Final = field_tag(rpc_pb2.WatchResponse, "cancel_reason")
-_PREFIX = struct.Struct(">BI")
+_PREFIX: Final = struct.Struct(">BI")
 
 
 class EventBatch:

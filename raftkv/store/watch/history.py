@@ -8,6 +8,7 @@ the fallback for intervals that have a large part of the changes.
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable
+from typing import Final
 
 from raftkv.store.cooperative import BATCH_ITEMS, SORT_COST, Task
 from raftkv.store.mvcc import Events, Store
@@ -18,17 +19,17 @@ from raftkv.system.resources import UNLIMITED
 BATCH_BYTES = 32 << 10
 BATCH_REVISIONS = 1000
 """Limits of one batch on a member without writes. Reading and sending it takes a few milliseconds."""
-BATCH_SECONDS = 0.1
+BATCH_SECONDS: Final = 0.1
 """Time after which a batch ends early. The cost of a previous value varies a hundredfold, so sizes cannot bound it."""
 EVENT_BYTES = 2 << 10
 """Fixed cost of an event. Work is measured in bytes: those of keys and values, plus this for each event."""
-SHARE_FACTOR = 3
+SHARE_FACTOR: Final = 3
 """Catch-up work earned for each unit of work in puts. It also covers the deletion that may follow each put."""
 SAVED_BYTES = 2 << 20
 """Earned work at which `CatchUpShare` stops growing, as when all unsynced watchers wait for slow clients."""
 LOOKUP_SHARE = 0.5
 """Maximum cost of a lookup, for each change that a scan would visit instead."""
-SCANNED_PER_LOOKUP_COST = 8
+SCANNED_PER_LOOKUP_COST: Final = 8
 """Number of changes to scan after a lookup, for each unit of its cost. Repeated lookups thus add little to a scan."""
 
 

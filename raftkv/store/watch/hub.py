@@ -29,7 +29,7 @@ import random
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, filterfalse, islice
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.protocol.status import StatusError
 from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, Task, batches
@@ -47,19 +47,19 @@ from raftkv.system.budget import MemoryBudget
 
 BATCH_WATCHERS = 500
 """Maximum number of watchers per batch of history."""
-CLOSEST_BATCHES = 8
+CLOSEST_BATCHES: Final = 8
 """Maximum batches of history that one `sync` sends to the least lagging watchers, before it serves the most lagging."""
 SMALL_GROUP = 64
 """Maximum number of watchers in a group that has no backlog."""
 BACKLOG_BYTES = 64 << 10
 """Maximum size of a backlog. Merging more would hardly save work, so `notify` then delivers the events itself."""
-WRITE_COST = 25
+WRITE_COST: Final = 25
 """Cost of sending a queue to its client."""
-WATCHER_COST = 16
+WATCHER_COST: Final = 16
 """Cost of adding a watcher to the index, or of removing it."""
 SMALL_CHORE_COST = 64
 """Cost up to which a chore runs at once. Thousands may start together, as when a connection closes."""
-MATCH_COST = 1024
+MATCH_COST: Final = 1024
 """Cost after which a step of finding the watchers of changes ends. A key may have thousands of groups."""
 
 

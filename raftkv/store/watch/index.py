@@ -5,14 +5,14 @@ prefix length in use. All other intervals are in an interval tree, or, without a
 """
 
 import random
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from sortedcontainers import SortedDict
 
 from raftkv.protocol.prefix import prefix_end
 from raftkv.store.mvcc.interval import Interval, interval
 
-MAX_PREFIX_BYTES = 128
+MAX_PREFIX_BYTES: Final = 128
 """Maximum length of prefixes found by hash. Otherwise a client could make every change cost a thousand lookups."""
 
 T = TypeVar("T")

@@ -1,6 +1,7 @@
 """The queue of responses to one client, and the memory used by all queues and watchers."""
 
 from collections.abc import Callable
+from typing import Final
 
 from raftkv.system.budget import MemoryBudget
 from raftkv.system.resources import UNLIMITED
@@ -8,7 +9,7 @@ from raftkv.system.resources import UNLIMITED
 QUEUE_BYTES = 256 << 10
 """Size at which a queue is full. One response can exceed it, because a response cannot be split."""
 RESUME_BYTES = QUEUE_BYTES // 2
-DEEP_QUEUE_BYTES = 4 << 20
+DEEP_QUEUE_BYTES: Final = 4 << 20
 """Size at which a deep queue is full. It holds the events of a busy event loop iteration."""
 SEND_BYTES = 64 << 10
 SHARED_BYTES = 1 << 10

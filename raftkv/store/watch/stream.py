@@ -3,6 +3,7 @@
 from abc import abstractmethod
 from collections.abc import Callable, Iterator
 from itertools import count, filterfalse
+from typing import Final
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
@@ -13,7 +14,7 @@ from raftkv.store.watch import event as wire
 from raftkv.store.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch
 from raftkv.store.watch.queue import ResponseQueue, WatchMemory
 
-WATCHER_BYTES = 1 << 10
+WATCHER_BYTES: Final = 1 << 10
 """Memory of a watcher without its keys. Measured with many watchers on one stream: 0.9 KiB."""
 
 _FILTERS: dict[int, int] = {
@@ -21,8 +22,8 @@ _FILTERS: dict[int, int] = {
     rpc_pb2.WatchCreateRequest.NODELETE: NO_DELETE,
 }
 
-EMPTY_RANGE = "mvcc: watcher range is empty"
-DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
+EMPTY_RANGE: Final = "mvcc: watcher range is empty"
+DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 
 
 def cancel_reason(code: Code, message: str) -> str:
@@ -30,7 +31,7 @@ def cancel_reason(code: Code, message: str) -> str:
     return f"rpc error: code = {GO_NAMES[code]} desc = {message}"
 
 
-TOO_MANY = cancel_reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory: raise the memory limit")
+TOO_MANY: Final = cancel_reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory: raise the memory limit")
 
 
 class Grant:

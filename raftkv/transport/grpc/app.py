@@ -11,6 +11,7 @@ does. Most handlers finish before that, and a proposal cannot be withdrawn.
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
+from typing import Final
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Deadlines, Disconnected, TaskCancelScope, deadline_of
@@ -55,9 +56,9 @@ from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.pacer import STREAM_SECONDS
 from raftkv.transport.http.stream import Stream
 
-_GRPC_TYPE = re.compile(rb"application/grpc(?![^+; ])", re.IGNORECASE)
-_GOING_AWAY = 1001
-_NOT_POST = (405, b"gRPC calls are POST requests\n", (*TEXT, (b"allow", b"POST")))
+_GRPC_TYPE: Final = re.compile(rb"application/grpc(?![^+; ])", re.IGNORECASE)
+_GOING_AWAY: Final = 1001
+_NOT_POST: Final = (405, b"gRPC calls are POST requests\n", (*TEXT, (b"allow", b"POST")))
 
 
 class App:

@@ -1,16 +1,16 @@
 """Cancelling a call from outside: at its deadline, after the client disconnected, or when the server stops."""
 
 import asyncio
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system.slices import end_in_slices
 from raftkv.transport.grpc.framing import parse_timeout
 
-RESOLUTION_SECONDS = 0.02
+RESOLUTION_SECONDS: Final = 0.02
 """Granularity of deadlines: a call ends up to this much too late. That is harmless, because clients enforce their own
 deadlines, and the server only ends work that nobody waits for."""
-NEAR_SECONDS = 60.0
+NEAR_SECONDS: Final = 60.0
 """Maximum time until a deadline that shares a timer with others. A later deadline gets its own timer."""
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from raftkv.transport.http.asgi import Headers
 
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 # mypyc inlines constants that are `Final`.
 DATA: Final = 0
@@ -20,22 +20,22 @@ END_HEADERS: Final = 0x4
 PADDED: Final = 0x8
 HAS_PRIORITY: Final = 0x20
 HEADER_TABLE_SIZE, ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE = 1, 2, 3, 4, 5
-MAX_HEADER_LIST_SIZE = 6
+MAX_HEADER_LIST_SIZE: Final = 6
 
-DEFAULT_WINDOW = 65_535
-DEFAULT_TABLE_BYTES = 4096
+DEFAULT_WINDOW: Final = 65_535
+DEFAULT_TABLE_BYTES: Final = 4096
 FRAME_BYTES: Final = 16_384
 """Largest frame payload that both sides send: every endpoint must accept it, and we never announce a larger one."""
-MAX_FRAME_BYTES = (1 << 24) - 1
+MAX_FRAME_BYTES: Final = (1 << 24) - 1
 MAX_WINDOW: Final = (1 << 31) - 1
 STREAM_MASK: Final = MAX_WINDOW
 
-_MAX_CACHED_BYTES = 256
+_MAX_CACHED_BYTES: Final = 256
 
 FRAME_HEADER: Final = struct.Struct(">BHBBI")
 """Payload size (upper 8 bits, lower 16 bits), type, flags, stream."""
 FRAME_HEADER_BYTES: Final = 9
-SETTING = struct.Struct(">HI")
+SETTING: Final = struct.Struct(">HI")
 
 
 class ErrorCode(IntEnum):

@@ -14,19 +14,19 @@ Header = tuple[bytes, bytes]
 
 ENTRY_BYTES: Final = 32
 """Overhead of a table entry, in addition to its name and value (RFC 7541, section 4.1)."""
-_EACH_STATIC_ENTRY = bytes(0x80 | index for index in range(1, 62))
+_EACH_STATIC_ENTRY: Final = bytes(0x80 | index for index in range(1, 62))
 """A header block that refers to all entries of the static table (appendix A), in order."""
 _STATIC: tuple[Header, ...] = (
     (b"", b""),
     *((name, value) for name, value in hpack.Decoder().decode(_EACH_STATIC_ENTRY, raw=True)),
 )
 _FIRST_DYNAMIC: Final = len(_STATIC)
-_MAX_SIZE_UPDATES = 64
+_MAX_SIZE_UPDATES: Final = 64
 """Maximum table size updates in a block. An encoder needs at most two, and an endless series would take long to
 read."""
-_MAX_NUMBER = 1 << 28
-_MAX_SHIFT = 28
-_CACHED_STRING_BYTES = 40
+_MAX_NUMBER: Final = 1 << 28
+_MAX_SHIFT: Final = 28
+_CACHED_STRING_BYTES: Final = 40
 
 
 class Decoder:

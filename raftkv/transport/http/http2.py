@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from raftkv.transport.http import frames
 from raftkv.transport.http.account import Account, Ledger
@@ -10,16 +10,16 @@ from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.limits import ServerLoad
 
 MAX_BLOCK_BYTES = 256 << 10
-MAX_BLOCK_FRAMES = 128
+MAX_BLOCK_FRAMES: Final = 128
 """Maximum frames of one header block. 16 hold the largest block; a flood of tiny ones costs us more than the sender."""
 FRAMES_PER_WORK = 2.5
 """Number of frames, of any size, that cost one work unit."""
-SETTINGS_BYTES_PER_WORK = 1 << 10
+SETTINGS_BYTES_PER_WORK: Final = 1 << 10
 """Bytes of a SETTINGS frame that cost one work unit (see `connection.ITERATION_WORK`)."""
-MAX_OUTPUT_BYTES = 1 << 20
+MAX_OUTPUT_BYTES: Final = 1 << 20
 """Maximum bytes waiting for a peer that does not read; above it, the peer is not read either. Ping responses and resets
 have no flow-control window and would pile up."""
-_WRITE_BYTES = 192 << 10
+_WRITE_BYTES: Final = 192 << 10
 """Buffered bytes that trigger a write to the socket."""
 
 
@@ -117,15 +117,18 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
     def _receive_frames(self, data: bytes) -> bytes:
         """Process complete frames until the budget is used up. Return the rest of the data."""
         start, size = 0, len(data)
-        unpack, left = frames.FRAME_HEADER.unpack_from, int(self._budget * FRAMES_PER_WORK)
+        left = int(self._budget * FRAMES_PER_WORK)
         while size - start >= frames.FRAME_HEADER_BYTES:
-            high, low, kind, flags, stream = unpack(data, start)
-            if high or low > frames.FRAME_BYTES:
+            # Compiled, indexing creates no objects, unlike `frames.FRAME_HEADER.unpack_from`.
+            length = data[start] << 16 | data[start + 1] << 8 | data[start + 2]
+            kind, flags = data[start + 3], data[start + 4]
+            stream = data[start + 5] << 24 | data[start + 6] << 16 | data[start + 7] << 8 | data[start + 8]
+            if length > frames.FRAME_BYTES:
                 raise ProtocolError(ErrorCode.FRAME_SIZE_ERROR, f"a frame is larger than {frames.FRAME_BYTES} bytes")
             payload = start + frames.FRAME_HEADER_BYTES
-            if payload + low > size:
+            if payload + length > size:
                 break
-            start = payload + low
+            start = payload + length
             self._receive_frame(kind, flags, stream & frames.STREAM_MASK, data[payload:start])
             left -= 1
             if not left:

@@ -4,31 +4,31 @@ import asyncio
 import re
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import ACCOUNT, CERTIFICATE_USER, Headers, Scope
 from raftkv.transport.http.hpack import ENTRY_BYTES, Decoder
 
-MAX_HEADER_BYTES = 256 << 10
+MAX_HEADER_BYTES: Final = 256 << 10
 """Maximum size of a request's headers. Each counts 32 bytes more than its name and value, as in HTTP/2."""
-SMALL_HEADER_BYTES = 2 << 10
+SMALL_HEADER_BYTES: Final = 2 << 10
 """Maximum size of headers that do not count as bytes in flight. Those of ordinary calls fit, including a token."""
 
-HEADER_COPIES = 3
+HEADER_COPIES: Final = 3
 """Memory of decoded headers, as a multiple of their size. A call has them as a list and as its metadata."""
-MAX_CACHE_BYTES = 64 << 10
+MAX_CACHE_BYTES: Final = 64 << 10
 """Memory of a connection's decoded headers, at which they are forgotten."""
 
-_SCOPE_BYTES = 1 << 10
-_CACHED_BLOCK_BYTES = 512
-_FORBIDDEN = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
-_PSEUDO = frozenset((b":method", b":scheme", b":path", b":authority"))
-_NAME = re.compile(rb"[a-z0-9!#$%&'*+.^_`|~-]+")
-_NO_VALUE = re.compile(rb"[\0\r\n]")
-_NAME_BYTES = 1 << 10
-_LENGTH_DIGITS = 18
+_SCOPE_BYTES: Final = 1 << 10
+_CACHED_BLOCK_BYTES: Final = 512
+_FORBIDDEN: Final = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
+_PSEUDO: Final = frozenset((b":method", b":scheme", b":path", b":authority"))
+_NAME: Final = re.compile(rb"[a-z0-9!#$%&'*+.^_`|~-]+")
+_NO_VALUE: Final = re.compile(rb"[\0\r\n]")
+_NAME_BYTES: Final = 1 << 10
+_LENGTH_DIGITS: Final = 18
 
 
 class Request(NamedTuple):

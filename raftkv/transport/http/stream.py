@@ -4,7 +4,7 @@ import asyncio
 import logging
 from abc import abstractmethod
 from collections.abc import Coroutine, MutableMapping
-from typing import Any
+from typing import Any, Final
 
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.transport.http.asgi import BodyCallback, Headers
@@ -23,17 +23,17 @@ from raftkv.transport.http.requests import Request
 
 logger = logging.getLogger(__name__)
 
-MAX_UNSENT_BYTES = 256 << 10
+MAX_UNSENT_BYTES: Final = 256 << 10
 """Maximum bytes of a response that wait for the client. Above it, the application waits."""
 ITERATION_BYTES = 512 << 10
 """Response bytes after which an application that never had to wait yields to the event loop; about 0.5 ms of work."""
 
-_JOINED_BYTES = 1 << 10
+_JOINED_BYTES: Final = 1 << 10
 """Size below which chunks of a body are joined, because each object has an overhead that is not counted."""
-_INTERNAL_ERROR = ((b":status", b"500"), (b"content-length", b"0"))
-BODILESS = frozenset((204, 304))
+_INTERNAL_ERROR: Final = ((b":status", b"500"), (b"content-length", b"0"))
+BODILESS: Final = frozenset((204, 304))
 """Statuses whose responses have no body."""
-DISCONNECT = {"type": "http.disconnect"}
+DISCONNECT: Final = {"type": "http.disconnect"}
 
 
 class Stream(SendQueue):

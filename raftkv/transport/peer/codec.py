@@ -3,16 +3,16 @@
 import logging
 import re
 from dataclasses import asdict, fields
-from typing import get_args
+from typing import Final, get_args
 
 from raftkv.pb import log_pb2, peer_pb2
 from raftkv.raft import AppendEntries, ConfState, Entry, EntryKind, InstallSnapshot, Message, Propose, SnapshotMetadata
 
 logger = logging.getLogger(__name__)
 
-_KINDS = {re.sub("(?<=[a-z])(?=[A-Z])", "_", kind.__name__).lower(): kind for kind in get_args(Message)}
+_KINDS: Final = {re.sub("(?<=[a-z])(?=[A-Z])", "_", kind.__name__).lower(): kind for kind in get_args(Message)}
 """Each kind of message by its field in `peer_pb2.Message`, for example `request_vote`."""
-_FIELDS = {kind: (name, [field.name for field in fields(kind)[3:]]) for name, kind in _KINDS.items()}
+_FIELDS: Final = {kind: (name, [field.name for field in fields(kind)[3:]]) for name, kind in _KINDS.items()}
 """For each class of message: its field in `peer_pb2.Message`, and the names of its own fields, which are the same in
 the dataclass and in protobuf. Sender, to and term are omitted, because all classes have them."""
 

@@ -10,7 +10,7 @@ import ssl
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import cast
+from typing import Final, cast
 from urllib.parse import unquote, urlsplit
 
 from raftkv.protocol.status import Code, StatusError
@@ -39,10 +39,10 @@ MAX_ANSWER_BYTES = 512 << 20
 """Maximum size of a response. It equals the limit on a request from an authenticated member."""
 LAST_STREAM = 2**31 - 1
 """Highest stream ID of a connection."""
-_WINDOW_BYTES = 1 << 30
+_WINDOW_BYTES: Final = 1 << 30
 """Flow-control windows for responses. They are larger than any response, so a stream never needs a WINDOW_UPDATE."""
-_UNLIMITED_WORK = 1 << 30
-_LOST = "the connection was lost"
+_UNLIMITED_WORK: Final = 1 << 30
+_LOST: Final = "the connection was lost"
 
 Metadata = Sequence[tuple[str, str]]
 

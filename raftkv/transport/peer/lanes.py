@@ -9,6 +9,7 @@ because only the latest heartbeat or vote request matters.
 """
 
 from collections import deque
+from typing import Final
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import AppendEntries, Message, Propose
@@ -16,16 +17,16 @@ from raftkv.system.budget import Holding, MemoryBudget
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.connection import ClientStream
 
-BULK_HEADER = "x-raftkv-bulk"
+BULK_HEADER: Final = "x-raftkv-bulk"
 """Request header that marks the stream of a bulk lane."""
 MAX_BULK_BYTES = 80 << 20
 """Capacity of the bulk lane. It exceeds `RaftConfig.max_inflight_bytes`, so that a slow link loses no entries."""
-BULK_WINDOWS = 4
+BULK_WINDOWS: Final = 4
 """Its capacity under a memory limit, in windows of the budget. Forwarded writes stay in it after their calls end."""
 MAX_URGENT_MESSAGES = 4096
-MAX_WAITING_MESSAGES = 16
+MAX_WAITING_MESSAGES: Final = 16
 """Maximum number of messages in a lane while it has no connection."""
-MAX_BATCH_BYTES = 64 << 10
+MAX_BATCH_BYTES: Final = 64 << 10
 """Maximum size of a batch of several messages. None of them is delivered before the last byte has arrived."""
 
 
