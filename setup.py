@@ -24,7 +24,7 @@ class CompileModules(build_ext):
     """Compile the copy of the sources that becomes the wheel."""
 
     def run(self) -> None:
-        announce("Compiling raftkv, which takes two to three minutes of CPU time. RAFTKV_PURE=1 skips this.")
+        announce("Compiling raftkv, which takes one to two minutes of CPU time. RAFTKV_PURE=1 skips this.")
         if subprocess.run([sys.executable, SCRIPT, self.build_lib], check=False).returncode:
             sys.exit("raftkv could not be compiled. Set RAFTKV_PURE=1 to install it as plain Python.")
 

@@ -9,6 +9,7 @@ import contextlib
 import gc
 import importlib.metadata
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -19,6 +20,7 @@ import tomllib
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from importlib.machinery import EXTENSION_SUFFIXES
+from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -30,43 +32,43 @@ ROOT = Path(__file__).resolve().parent.parent
 MODULES = (
     "protocol/chunked protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
-    "raft/ready raft/succession",
-    "replica/driver/applier replica/driver/conf_changes replica/driver/consensus replica/driver/headers",
-    "replica/driver/inbox replica/driver/leadership replica/driver/log_writer replica/driver/proposals",
-    "replica/driver/reads replica/driver/ready_loop replica/driver/responder replica/driver/ticker",
-    "replica/driver/fan_out replica/driver/watches",
-    "replica/persistence/disk_space replica/persistence/quota",
-    "replica/requests/key_reader replica/requests/shared_ranges replica/requests/status",
-    "replica/runtime/background replica/runtime/disk_monitor replica/runtime/fail_stop replica/runtime/timings",
-    "replica/runtime/conditions replica/runtime/wakeup",
-    "replica/state/alarms replica/state/entries replica/state/results replica/state/state_machine",
-    "server/api/call_checks server/api/kv server/api/messages",
-    "server/api/watch_progress server/api/watch_sender",
+    "raft/ready",
+    "replica/driver/applier replica/driver/consensus replica/driver/fan_out replica/driver/headers",
+    "replica/driver/inbox replica/driver/log_writer replica/driver/proposals replica/driver/reads",
+    "replica/driver/ready_loop replica/driver/responder replica/driver/watches",
+    "replica/requests/key_reader replica/requests/status",
+    "replica/runtime/background replica/runtime/fail_stop replica/runtime/wakeup",
+    "replica/state/entries replica/state/results replica/state/state_machine",
+    "server/api/call_checks server/api/kv server/api/watch_sender",
     "store/engine/chains store/engine/history store/engine/segment",
-    "store/mvcc/duplicates store/mvcc/encoding store/mvcc/events store/mvcc/index store/mvcc/interval",
-    "store/mvcc/keyspace store/mvcc/ranges store/mvcc/responses store/mvcc/store store/mvcc/txn store/mvcc/validate",
-    "store/mvcc/view store/mvcc/writer",
-    "store/wal/format store/wal/log store/wal/reader",
+    "store/mvcc/encoding store/mvcc/events store/mvcc/index store/mvcc/interval store/mvcc/keyspace",
+    "store/mvcc/responses store/mvcc/store store/mvcc/txn store/mvcc/validate store/mvcc/view store/mvcc/writer",
+    "store/wal/format store/wal/reader",
     "store/watch/backlog store/watch/event store/watch/history store/watch/hub store/watch/index store/watch/queue",
-    "store/watch/progress store/watch/stream",
-    "system/budget system/disk system/histogram",
+    "store/watch/stream",
+    "system/budget system/histogram",
     "transport/grpc/app transport/grpc/cancellation transport/grpc/counters transport/grpc/framing",
-    "transport/grpc/method transport/grpc/multiplexer transport/grpc/requests transport/grpc/stream_responses",
-    "transport/grpc/unary_call transport/grpc/waiter",
-    "transport/http/connection transport/http/frames transport/http/hpack transport/http/http2 transport/http/limits",
-    "transport/http/requests transport/http/stream transport/http/unread_responses",
-    "transport/http/account transport/http/pacer transport/http/tls_transport",
-    "transport/peer/codec transport/peer/connection transport/peer/lanes transport/peer/transport",
+    "transport/grpc/method transport/grpc/multiplexer transport/grpc/stream_responses transport/grpc/unary_call",
+    "transport/grpc/waiter",
+    "transport/http/account transport/http/connection transport/http/frames transport/http/hpack transport/http/http2",
+    "transport/http/limits transport/http/pacer transport/http/requests transport/http/stream",
+    "transport/http/tls_transport",
+    "transport/peer/codec transport/peer/connection transport/peer/lanes",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute
 named `_thread`, which is not a valid name in C. `unsafe` finds other problems."""
 
 SIMULATOR = (
-    "replica/persistence/flush",
-    "replica/state/membership",
+    "raft/succession",
+    "replica/driver/conf_changes replica/driver/leadership replica/driver/ticker",
+    "replica/persistence/disk_space replica/persistence/flush replica/persistence/quota",
+    "replica/runtime/conditions replica/runtime/disk_monitor replica/runtime/timings",
+    "replica/state/alarms replica/state/membership",
     "store/auth/store",
     "store/lease/lessor store/lease/store",
-    "store/mvcc/attachments store/mvcc/hashing",
+    "store/mvcc/attachments store/mvcc/hashing store/mvcc/ranges",
+    "store/wal/log",
+    "system/disk",
     "testing/checkers/history testing/checkers/linearizability testing/checkers/model testing/checkers/responses",
     "tools/simulation/calls tools/simulation/clients tools/simulation/cluster tools/simulation/disk",
     "tools/simulation/hardware tools/simulation/host",
@@ -77,10 +79,11 @@ SIMULATOR = (
 """Additional modules that a simulation uses. replica/persistence/snapshot_files and tools/simulation/members are
 missing because mypyc 2.4 compiles them incorrectly."""
 
-MYPY_SETTINGS = """
+MYPY_SETTINGS = f"""
 [mypy]
 no_site_packages = True
 ignore_missing_imports = True
+cache_dir = {os.devnull}
 mypy_path = stubs
 [mypy-raftkv.pb.*,google.*]
 ignore_errors = True
@@ -88,7 +91,7 @@ ignore_errors = True
 """The generated code depends on the types that mypy finds. It sees no library other than the pinned stubs of protobuf,
 so that users get the code that was tested, whatever else they have installed."""
 
-UNITS = 12
+UNITS = 8
 """Number of translation units for all modules. Each parses 1 MB of declarations, but larger ones need more memory."""
 PRELUDE = """
 #include <Python.h>
@@ -98,8 +101,12 @@ PRELUDE = """
 #pragma GCC visibility pop
 """
 """Declares the library's variables as hidden, which `-fvisibility` does only in the unit that defines them."""
+OPTIMIZATION = "g"
+"""gcc's level. Most of a member's time is spent in CPython's functions, so higher levels gain little."""
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w"]
 """The first two save an indirection in each call. Nobody can act on warnings about generated code."""
+GCC_FLAGS = [f"-fno-{name}" for name in ("cprop-registers", "dce", "dse", "forward-propagate", "shrink-wrap")]
+"""Passes that cost gcc time, and hardly improve this code. Other compilers reject these flags."""
 
 
 def main() -> None:
@@ -124,16 +131,26 @@ def pinned() -> dict[str, str]:
     return dict(one.split("==") for one in project["build-system"]["requires"] if "==" in one)
 
 
+def c_compiler() -> list[str]:
+    """Return the command of the compiler that setuptools uses; empty if Python names none."""
+    return shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "")
+
+
+def compiler_accepts(code: str, *flags: str) -> bool:
+    """Return whether the C compiler preprocesses this code with these flags."""
+    command = [*c_compiler(), "-E", *flags, "-"]
+    return not subprocess.run(command, input=f"{code}\n".encode(), capture_output=True, check=False).returncode
+
+
 def missing() -> str | None:
     """Return what must be installed to compile extension modules, or None."""
-    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "")
+    compiler = c_compiler()
     if not compiler:
         # Python on Windows names none. A `cc` in PATH is not the compiler that setuptools would use there.
         return "Python on Linux or macOS"
     if not shutil.which(compiler[0]):
         return f"a C compiler ({compiler[0]})"
-    trial = [*compiler, "-E", "-I", sysconfig.get_path("include"), "-"]
-    if subprocess.run(trial, input=b"#include <Python.h>\n", capture_output=True, check=False).returncode:
+    if not compiler_accepts("#include <Python.h>", "-I", sysconfig.get_path("include")):
         return "the header files of Python and the C library (on Debian: python3-dev)"
     for name, version in pinned().items():
         if version not in [found.version for found in importlib.metadata.distributions(name=name)][:1]:
@@ -167,7 +184,7 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
             sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
     # mypyc keeps most of its objects to the end, so collections would only cost time, also when the process exits.
     gc.disable()
-    library, *shims = mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")
+    library, *shims = mypycify(files, opt_level=OPTIMIZATION, debug_level="0", multi_file=True, group_name="raftkv")
     gc.freeze()
     build(library, shims, target)
 
@@ -177,12 +194,14 @@ def build(library: "Extension", shims: Sequence["Extension"], target: Path) -> N
     from setuptools import Extension, setup
     from setuptools.command.build_ext import build_ext
 
+    flags = library.extra_compile_args + C_FLAGS + (GCC_FLAGS if compiler_accepts("", *GCC_FLAGS) else [])
+
     class ParallelBuild(build_ext):  # type: ignore[misc]  # setuptools has no types
         """Compiles the files of an extension in parallel. setuptools does that only with whole extensions."""
 
         def build_extension(self, extension: Extension) -> None:
             def compile_unit(source: str) -> str:
-                options = {"include_dirs": library.include_dirs, "extra_postargs": library.extra_compile_args + C_FLAGS}
+                options = {"include_dirs": library.include_dirs, "extra_postargs": flags}
                 return str(self.compiler.compile([source], self.build_temp, **options)[0])
 
             with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
@@ -190,11 +209,9 @@ def build(library: "Extension", shims: Sequence["Extension"], target: Path) -> N
             extension.sources = []
             super().build_extension(extension)
 
-    packages: dict[str, list[Extension]] = {}
-    for shim in shims:
-        packages.setdefault(shim.name.rpartition(".")[0], []).append(shim)
+    groups = shim_groups(shims)
     extensions = [Extension(library.name, library_units(library.sources))]
-    extensions += [Extension(group[0].name, [shim_unit(group)]) for group in packages.values()]
+    extensions += [Extension(group[0].name, [shim_unit(group)]) for group in groups]
     setup(
         name="raftkv",
         packages=[],
@@ -202,7 +219,7 @@ def build(library: "Extension", shims: Sequence["Extension"], target: Path) -> N
         cmdclass={"build_ext": ParallelBuild},
         script_args=["--quiet", "build_ext", "--parallel", "2", "--build-lib", str(target)],
     )
-    for group in packages.values():
+    for group in groups:
         built, *copies = (target / (shim.name.replace(".", "/") + EXTENSION_SUFFIXES[0]) for shim in group)
         for copy in copies:
             shutil.copy(built, copy)
@@ -212,12 +229,27 @@ def library_units(sources: Sequence[str]) -> list[str]:
     """Combine the library's C files into a few translation units, and return their paths, the largest first."""
     generated = sorted((one for one in sources if "__native" in one), key=os.path.getsize, reverse=True)
     runtime = [one for one in sources if one not in generated]
-    units = [write_unit(f"modules{number}", PRELUDE + includes(generated[number::UNITS])) for number in range(UNITS)]
+    prelude = PRELUDE + unoptimized_top_levels()
+    units = [write_unit(f"modules{number}", prelude + includes(generated[number::UNITS])) for number in range(UNITS)]
     return [*units, write_unit("runtime", includes(runtime))]
 
 
+def unoptimized_top_levels() -> str:
+    """Return declarations that stop gcc from optimizing the modules' top levels: a fifth of the code, run only once."""
+    names = re.findall(r"CPyDef_\w+__top_level__", Path("build/__native_internal_raftkv.h").read_text(encoding="utf-8"))
+    return "".join(f'char {name}(void) __attribute__((optimize("O0")));\n' for name in names)
+
+
+def shim_groups(shims: Sequence["Extension"]) -> list[list["Extension"]]:
+    """Return as few groups as possible in which the entry points differ. Each is named after its module's last name."""
+    namesakes: dict[str, list[Extension]] = {}
+    for shim in shims:
+        namesakes.setdefault(shim.name.rpartition(".")[2], []).append(shim)
+    return [list(filter(None, group)) for group in zip_longest(*namesakes.values())]
+
+
 def shim_unit(shims: Sequence["Extension"]) -> str:
-    """Combine the shims of one package, and return the path. Python chooses the entry point by the module's name."""
+    """Combine a group of shims, and return the path. Python chooses the entry point by the module's name."""
     # Every shim also defines this function, which only a compiled `__init__.py` would need.
     parts = (
         f"#define PyInit___init__ unused{number}\n{includes(shim.sources)}#undef PyInit___init__\n"
