@@ -6,7 +6,9 @@ from dataclasses import replace
 import pytest
 
 from raftkv.tools.simulation.faults import KINDS, plan_faults
+from raftkv.tools.simulation.limits import LIMITS
 from raftkv.tools.simulation.options import RECORDED_SEEDS, REJOINS, Options, draw
+from tests.support.paths import ROOT
 
 SEEDS = range(1, 60)
 MORE_KINDS = (*KINDS[:3], "meteorite", *KINDS[3:])
@@ -63,3 +65,9 @@ def test_seeds_have_each_feature_often_but_not_always() -> None:
     drawn = [draw(RECORDED_SEEDS + seed, kinds=KINDS) for seed in range(1, 1001)]
     found = {name: sum(map(has, drawn)) / len(drawn) for name, has in FEATURES.items()}
     assert all(0.08 < share < 0.75 for share in found.values()), found
+
+
+def test_no_limit_that_a_seed_overrides_is_inlined_by_the_compiler() -> None:
+    for name, (module, _) in LIMITS.items():
+        source = ROOT / f"{module.__name__.replace('.', '/')}.py"
+        assert f"\n{name}: Final" not in source.read_text(), name

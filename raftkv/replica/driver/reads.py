@@ -25,14 +25,14 @@ Waiter = tuple[float, "asyncio.Future[None]"]
 RETRY_SECONDS = 0.5
 """Time after which a round without a response is repeated."""
 LONG_ROUND_SECONDS: Final = 0.005
-LONG_ROUNDS: Final = 32
+LONG_ROUNDS = 32
 """Number of consecutive rounds of at least `LONG_ROUND_SECONDS` after which rounds overlap. A busy machine makes some
 rounds long, but a long link all of them."""
 SPACING_SECONDS: Final = 0.002
 """Minimum time between the starts of overlapping rounds."""
 MAX_RELEASED: Final = 1000
 """Maximum reads that complete at once. Many more may have gathered during an election."""
-MAX_ROUNDS: Final = 64
+MAX_ROUNDS = 64
 """Maximum number of ReadIndex rounds in flight."""
 _CONTEXT: Final = struct.Struct(">QQ")
 
