@@ -46,7 +46,7 @@ HTTP_MODULES = (
     "raftkv.transport.http.http1",
     "raftkv.transport.http.websocket",
 )
-"""Modules that gRPC clients do not need. They would take a fifth of the start, so their first use imports them."""
+"""Modules that gRPC clients do not need. They are imported on first use, which saves a fifth of the start time."""
 YOUNG_OBJECTS = 25_000
 """Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""
 

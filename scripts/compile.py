@@ -106,7 +106,7 @@ OPTIMIZATION = "g"
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w"]
 """The first two save an indirection in each call. Nobody can act on warnings about generated code."""
 GCC_FLAGS = [f"-fno-{name}" for name in ("cprop-registers", "dce", "dse", "forward-propagate", "shrink-wrap")]
-"""Passes that cost gcc time, and hardly improve this code. Other compilers reject these flags."""
+"""Turn off slow passes of gcc that hardly improve this code. Other compilers reject these flags."""
 
 
 def main() -> None:
@@ -241,7 +241,7 @@ def unoptimized_top_levels() -> str:
 
 
 def shim_groups(shims: Sequence["Extension"]) -> list[list["Extension"]]:
-    """Return as few groups as possible in which the entry points differ. Each is named after its module's last name."""
+    """Return the fewest groups with distinct entry points, which are named after the last part of a module's name."""
     namesakes: dict[str, list[Extension]] = {}
     for shim in shims:
         namesakes.setdefault(shim.name.rpartition(".")[2], []).append(shim)

@@ -4,7 +4,7 @@ This module keeps no counters of its own, except the number of scrapes. The repl
 plain numbers, which are cheap to update, and `Metrics` reads them for each scrape. A few names break the conventions of
 Prometheus (a counter without `_total`, a gauge with it). They are etcd's, and dashboards depend on them.
 
-`prometheus_client` brings an HTTP client and server, so only the first scrape imports it (`main.HTTP_MODULES`).
+`prometheus_client` is slow to import, so that is left to the first scrape (`main.HTTP_MODULES`).
 """
 
 import contextlib
@@ -429,6 +429,7 @@ def _number(value: float) -> str:
 
 @cache
 def _float_formatter() -> Callable[[float], str]:
+    """Import the formatter once, and not for each number."""
     from prometheus_client.utils import floatToGoString
 
     return floatToGoString

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, MutableMapping
 from dataclasses import dataclass, field
-from typing import Any, Final, NoReturn, Self
+from typing import Any, NoReturn, Self
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Disconnected
@@ -16,16 +16,16 @@ from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.limits import FairScheduler, ServerLoad
 from raftkv.transport.http.stream import Stream
 
-READ_AHEAD_BYTES: Final = 1 << 20
-READ_AHEAD_MESSAGES: Final = 1024
-MESSAGE_WORK: Final = 2
+READ_AHEAD_BYTES = 1 << 20
+READ_AHEAD_MESSAGES = 1024
+MESSAGE_WORK = 2
 """Work units that the pacer counts for handling a message."""
-UNCOUNTED_BYTES: Final = 64 << 10
+UNCOUNTED_BYTES = 64 << 10
 """Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
 wasted work, because most are processed in the same event-loop iteration."""
-DIRECT_BYTES: Final = 4 << 10
+DIRECT_BYTES = 4 << 10
 """Size of a chunk, or of the waiting messages, above which a stream needs a task."""
-DIRECT_MESSAGES: Final = 64
+DIRECT_MESSAGES = 64
 """Number of waiting messages from which a stream needs a task."""
 
 

@@ -387,7 +387,7 @@ def listen(host: str, port: int) -> socket.socket:
     """
     both = not host and socket.has_dualstack_ipv6()
     name = "::" if both else host or "0.0.0.0"
-    # For text, Python would load the tables of international domain names.
+    # Pass bytes, because a str makes Python import the IDNA codec.
     found = socket.getaddrinfo(name.encode() if name.isascii() else name, port, type=socket.SOCK_STREAM)
     family, kind, protocol, _, address = min(found, key=lambda one: one[0] != socket.AF_INET)
     listener = socket.socket(family, kind, protocol)

@@ -69,7 +69,7 @@ def test_an_embedded_member_that_serves_imports_nothing_for_http(tmp_path: Path)
         use_http(member)
 
 
-def test_another_member_imports_what_http_needs_at_the_first_request(tmp_path: Path) -> None:
+def test_a_standalone_member_imports_what_http_needs_at_the_first_request(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         (member,) = cluster.members
         member.start(Program.python("raftkv"))

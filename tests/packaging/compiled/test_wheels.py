@@ -81,7 +81,7 @@ def test_both_forms_behave_identically_in_simulations() -> None:
 
 @needs_compiler
 @pytest.mark.usefixtures("wheels")
-def test_the_json_log_names_a_compiled_module_and_not_its_interpreted_caller() -> None:
+def test_the_json_log_names_a_compiled_module_by_its_logger() -> None:
     program = """
 from raftkv.system import logs
 from raftkv.transport.http import connection
