@@ -29,7 +29,7 @@ from tests.support.paths import ROOT
 
 EXAMPLES = (
     "--json build/fleet.json",
-    "--sweep benchmarks/images/fleet.svg",
+    "--sweep fleet.svg",
     "--servers plain --modes tls --agents 500 --steps list --profile build/profiles",
     "--modes tls --members 3 --steps reconnect,rolling",
 )

@@ -131,7 +131,7 @@ def main(arguments: argparse.Namespace) -> int:
         except (EngineError, CheckFailed, KeyboardInterrupt) as error:
             print(f"The table is incomplete: {str(error) or 'interrupted'}", file=sys.stderr)
     if cells:
-        print(table.markdown(cells, properties, command))
+        page.publish("requests", table.requests_tables(cells), properties, arguments)
     if arguments.json is not None:
         json_file.write(arguments.json, storage + cells, properties, command)
     if arguments.plots is not None:

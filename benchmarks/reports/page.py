@@ -28,17 +28,22 @@ def median(runs: Sequence[float], unit: str = "") -> str:
     return f"{number(statistics.median(runs))}{suffix}{spread(runs)}"
 
 
+def ahead(runs: Mapping[str, Sequence[float]], *, more_is_better: bool = False) -> str:
+    """Return the name whose runs are all better than all other runs, or "neither"."""
+    for name, own in runs.items():
+        others = [run for other in runs if other != name for run in runs[other]]
+        if others and (min(own) > max(others) if more_is_better else max(own) < min(others)):
+            return name
+    return "neither"
+
+
 def compared(
     etcd: Sequence[float], raftkv: Sequence[float], unit: str = "", *, more_is_better: bool = False
 ) -> list[str]:
-    """Return the cells of `COMPARISON`. A server is ahead if each of its runs is better than each of the other's."""
-    ahead = "neither"
-    if max(raftkv) < min(etcd):
-        ahead = "etcd" if more_is_better else "raftkv"
-    elif max(etcd) < min(raftkv):
-        ahead = "raftkv" if more_is_better else "etcd"
+    """Return the cells of `COMPARISON`."""
+    better = ahead({"etcd": etcd, "raftkv": raftkv}, more_is_better=more_is_better)
     theirs, ours = statistics.median(etcd), statistics.median(raftkv)
-    return [median(etcd, unit), median(raftkv, unit), f"{ours / theirs:.2f}" if theirs else "", ahead]
+    return [median(etcd, unit), median(raftkv, unit), f"{ours / theirs:.2f}" if theirs else "", better]
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:

@@ -8,13 +8,13 @@ from benchmarks.runner.cell import Cell
 from benchmarks.servers.contenders import ETCD
 
 
-def markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
-    """Return the command, the properties of the machine, and a table of the results."""
-    lines = [*page.heading(machine, command), f"CPU time of other processes: {_others(cells)}"]
+def requests_tables(cells: list[Cell]) -> list[str]:
+    """Return the lines of the tables of the microbenchmarks."""
+    lines = [f"CPU time of other processes: {_others(cells)}"]
     # Cells that compare other things, such as clients, get a table of their own.
     for kinds in dict.fromkeys(cell.kinds for cell in cells):
         lines += ["", *_table([cell for cell in cells if cell.kinds == kinds])]
-    return "\n".join(lines)
+    return lines
 
 
 def storage_table(cells: list[Cell]) -> list[str]:
@@ -51,14 +51,14 @@ def _others(cells: list[Cell]) -> str:
     return f"{statistics.median(shares):.0%} in the median run, {max(shares):.0%} in the worst{again}"
 
 
-def _table(cells: list[Cell]) -> Iterable[str]:
-    first, *others = cells[0].kinds
-    ratios = (f"{kind} ÷ {first}" for kind in others)
-    head = ["members", "TLS", "work", "load", first, *ratios, "CPU µs", "p50 ms", "p99 ms"]
-    yield "Microbenchmarks. Ratios above 1 are better for rates, and ratios below 1 for times and memory."
-    yield f"The last three columns show {' / '.join(cells[0].kinds)}.\n"
-    rows = ([str(cell.members), "on" if cell.tls else "off", cell.title, cell.load, *_results(cell)] for cell in cells)
-    yield from page.table(head, rows)
+def _table(cells: list[Cell]) -> list[str]:
+    first, *others = kinds = cells[0].kinds
+    head = ["cluster", "work", "load", first, *(f"{kind} ÷ {first}" for kind in others), "ahead"]
+    rows = [[cell.cluster, cell.title, cell.load, *_results(cell)] for cell in cells]
+    if all(len(row) <= len(head) for row in rows):
+        return page.table(head, rows)
+    legend = f"The last three columns show {' / '.join(kinds)}."
+    return [legend, "", *page.table([*head, "CPU µs", "p50 ms", "p99 ms"], rows)]
 
 
 def _results(cell: Cell) -> Iterable[str]:
@@ -67,10 +67,12 @@ def _results(cell: Cell) -> Iterable[str]:
         return
     yield _figure(cell, cell.kinds[0])
     for kind, ratio in cell.ratios.items():
-        yield f"**{ratio:.2f}**{page.spread(cell.figures[kind])}{_remarks(cell, kind)}"
-    yield _medians(cell.cpu.values())
-    for percentile in (0, 1):
-        yield _medians([run[percentile] for run in runs] for runs in cell.latency_ms.values())
+        yield f"{ratio:.2f}{page.spread(cell.figures[kind])}{_remarks(cell, kind)}"
+    yield page.ahead(cell.figures, more_is_better=cell.is_rate)
+    if any(cell.cpu.values()):
+        yield _medians(cell.cpu.values())
+        for percentile in (0, 1):
+            yield _medians([run[percentile] for run in runs] for runs in cell.latency_ms.values())
 
 
 def _remarks(cell: Cell, kind: str) -> str:

@@ -1,6 +1,6 @@
 """A fleet of etcd's Go clients keeps its leases and gets every event while members fail and restart.
 
-benchmarks/README.md describes the workload, the soak test and its environment variables.
+benchmarks/README.md describes the workload. The soak form takes its size from `TEST_SOAK_…` below.
 """
 
 import os

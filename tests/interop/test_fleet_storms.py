@@ -1,6 +1,6 @@
 """A storm of connections, logins or lists costs no lease, election or watch, and does not stop other clients' writes.
 
-benchmarks/README.md describes the workload, the soak tests and their environment variables.
+benchmarks/README.md describes the workload. The soak form takes its size from `TEST_SOAK_…` below.
 """
 
 import contextlib

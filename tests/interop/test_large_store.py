@@ -1,6 +1,7 @@
 """A member holds a store much larger than its memory, and a cluster stays level under sustained updates.
 
-benchmarks/README.md describes these tests and their environment variables.
+Both use the client of the storage workload (benchmarks/README.md). The variables `TEST_SOAK_…` below set their sizes
+and limits. The results and their plot are written to build/soak.
 """
 
 import contextlib
