@@ -41,7 +41,7 @@ class RevisionRegression(Exception):
     """A replacement store has applied more of the log but has a lower revision, so it started from different data."""
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@dataclass(slots=True)
 class StoreCounters:
     """Operations since the store was opened, including those in transactions and deletions by expired leases."""
 
