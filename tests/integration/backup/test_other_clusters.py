@@ -28,6 +28,7 @@ from tests.support.remedies import advised, attempt, quoted, run
 from tests.support.restoring import raftctl, restore_flags
 
 
+@pytest.mark.parametrize("storage", ["directory", pytest.param("s3", marks=pytest.mark.soak)], indirect=True)
 def test_a_restart_on_an_empty_volume_is_not_taken_for_the_cluster(bucket: Bucket, tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *flags(bucket)) as running, key_file() as identity:
         (member,) = running.members
@@ -66,6 +67,7 @@ def test_a_restart_on_an_empty_volume_is_not_taken_for_the_cluster(bucket: Bucke
         assert export(bucket).keys() == {b"one", b"two", b"latest"}
 
 
+@pytest.mark.parametrize("storage", ["directory", pytest.param("s3", marks=pytest.mark.soak)], indirect=True)
 def test_staging_on_the_same_url_never_reaches_production(storage: str, bucket: Bucket, tmp_path: Path) -> None:
     with (
         cluster(tmp_path / "production", 1, *flags(bucket)) as production,

@@ -28,6 +28,7 @@ def test_every_load_generator_measures_both_servers(tmp_path: Path) -> None:
 
 @needs_h2load
 @pytest.mark.etcd
+@pytest.mark.soak
 def test_the_fleet_workload_fills_its_table_and_plot(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     if reason := go_client.missing(fleet.SOURCES):
         pytest.skip(reason)

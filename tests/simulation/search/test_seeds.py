@@ -1,4 +1,4 @@
-"""Every check of the simulation passes with 200 fixed seeds, and with 500 in the soak tests.
+"""Every check of the simulation passes with 100 fixed seeds, and with 500 in the soak tests.
 
 The seeds are fixed so that a rare bug does not fail an unrelated commit. The nightly workflow searches new ones.
 """
@@ -20,7 +20,7 @@ MAX_BEYOND_REPAIR = 0.03
 
 @pytest.mark.parametrize(
     ("seeds", "seconds"),
-    [(180, 8), pytest.param(460, 8, marks=pytest.mark.soak), pytest.param(40, 20, marks=pytest.mark.soak)],
+    [(80, 8), pytest.param(460, 8, marks=pytest.mark.soak), pytest.param(40, 20, marks=pytest.mark.soak)],
 )
 @pytest.mark.timeout(BOUND_SECONDS)
 def test_every_check_passes(seeds: int, seconds: int) -> None:
