@@ -7,7 +7,6 @@ happens if the output cannot be written.
 import asyncio
 import contextlib
 import gc
-import importlib
 import logging
 import os
 import signal
@@ -40,13 +39,6 @@ logger = logging.getLogger("raftkv")
 
 NOTIFY_RETRY_SECONDS = 0.2
 """Pause after a notification has not reached systemd."""
-HTTP_MODULES = (
-    "prometheus_client",
-    "raftkv.server.gateway.json_gateway",
-    "raftkv.transport.http.http1",
-    "raftkv.transport.http.websocket",
-)
-"""Modules that gRPC clients do not need. They are imported on first use, which saves a fifth of the start time."""
 YOUNG_OBJECTS = 25_000
 """Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""
 
@@ -189,10 +181,6 @@ COMMANDS = {
 async def _run(config: Config) -> int:
     with exempt_from_collection():
         from raftkv.server.member import MemberServer
-
-        if os.environ.get("RAFTKV_PRELOAD") == "1":
-            for name in HTTP_MODULES:
-                importlib.import_module(name)
 
     member = MemberServer(config, collect_garbage=_collect_garbage)
     with _stop_event(member) as asked:

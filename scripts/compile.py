@@ -107,7 +107,7 @@ OPTIMIZATION = "g"
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w"]
 """The first two save an indirection in each call. Nobody can act on warnings about generated code."""
 GCC_FLAGS = [f"-fno-{name}" for name in ("cprop-registers", "dce", "dse", "forward-propagate", "shrink-wrap")]
-"""Turn off slow passes of gcc that hardly improve this code. Other compilers reject these flags."""
+"""Turn off slow passes of gcc that hardly improve this code. Other compilers may reject these flags."""
 
 
 def main() -> None:

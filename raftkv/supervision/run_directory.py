@@ -47,8 +47,7 @@ class Launch:
 
     def program(self, module: str = "raftkv") -> Program:
         """Return the program that runs a module of this launch's installation."""
-        # A deployment may delete the installation while its member still runs.
-        return Program((self.python, "-P", "-m", module), {"PYTHONPATH": self.python_path, "RAFTKV_PRELOAD": "1"})
+        return Program((self.python, "-P", "-m", module), {"PYTHONPATH": self.python_path})
 
     def differences(self, other: "Launch", names: Iterable[str] | None = None) -> list[str]:
         """Describe how the settings of a later launch differ: all of them, or those with these names."""

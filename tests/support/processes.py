@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import IO, Any, cast
 
 from raftkv.client import Client
-from raftkv.main import HTTP_MODULES
 from raftkv.supervision.program import RAFTKV, member_environment
 from raftkv.system.sockets import reserve_port
 from raftkv.testing import MemberGroup, MemberProcess, until
@@ -74,7 +73,7 @@ def consecutive_ports(count: int) -> Iterator[int]:
 class Process(MemberProcess):
     """A member whose output is searched for secrets."""
 
-    preload: tuple[str, ...] = ("raftkv.main", "raftkv.server.member", *HTTP_MODULES, "uvloop")
+    preload: tuple[str, ...] = ("raftkv.main", "raftkv.server.member", "prometheus_client", "uvloop")
     """The modules of the zygote from which the member is forked."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:

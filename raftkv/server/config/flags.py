@@ -4,6 +4,7 @@ A flag takes precedence over its environment variable (`RAFTKV_…`, then `ETCD_
 file. Every error is one line that names the setting, where it comes from, and the remedy.
 """
 
+import difflib
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -141,13 +142,13 @@ def _means_default(flag: str, text: str) -> bool:
 
 def environment_warnings(environ: Mapping[str, str]) -> list[str]:
     """Return a line for each variable that looks like a setting but is not one."""
-    known = {*_VARIABLES, *_FILE_VARIABLES, VARIABLE, "RAFTKV_PRELOAD", "RAFTKV_PURE"}
+    known = {*_VARIABLES, *_FILE_VARIABLES, VARIABLE, "RAFTKV_PURE"}
     # Kubernetes sets such variables in every container for services named raftkv or etcd.
-    foreign = r"(RAFTKV|ETCD)_(\w+_)?(SERVICE_|PORT(_|$))|ETCD_(UNSUPPORTED_ARCH|VERIFY)$"
+    foreign = re.compile(r"(RAFTKV|ETCD)_(\w+_)?(SERVICE_|PORT(_|$))|ETCD_(UNSUPPORTED_ARCH|VERIFY)$")
     return [
         _unknown("environment variable", name, sorted(known)) + " (ignored)"
         for name in sorted(environ)
-        if name.startswith(("RAFTKV_", "ETCD_")) and name not in known and not re.match(foreign, name)
+        if name.startswith(("RAFTKV_", "ETCD_")) and name not in known and not foreign.match(name)
     ]
 
 
@@ -271,8 +272,6 @@ def _build(given: dict[str, Any]) -> Config:
 
 
 def _unknown(what: str, name: str, known: Sequence[str]) -> str:
-    import difflib
-
     close = difflib.get_close_matches(name, known, n=1, cutoff=0.6)
     hint = f"did you mean {close[0]}?" if close else "see `raftkv --help`"
     return f"unknown {what} {name}: {hint}"

@@ -9,11 +9,13 @@
 """
 
 from raftkv.server.gateway.health import HealthChecks
+from raftkv.server.gateway.json_gateway import Gateway
 from raftkv.server.gateway.json_paths import gateway_paths
 from raftkv.server.gateway.pages import client_pages, metrics_pages, peer_pages, variables_page
 from raftkv.server.gateway.router import Router
 
 __all__ = [
+    "Gateway",
     "HealthChecks",
     "Router",
     "client_pages",

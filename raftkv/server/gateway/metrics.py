@@ -3,17 +3,18 @@
 This module keeps no counters of its own, except the number of scrapes. The replica, its stores and the servers keep
 plain numbers, which are cheap to update, and `Metrics` reads them for each scrape. A few names break the conventions of
 Prometheus (a counter without `_total`, a gauge with it). They are etcd's, and dashboards depend on them.
-
-`prometheus_client` is slow to import, so that is left to the first scrape (`main.HTTP_MODULES`).
 """
 
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from itertools import chain
-from typing import TYPE_CHECKING
+
+from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
+from prometheus_client.core import Metric
+from prometheus_client.utils import floatToGoString
 
 from raftkv import ETCD_API_VERSION
 from raftkv.pb import rpc_pb2
@@ -36,9 +37,6 @@ from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.connection_budget import ConnectionBudget
 from raftkv.transport.peer import PeerTransport
 
-if TYPE_CHECKING:
-    from prometheus_client import CollectorRegistry, Metric
-
 Labels = Mapping[str, str]
 Samples = Iterable[tuple[Labels, float]]
 """Values with their labels."""
@@ -60,11 +58,8 @@ def _by_operation(durations: Mapping[tuple[str, bool], Histogram], label: str, *
         yield {label: prefix + operation, "success": str(ok).lower(), **others}, seconds
 
 
-@cache
-def _runtime_metrics() -> "CollectorRegistry":
+def _runtime_metrics() -> CollectorRegistry:
     """Return the library's metrics of the process, of Python and of its garbage collector."""
-    from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
-
     registry = CollectorRegistry(auto_describe=False)
     for collector in (ProcessCollector, PlatformCollector, GCCollector):
         collector(registry=registry)
@@ -87,7 +82,7 @@ def starting_metrics() -> bytes:
     return "".join(chain(map(_library_metric, _runtime_metrics().collect()), own)).encode()
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@dataclass(slots=True)
 class Metrics:
     """The metrics of one member."""
 
@@ -107,6 +102,7 @@ class Metrics:
     """Load of the client port."""
     _connections: ConnectionBudget
     _scrapes: int = 0
+    _registry: CollectorRegistry = field(default_factory=_runtime_metrics)
 
     def render(self) -> bytes:
         """Return all metrics in Prometheus' text format 0.0.4."""
@@ -119,7 +115,7 @@ class Metrics:
             self._versions(),
             self._process(),
         )
-        return "".join(chain(map(_library_metric, _runtime_metrics().collect()), own)).encode()
+        return "".join(chain(map(_library_metric, self._registry.collect()), own)).encode()
 
     def _raft(self) -> Iterator[str]:
         components, node = self._components, self._components.node
@@ -398,7 +394,7 @@ def histogram(name: str, text: str, value: Histogram | LabelledHistograms) -> st
     return _family(name, "histogram", text, samples)
 
 
-def _library_metric(metric: "Metric") -> str:
+def _library_metric(metric: Metric) -> str:
     """Return a metric of `prometheus_client`."""
     # Name a counter after its first sample, because the library strips `_total` from `metric.name`.
     name = metric.samples[0].name if metric.type == "counter" and metric.samples else metric.name
@@ -424,12 +420,4 @@ def _escape(value: str) -> str:
 
 def _number(value: float) -> str:
     """Format a number as Go does: 1, 0.5, 1.5e+06."""
-    return _float_formatter()(value).removesuffix(".0")
-
-
-@cache
-def _float_formatter() -> Callable[[float], str]:
-    """Import the formatter once, and not for each number."""
-    from prometheus_client.utils import floatToGoString
-
-    return floatToGoString
+    return str(floatToGoString(value)).removesuffix(".0")  # type: ignore[no-untyped-call]

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Collection
-from functools import cache, partial
+from functools import partial
 
 from raftkv import errors
 from raftkv.replica.api import ReplicaApi
@@ -17,6 +17,7 @@ from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
 from raftkv.server.config.shared_ca import SHARED_CA_WARNING, clients_pass_as_members
 from raftkv.server.gateway import (
+    Gateway,
     HealthChecks,
     Router,
     client_pages,
@@ -186,16 +187,10 @@ class ClientPort:
         pages = client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
         if replica is not None:
             pages["/debug/vars"] = partial(variables_page, replica.api)
-
-        @cache
-        def gateway() -> ASGIApp:
-            from raftkv.server.gateway.json_gateway import Gateway
-
-            return Gateway(grpc, max_receive_bytes=max_bytes, load=load)
-
+        gateway = Gateway(grpc, max_receive_bytes=max_bytes, load=load)
         return Router(
             pages,
-            gateway=(lambda *request: gateway()(*request)) if config.enable_grpc_gateway else None,
+            gateway=gateway if config.enable_grpc_gateway else None,
             origins=config.cors,
             auth_enabled=lambda: replica is not None and replica.state.auth.enabled,
         )

@@ -83,8 +83,6 @@ class Connection(StreamOwner):
        would otherwise keep it in memory until the next garbage collection.
     """
 
-    awaits_request = False
-
     def __init__(
         self,
         app: ASGIApp,

@@ -4,10 +4,11 @@ import asyncio
 import logging
 from collections.abc import Callable, MutableMapping
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 
 import h11
+import wsproto.utilities
 
 from raftkv.transport.http.account import SMALL_BYTES, Account
 from raftkv.transport.http.asgi import BODY_COMPLETE, TRY_SEND, ASGIApp, Scope
@@ -21,9 +22,7 @@ from raftkv.transport.http.requests import (
     request_scope,
 )
 from raftkv.transport.http.stream import BODILESS, DISCONNECT
-
-if TYPE_CHECKING:
-    from raftkv.transport.http.websocket import WebSocket
+from raftkv.transport.http.websocket import WebSocket
 
 logger = logging.getLogger(__name__)
 
@@ -45,7 +44,7 @@ class Http1(asyncio.Protocol):
         self,
         app: ASGIApp,
         transport: asyncio.Transport,
-        on_upgrade: Callable[["WebSocket"], None],
+        on_upgrade: Callable[[WebSocket], None],
         on_close: Callable[[Any], None],
         user: str = "",
         account: Account | None = None,
@@ -186,10 +185,6 @@ class Http1(asyncio.Protocol):
         self._task.add_done_callback(self._task_done)
 
     def _upgrade(self, scope: Scope) -> None:
-        import wsproto.utilities
-
-        from raftkv.transport.http.websocket import WebSocket
-
         try:
             socket = WebSocket(self._app, self._transport, scope, self._on_close, self._account)
         except (wsproto.utilities.RemoteProtocolError, h11.LocalProtocolError) as error:

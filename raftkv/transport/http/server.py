@@ -8,7 +8,7 @@ import os
 import socket
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias, cast
+from typing import Any, TypeAlias, cast
 
 from raftkv.system import files, sockets
 from raftkv.system.timeouts import MAX_HAND_OVER_SECONDS
@@ -18,14 +18,12 @@ from raftkv.transport.http.connection import MAX_STREAMS, Connection
 from raftkv.transport.http.connection_budget import ConnectionBudget
 from raftkv.transport.http.frames import PREFACE
 from raftkv.transport.http.handshakes import Handshake, Handshakes
+from raftkv.transport.http.http1 import Http1
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.requests import address_of
 from raftkv.transport.http.revocations import CertificateRefused
 from raftkv.transport.http.tls import ListenerTls, Tls
-
-if TYPE_CHECKING:
-    from raftkv.transport.http.http1 import Http1
-    from raftkv.transport.http.websocket import WebSocket
+from raftkv.transport.http.websocket import WebSocket
 
 logger = logging.getLogger(__name__)
 
@@ -49,7 +47,7 @@ _BACKLOG = 65_535
 
 ServerConnection: TypeAlias = "Connection | Http1 | WebSocket | _NewConnection"
 """Any connection of a server. Its `shutdown` lets running requests finish before the connection closes, `abort` cancels
-them. `awaits_request` is true for a connection that a stopping server may drop at once."""
+them."""
 
 
 class HttpServer:
@@ -224,7 +222,7 @@ class HttpServer:
         if self._handshakes is not None:
             self._handshakes.drop_all()
         for connection in tuple(self._connections):
-            if connection.awaits_request:
+            if isinstance(connection, _NewConnection) or (isinstance(connection, Http1) and connection.awaits_request):
                 connection.abort()
 
     def authenticate(self, transport: asyncio.Transport, account: Account) -> str | None:
@@ -251,7 +249,7 @@ class HttpServer:
 
     def detect_protocol(
         self, data: bytes, transport: asyncio.Transport, user: str, account: Account
-    ) -> "Connection | Http1 | None":
+    ) -> Connection | Http1 | None:
         """Return the protocol that a connection's first bytes belong to; None if there are too few to tell.
 
         Args:
@@ -277,8 +275,6 @@ class HttpServer:
             )
         if PREFACE.startswith(data):
             return None
-        from raftkv.transport.http.http1 import Http1
-
         return Http1(self._app, transport, self.add, self.remove, user, account)
 
     def add(self, connection: ServerConnection) -> None:
@@ -308,8 +304,6 @@ async def _connect(accepted: socket.socket, protocol: asyncio.Protocol) -> None:
 
 class _NewConnection(asyncio.Protocol):
     """A connection whose protocol is not known yet."""
-
-    awaits_request = True
 
     def __init__(self, server: HttpServer, host: str) -> None:
         self._server = server
@@ -386,9 +380,7 @@ def listen(host: str, port: int) -> socket.socket:
         OSError: the address is in use or not local.
     """
     both = not host and socket.has_dualstack_ipv6()
-    name = "::" if both else host or "0.0.0.0"
-    # Pass bytes, because a str makes Python import the IDNA codec.
-    found = socket.getaddrinfo(name.encode() if name.isascii() else name, port, type=socket.SOCK_STREAM)
+    found = socket.getaddrinfo("::" if both else host or "0.0.0.0", port, type=socket.SOCK_STREAM)
     family, kind, protocol, _, address = min(found, key=lambda one: one[0] != socket.AF_INET)
     listener = socket.socket(family, kind, protocol)
     sockets.allow_restart(listener)

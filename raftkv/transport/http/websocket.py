@@ -26,8 +26,6 @@ _NORMAL, _GOING_AWAY, _TOO_BIG, _LOST = 1000, 1001, 1009, 1006
 class WebSocket(asyncio.Protocol):
     """The server side of a WebSocket, which replaces an HTTP/1.1 connection."""
 
-    awaits_request = False
-
     def __init__(
         self,
         app: ASGIApp,

@@ -1,19 +1,26 @@
 """What a member imports until it serves. Imports take most of the CPU time of a start."""
 
-import os
 import re
 import socket
 import sys
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from raftkv.client import Client
-from raftkv.supervision.run_directory import Launch
-from raftkv.testing import MemberProcess, Program, until
+from raftkv.testing import Program, until
 from tests.support.processes import Cluster
 
-MAX_OWN_MODULES = 365
-LIBRARIES = {"bcrypt", "google", "google_crc32c", "hpack", "sortedcontainers", "uvloop"}
+MAX_OWN_MODULES = 390
+LIBRARIES = {
+    "bcrypt",
+    "google",
+    "google_crc32c",
+    "h11",
+    "hpack",
+    "prometheus_client",
+    "sortedcontainers",
+    "uvloop",
+    "wsproto",
+}
 OPTIONAL = {"raftkv.backup.archive", "raftkv.backup.archiver", "raftkv.client", "raftkv.testing", "raftkv.tools"}
 LIST_MODULES = """
 import sys
@@ -48,8 +55,7 @@ def test_a_member_imports_no_feature_that_it_does_not_use(tmp_path: Path) -> Non
     with Cluster(tmp_path, 1) as cluster:
         (member,) = cluster.members
         member.start(Program([sys.executable, "-P", "-c", LIST_MODULES], {}))
-        with Client(member.client_url, timeout=60) as client:
-            client.put("key", "value")
+        cluster.wait_ready()
         member.stop()
         loaded = set(re.findall(r"imported: (.*)", member.log())[0].split())
     assert not loaded & OPTIONAL
@@ -59,28 +65,14 @@ def test_a_member_imports_no_feature_that_it_does_not_use(tmp_path: Path) -> Non
     assert packages <= {"raftkv", *LIBRARIES}
 
 
-def test_an_embedded_member_that_serves_imports_nothing_for_http(tmp_path: Path) -> None:
-    """A deployment may have deleted the files by then."""
-    environment = Launch([], 0, {}, sys.executable, os.environ.get("PYTHONPATH", "")).program().environment
+def test_a_member_that_serves_imports_nothing_for_metrics_or_websockets(tmp_path: Path) -> None:
+    """An import would hold up the event loop, and a deployment may have deleted the files by then."""
     with Cluster(tmp_path, 1) as cluster:
         (member,) = cluster.members
-        member.start(Program([sys.executable, "-P", "-c", FORBID_IMPORTS], environment))
+        member.start(Program([sys.executable, "-P", "-c", FORBID_IMPORTS], {}))
         until(lambda: "imports are forbidden" in member.log(), "the member has started")
-        use_http(member)
-
-
-def test_a_standalone_member_imports_what_http_needs_at_the_first_request(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1) as cluster:
-        (member,) = cluster.members
-        member.start(Program.python("raftkv"))
-        cluster.wait_ready()
-        use_http(member)
-
-
-def use_http(member: MemberProcess) -> None:
-    """Scrape the metrics, and open a WebSocket of the JSON gateway."""
-    assert member.responds("/metrics", 60)
-    url = urlsplit(member.client_url)
-    with socket.create_connection((url.hostname, url.port), 60) as connection:
-        connection.sendall(UPGRADE)
-        assert connection.recv(4096).startswith(b"HTTP/1.1 101")
+        assert member.responds("/metrics", 60)
+        url = urlsplit(member.client_url)
+        with socket.create_connection((url.hostname, url.port), 60) as connection:
+            connection.sendall(UPGRADE)
+            assert connection.recv(4096).startswith(b"HTTP/1.1 101")

@@ -69,7 +69,7 @@ def test_raftkv_pure_ignores_every_extension_module() -> None:
 @pytest.mark.usefixtures("wheels")
 def test_both_forms_behave_identically_in_simulations() -> None:
     """The hash seeds differ too, because no event may depend on them either."""
-    command = (sys.executable, "-m", "raftkv", "sim", "--seeds", "10", "--first", "1", "--seconds", "8", "--jobs", "1")
+    command = (sys.executable, "-m", "raftkv", "sim", "--seeds", "20", "--first", "1", "--seconds", "8", "--jobs", "1")
     compiled, plain = (
         json.loads(run(*command, PYTHONPATH=tree, PYTHONHASHSEED=hash_seed).stdout)
         for tree, hash_seed in ((UNPACKED, "1"), (str(ROOT), "4711"))

@@ -10,7 +10,7 @@ from typing import Any
 import hpack
 
 from raftkv.protocol.status import Code
-from raftkv.server.gateway.json_gateway import Gateway
+from raftkv.server.gateway import Gateway
 from raftkv.server.gateway.json_messages import decode, encode
 from raftkv.server.gateway.json_paths import Route, json_routes
 from raftkv.transport.grpc import App, Context, Method

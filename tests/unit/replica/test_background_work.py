@@ -28,8 +28,7 @@ from raftkv.replica.requests.leases import MAX_EXPIRY_BATCH_KEYS
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.replica.state.membership import Membership
 from raftkv.server.api.watch import WatchService
-from raftkv.server.gateway import json_events
-from raftkv.server.gateway.json_gateway import Gateway
+from raftkv.server.gateway import Gateway, json_events
 from raftkv.store.cooperative import Task
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal

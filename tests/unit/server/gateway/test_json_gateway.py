@@ -9,9 +9,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.server.gateway import json_events
+from raftkv.server.gateway import Gateway, json_events
 from raftkv.server.gateway import json_gateway as app_module
-from raftkv.server.gateway.json_gateway import Gateway
 from raftkv.transport.grpc import App, Method
 from tests.unit.server.gateway.service import LIMIT, Service
 

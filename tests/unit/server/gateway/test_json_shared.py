@@ -8,8 +8,7 @@ import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.shared import SharedBody, SharedMessage
-from raftkv.server.gateway import json_shared
-from raftkv.server.gateway.json_gateway import Gateway
+from raftkv.server.gateway import Gateway, json_shared
 from raftkv.server.gateway.json_messages import encode, transcode
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App, Context, Method

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 from h2.settings import SettingCodes
 
-from raftkv.server.gateway.json_gateway import Gateway
+from raftkv.server.gateway import Gateway
 from raftkv.server.gateway.router import PageResponse, Router
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import Multiplexer
