@@ -50,9 +50,9 @@ def on_macos(directory: Path, size: int, *flags: str) -> Cluster:
     return Cluster(directory, size, *flags, program=Program.python("raftkv", **emulating("darwin"), **variables))
 
 
-def synced(directory: Path) -> list[str]:
+def synced(directory: Path, record: str = "syncs") -> list[str]:
     """Return the paths that F_FULLFSYNC has made durable so far, relative to `directory`."""
-    return [os.path.relpath(path, directory) for path in (directory / "syncs").read_text().splitlines()]
+    return [os.path.relpath(path, directory) for path in (directory / record).read_text().splitlines()]
 
 
 def test_a_write_is_acknowledged_only_after_a_full_sync(tmp_path: Path) -> None:
@@ -88,7 +88,8 @@ def test_the_boot_id_is_known() -> None:
 
 def test_snapshots_and_defragmented_stores_are_fully_synced(tmp_path: Path) -> None:
     def on_files(*arguments: str) -> None:
-        result = run_on("darwin", "-m", "raftctl", *arguments, SYNCS=str(tmp_path / "syncs"))
+        # raftctl has its own record, because the member may sync at any time.
+        result = run_on("darwin", "-m", "raftctl", *arguments, SYNCS=str(tmp_path / "raftctl-syncs"))
         assert result.status == 0, result.stderr
 
     with on_macos(tmp_path, 1) as old:
@@ -99,7 +100,7 @@ def test_snapshots_and_defragmented_stores_are_fully_synced(tmp_path: Path) -> N
         in_store = " ".join(os.path.basename(path) for path in synced(tmp_path) if path.startswith("m0/member/store"))
         assert re.search(r"\.seg \w+\.tmp store store", in_store)
         on_files("snapshot", "save", str(tmp_path / "saved.db"), *flags)
-        file, directory = synced(tmp_path)[-2:]
+        file, directory = synced(tmp_path, "raftctl-syncs")[-2:]
         assert re.fullmatch(r"saved\.db\.\w+\.part", file)
         assert directory == "."
     # A member that joins a restored cluster receives a snapshot.
@@ -107,7 +108,7 @@ def test_snapshots_and_defragmented_stores_are_fully_synced(tmp_path: Path) -> N
         (first,) = new.members
         names = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
         on_files("snapshot", "restore", str(tmp_path / "saved.db"), *(f"{name}={first.flag(name)}" for name in names))
-        assert "new/m0/member" in synced(tmp_path)
+        assert "new/m0/member" in synced(tmp_path, "raftctl-syncs")
         new.start()
         second = new.add_member()
         with second.client() as client:
