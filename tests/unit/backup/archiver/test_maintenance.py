@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.backup.archive import BlockDecoder, Catalog, verify
 from raftkv.backup.archiver import Problem
+from raftkv.backup.archiver.maintenance import ROUNDS_FOR_CHECKS
 from tests.unit.backup.archive.world import DAY_US, World
 
 pytestmark = pytest.mark.loop("virtual")
@@ -45,6 +46,17 @@ async def test_many_changes_make_a_base_backup_due(tmp_path: Path) -> None:
         await world.write(20, value_bytes=1000)
         await asyncio.sleep(60)
         assert [span.base_backups for span in Catalog(world.listing()).spans] == [2]
+
+
+async def test_a_base_backup_that_is_due_waits_for_a_verification_but_not_forever(tmp_path: Path) -> None:
+    world = World(tmp_path, base_backup_after_bytes=10_000, maintenance_seconds=10)
+    world.verify = lambda timeline, since: asyncio.Future()
+    async with world:
+        await world.write(20, value_bytes=1000, pause=0)
+        await asyncio.sleep(10 * (ROUNDS_FOR_CHECKS - 2))
+        assert world.status.base_backups == 1
+        await asyncio.sleep(10 * 3)
+        assert world.status.base_backups == 2
 
 
 async def test_a_merge_that_is_stored_damaged_keeps_its_inputs(tmp_path: Path) -> None:
