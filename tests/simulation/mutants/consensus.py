@@ -213,7 +213,7 @@ def transfers_to_slow_disks(original: Any) -> Any:
     return tick
 
 
-@searched("I27", seeds=40, faults="long-stall", first=4)
+@searched("I27", seeds=40, faults="long-stall", first=21)
 @replaces(StalledLeaderPolicy, "tick")
 def transfers_without_quorum(original: Any) -> Any:
     """A stalled leader transfers leadership although its successor needs its vote."""

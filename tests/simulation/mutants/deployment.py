@@ -39,7 +39,7 @@ def admits_other_histories(original: Any) -> Any:
     return lambda self, cluster_id, history: cluster_id == self.cluster_id
 
 
-@searched("I51", seeds=20, seconds=1, faults="deployment/edited-list")
+@searched("I51", seeds=20, seconds=1, faults="deployment/edited-list", first=15)
 @replaces(starter, "decide")
 def founds_beside_a_cluster(original: Any) -> Any:
     """A founder takes the answer of another cluster for silence."""
@@ -65,7 +65,7 @@ def ignores_moved_peers(original: Any) -> Any:
     return ask
 
 
-@searched("I50", "I53", seeds=40, seconds=1, faults="deployment/forced-start")
+@searched("I50", "I53", seeds=40, seconds=1, faults="deployment/forced-start", first=7)
 @replaces(markers, "use_up_force")
 def forces_at_every_start(original: Any) -> Any:
     """A start does not use up --force-new-cluster."""
@@ -79,7 +79,7 @@ def forces_beside_a_leader(original: Any) -> Any:
     return lambda config, directory, asked: original(config, directory, asked and replace(asked, clusters=()))
 
 
-@searched("I51", seeds=40, seconds=1, faults="deployment/restore-from")
+@searched("I51", seeds=40, seconds=1, faults="deployment/restore-from", first=8)
 @replaces(RestoreHistory, "check_not_repeated")
 def repeats_restores(original: Any) -> Any:
     """A forgotten --restore-from restores again when all volumes are missing."""

@@ -281,7 +281,7 @@ def never_recovers(original: Any) -> Any:
     return lambda self: False
 
 
-@searched("I4", "I24", "I32", seeds=150, faults="lost-tail")
+@searched("I4", "I24", "I32", seeds=150, faults="lost-tail", first=17)
 @replaces(Wal, "repair")
 def erases_tail_before_marking(original: Any) -> Any:
     """The tail is erased before the member is durably marked as recovering."""

@@ -157,7 +157,7 @@ def leaves_without_majority(original: Any) -> Any:
     return lambda self: asyncio.sleep(0, True)
 
 
-@searched("I23", "I24", seeds=20, faults="read-hiccup", first=10)
+@searched("I23", "I24", seeds=20, faults="read-hiccup", first=14)
 @replaces(SegmentFile, "passed_scrub")
 def remembers_read_errors(original: Any) -> Any:
     """A file counts as damaged for good after one failed read."""

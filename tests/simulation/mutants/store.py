@@ -166,7 +166,7 @@ def _skips_directory_sync(original: Any, skipped: int) -> Any:
     return commit
 
 
-@searched("I24", seeds=40, faults="torn-commit")
+@searched("I24", seeds=40, faults="torn-commit", first=9)
 @replaces(Files, "commit")
 def no_directory_sync_before_rename(original: Any) -> Any:
     """A manifest may become durable before the names of its new segments."""
@@ -193,7 +193,7 @@ def removes_segments_early(original: Any) -> Any:
     return write
 
 
-@searched("I29", seeds=40, faults="torn-flush")
+@searched("I29", seeds=40, faults="torn-flush", first=6)
 @replaces(Files, "remove_others")
 def leaves_files_behind(original: Any) -> Any:
     """A start does not remove the files of an interrupted flush or snapshot."""
