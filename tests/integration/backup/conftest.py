@@ -10,9 +10,9 @@ from raftkv.backup.archive import Bucket, open_bucket
 from tests.support.s3_server import BUCKET, S3Server, started_server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def shared_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
-    """One server for all tests of a worker, because a new one delays writes for 15 seconds."""
+    """One server per worker for the tests of this folder, because a new one delays writes for 15 seconds."""
     with started_server(tmp_path_factory.mktemp("s3")) as running:
         yield running
 
