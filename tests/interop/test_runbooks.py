@@ -10,8 +10,8 @@ from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2
 from tests.support.etcd_programs import required, run
 from tests.support.processes import CALL_SECONDS
-from tests.support.raftctl import raftctl
 from tests.support.servers import serve
+from tests.support.zygote import raftctl
 
 pytestmark = required
 

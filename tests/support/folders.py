@@ -10,7 +10,8 @@ from raftkv.supervision.program import spawn
 from raftkv.testing import until
 from tests.support.guides import free_port_prefix
 from tests.support.processes import CALL_SECONDS
-from tests.support.raftctl import LONG_TIMEOUTS, Result, environment, raftctl
+from tests.support.raftctl import LONG_TIMEOUTS, Result, environment
+from tests.support.zygote import raftctl
 
 
 def manage(directory: Path, *arguments: str) -> Result:

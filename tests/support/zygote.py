@@ -23,7 +23,13 @@ from raftctl.main import PLACES
 from tests.support import secrets
 from tests.support.raftctl import BOUND_SECONDS, Result, environment
 
-_RAFTCTL_MODULES = ("raftkv.client", "raftctl.main", *(f"raftctl.{place.module}" for place in PLACES.values()))
+_RAFTCTL_MODULES = (
+    "raftkv.client",
+    "raftctl.main",
+    "raftctl.printers.formats",
+    "raftctl.printers.simple",
+    *(f"raftctl.{place.module}" for place in PLACES.values()),
+)
 
 
 @functools.cache

@@ -5,6 +5,7 @@ streams. On that connection, the test sends the command as a line of JSON. It ge
 and later one with the exit status. When the test process ends, all children are killed.
 """
 
+import atexit
 import contextlib
 import gc
 import importlib
@@ -75,9 +76,32 @@ def run_command(connection: int, *streams: int) -> None:
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
 
 
-if __name__ == "__main__":
+def skip_teardown(statuses: list[int]) -> None:
+    """End a child that has an exit status, without freeing its modules. That would copy most of the zygote's pages.
+
+    Python has joined the threads and run the other exit handlers by now. It reports a failed flush itself.
+    """
+    if statuses:
+        with contextlib.suppress(OSError, ValueError):
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(statuses[0])
+
+
+def main() -> None:
+    statuses: list[int] = []
+    atexit.register(skip_teardown, statuses)
     for name in sys.argv[1:]:
         importlib.import_module(name)
     # A collection in a child would write to every inherited object, and so copy most pages.
     gc.freeze()
-    run_command(*serve())
+    try:
+        run_command(*serve())
+    except SystemExit as ended:
+        if isinstance(ended.code, int):
+            statuses.append(ended.code)
+        raise
+
+
+if __name__ == "__main__":
+    main()
