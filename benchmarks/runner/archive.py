@@ -74,6 +74,8 @@ class _Run:
             url = Path(place, "archive").as_uri()
             with self._filled(f"--backup-url={url}") as (engine, client):
                 archive.await_archive(engine)
+                if until_base_backup:
+                    archive.await_verification(engine)
                 first, before = _revision(engine), archive.metric(engine, "base_backups_total")
                 rates: list[float] = []
                 base_backups = 0.0

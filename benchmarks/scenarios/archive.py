@@ -16,6 +16,8 @@ COMPACT_SECONDS = 2.5
 """Time between compactions. A short history keeps the store small, so that a base backup is due soon."""
 CATCH_UP_SECONDS = 30.0
 """Maximum time that the archive may need to cover all writes after they have ended."""
+VERIFICATION_SECONDS = 180.0
+"""Maximum time until an idle member has verified its first base backup: three rounds of maintenance."""
 REPLAY = ROOT / "benchmarks" / "generators" / "replay.py"
 
 
@@ -61,6 +63,19 @@ def await_archive(engine: Engine) -> None:
     for name in ("gaps_total", "failures_total"):
         if count := metric(engine, name):
             raise CheckFailed(f"raftkv_backup_{name} is {count:g}")
+
+
+def await_verification(engine: Engine) -> None:
+    """Wait until the first base backup is verified. The next one waits for that, which takes minutes under load.
+
+    Raises:
+        CheckFailed: that takes too long.
+    """
+    deadline = time.monotonic() + VERIFICATION_SECONDS
+    while not metric(engine, "verified_revision"):
+        if time.monotonic() > deadline:
+            raise CheckFailed(f"the archive was not verified within {VERIFICATION_SECONDS:g} s")
+        time.sleep(1)
 
 
 def export(contender: Contender, url: str, revision: int, keys: int, path: Path) -> Figures:
