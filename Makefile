@@ -30,10 +30,10 @@ TESTS.all := tests raftkv cli/raftctl
 TESTS.soak := tests
 TESTS.portable := $(addprefix tests/unit/,raft store/mvcc store/lease store/watch store/auth client) \
 	$(patsubst %,tests/integration/client/test_%.py,keys txn watch lease lock failover)
-# Tests of real processes often wait, so it takes four workers to keep two cores busy. Soak tests measure, and run alone.
+# Tests of real processes often wait, so it takes five workers to keep two cores busy. Soak tests measure, and run alone.
 OPTIONS.fast := -n 2 -m 'not slow and not soak'
 OPTIONS.slow := -n 2 -m 'slow and not soak'
-OPTIONS.real := -n 4 --ignore=$(FAST_CLUSTER)
+OPTIONS.real := -n 5 --ignore=$(FAST_CLUSTER)
 OPTIONS.all := -n 4
 OPTIONS.soak := -n 0 -q -s -m soak
 OPTIONS.portable := -n 2
