@@ -130,6 +130,7 @@ def main(arguments: argparse.Namespace) -> int:
             complete = True
         except (EngineError, CheckFailed, KeyboardInterrupt) as error:
             print(f"The table is incomplete: {str(error) or 'interrupted'}", file=sys.stderr)
+            arguments.write = False  # The page keeps its complete table.
     if cells:
         page.publish("requests", table.requests_tables(cells), properties, arguments)
     if arguments.json is not None:
