@@ -160,6 +160,7 @@ def test_a_deleted_namespace_comes_back(tmp_path: Path) -> None:
 
         with plane.api_server("--etcd-compaction-interval=1s"):
             plane.kubectl("create", "--filename=-", stdin=WIDGETS)
+            until(lambda: plane.attempt("get", "widgets").returncode == 0, "widgets are served", START_SECONDS, pause=1)
             until(is_compacted, "the API server has compacted the history", START_SECONDS, pause=1)
 
         with plane.api_server():
