@@ -1,5 +1,6 @@
 """`files.read_cached` on real files."""
 
+import ctypes
 import os
 import random
 import sys
@@ -11,6 +12,7 @@ import pytest
 from raftkv.system import files
 
 DATA = random.Random(0).randbytes(1 << 20)
+RWF_NOWAIT = getattr(os, "RWF_NOWAIT", 8)
 
 
 @pytest.fixture
@@ -23,12 +25,11 @@ def fd(tmp_path: Path) -> Iterator[int]:
 
 def can_tell(fd: int) -> bool:
     """Return whether the kernel says which parts of this file are cached."""
-    if sys.platform != "linux":
-        return False
-    try:
-        return os.preadv(fd, [bytearray(1)], 0, os.RWF_NOWAIT) == 1
-    except OSError:
-        return False
+    # In conda-forge's Python, os.preadv takes no flags.
+    preadv2 = getattr(ctypes.CDLL(None), "preadv2", None) if sys.platform == "linux" else None
+    byte = ctypes.c_char()
+    vector = (ctypes.c_size_t * 2)(ctypes.addressof(byte), 1)
+    return preadv2 is not None and preadv2(fd, vector, 1, ctypes.c_long(0), RWF_NOWAIT) == 1
 
 
 @pytest.mark.parametrize(("offset", "length"), [(0, 1), (4090, 10), (5, len(DATA) - 5), (len(DATA) - 1, 1)])
