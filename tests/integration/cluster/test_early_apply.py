@@ -54,7 +54,7 @@ def test_a_follower_that_loses_power_repeats_no_event_and_loses_no_write(tmp_pat
         victim = cluster.followers()[0]
         victim.kill()
         victim.set_flag("--data-dir", str(shutil.move(victim.data, disk.place / "data")))
-        disk.remount()
+        disk.sync()
         victim.start()
         victim.wait_ready()
         serve_and_crash(cluster, victim, disk)

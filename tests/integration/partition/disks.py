@@ -56,6 +56,10 @@ class Ext4:
         # Only syncs write data to the file, because the regular commits are too far apart.
         _run("mount", "-o", "loop,commit=300", str(self._image), str(self.place))
 
+    def sync(self) -> None:
+        """Make all data durable."""
+        _run("sync", "--file-system", str(self.place))
+
     def copy(self) -> Path:
         """Return a copy with the data that would survive a power failure now. All writers must be stopped."""
         copied = self._directory / f"image-{time.monotonic_ns()}"
@@ -81,8 +85,9 @@ class Ext4:
 
     def remount(self) -> None:
         """Mount the file system again after `shut_down`. All writers must have exited."""
-        _run("umount", str(self.place))
-        self._mount()
+        # A mount namespace that another test has created meanwhile keeps the stopped file system alive. Mounting the
+        # same file again would only attach that one.
+        self.replace(self.copy())
 
     def close(self) -> None:
         """Unmount the file system in any state. This also removes the loop device."""
