@@ -8,6 +8,8 @@ TOOLCHAIN = "go1.27.3"
 """Kubernetes 1.38 needs Go 1.27. Go 1.21 and later download this version if they differ from it."""
 BUILD_FLAGS = ("-gcflags=all=-l -dwarf=false", "-ldflags=-s -w")
 """No inlining and no debug information, because the programs are built for longer than they run."""
+FAST_COMPILER = {"GOGC": "400"}
+"""Environment in which the compiler collects its garbage less often. The programs that it builds are the same."""
 
 
 class GoError(Exception):
@@ -20,7 +22,7 @@ def go(*arguments: str, cwd: Path | None = None, **environment: str) -> str:
     Raises:
         GoError: the command fails.
     """
-    environment = {**os.environ, "GOTOOLCHAIN": TOOLCHAIN, "CGO_ENABLED": "0", **environment}
+    environment = {**FAST_COMPILER, **os.environ, "GOTOOLCHAIN": TOOLCHAIN, "CGO_ENABLED": "0", **environment}
     try:
         done = subprocess.run(["go", *arguments], cwd=cwd, env=environment, capture_output=True, text=True, check=False)
     except FileNotFoundError:

@@ -3,6 +3,7 @@
 They are in the directory $TEST_ETCD_BIN. If it is not set, they are built from their Go modules, once per machine.
 """
 
+import contextlib
 import hashlib
 import os
 import shutil
@@ -10,11 +11,11 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
 
-from scripts.go import go
+from scripts.go import FAST_COMPILER, go
 
 VERSION = "v3.7.4"
 MODULES = {"etcd": "server", "etcdctl": "etcdctl", "etcdutl": "etcdutl"}
@@ -36,22 +37,29 @@ def missing() -> str:
         return ""
     if DIRECTORY.parent != CACHE or shutil.which("go") is None:
         return f"{DIRECTORY} lacks programs of etcd: set TEST_ETCD_BIN to the directory of etcd 3.7, or install Go"
+    try:
+        with _build_lock():
+            if not DIRECTORY.exists():
+                build()
+    except subprocess.CalledProcessError as error:
+        return f"cannot build etcd {VERSION}: {error.stderr.strip()}"
+    return ""
+
+
+@contextlib.contextmanager
+def _build_lock() -> Iterator[None]:
+    """Wait for the builds of other test workers. Concurrent builds would each compile the packages that they share."""
     # Windows lacks this module, and uses only `build`.
     import fcntl
 
     CACHE.mkdir(parents=True, exist_ok=True)
     with (CACHE / "lock").open("w") as lock:
-        # Another test worker may be building them.
         fcntl.flock(lock, fcntl.LOCK_EX)
         try:
-            if not DIRECTORY.exists():
-                build()
-        except subprocess.CalledProcessError as error:
-            return f"cannot build etcd {VERSION}: {error.stderr.strip()}"
+            yield
         finally:
             # Closing the file is not enough, because a child that was forked meanwhile shares it.
             fcntl.flock(lock, fcntl.LOCK_UN)
-    return ""
 
 
 def build(version: str = VERSION, target: Path = DIRECTORY, programs: Iterable[str] = MODULES) -> None:
@@ -62,8 +70,9 @@ def build(version: str = VERSION, target: Path = DIRECTORY, programs: Iterable[s
     with tempfile.TemporaryDirectory(dir=CACHE) as directory:
         commands = [["mod", "init", "tests"], ["get", *(f"{package}@{version}" for package in packages.values())]]
         commands += [["build", "-o", f"bin/{name}{_SUFFIX}", package] for name, package in packages.items()]
+        environment = {**FAST_COMPILER, **os.environ}
         for command in commands:
-            subprocess.run(["go", *command], cwd=directory, capture_output=True, text=True, check=True)
+            subprocess.run(["go", *command], cwd=directory, env=environment, capture_output=True, text=True, check=True)
         # All programs appear at once.
         Path(directory, "bin").rename(target)
 
@@ -78,8 +87,7 @@ def build_program(sources: Path) -> Path:
     digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(sources.glob("*go*"))))
     built = CACHE / f"{sources.name}-{digest.hexdigest()[:12]}"
     if not built.exists():
-        CACHE.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
+        with _build_lock(), tempfile.TemporaryDirectory(dir=CACHE) as scratch:
             # The settings with which etcd is built: the code is optimised, and most of it is in Go's build cache.
             settings = {name: os.environ.get(name, "") for name in ("GOTOOLCHAIN", "CGO_ENABLED")}
             go("build", "-o", f"{scratch}/program", ".", cwd=sources, **settings)
