@@ -18,7 +18,7 @@ from tests.support.load.go_client import FLAGS, Figures, GoClient
 
 ARCHIVE = "archive"
 """The name of the workload for `--work`."""
-BASELINE, RESULT = "updates without an archive", "result"
+BASELINE, RATE = "updates without an archive", "rate"
 TITLES = ("sustained updates with an archive", "updates that `export` replays")
 KEYS_DIVISOR = 25
 """The store has this fraction of the keys of the storage workload, because a base backup is due later in a larger
@@ -41,7 +41,7 @@ def measure_archive(plan: Plan, workload: Workload, directory: Path, *, until_ba
     contender, size, keys = plan.contenders[-1], plan.members[0], max(1, workload.keys // KEYS_DIVISOR)
     if contender is ETCD:
         return []
-    kinds, load = (BASELINE, RESULT), f"{keys:,} keys, {contender.name}"
+    kinds, load = (BASELINE, RATE), f"{keys:,} keys, {contender.name}"
     cells = [Cell(kinds=kinds, members=size, work=ARCHIVE, title=title, load=load, unit="/s") for title in TITLES]
     try:
         for _ in range(workload.runs):
@@ -50,7 +50,7 @@ def measure_archive(plan: Plan, workload: Workload, directory: Path, *, until_ba
             baseline = run.without_archive(rounds)
             for cell, result in zip(cells, results, strict=True):
                 cell.add_figure(BASELINE, baseline)
-                cell.add_figure(RESULT, result)
+                cell.add_figure(RATE, result)
     except CheckFailed as error:
         say(f"  FAILED: {error}")
         for cell in cells:
