@@ -111,6 +111,19 @@ class Process(MemberProcess):
         self.signal(signal.SIGTERM)
         assert self.wait() == 0, self.log()
 
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Pause the process during the block.
+
+        In a cluster of three, both other members then have to sync and acknowledge each write. Otherwise a member may
+        serve a write before it has done either (docs/decisions/0045).
+        """
+        self.pause()
+        try:
+            yield
+        finally:
+            self.signal(signal.SIGCONT)
+
     def kill(self) -> None:
         super().kill()
         self._search_logs()

@@ -166,6 +166,7 @@ def test_a_majority_without_data_gets_it_back_or_is_left_behind(tmp_path: Path, 
     with cluster(tmp_path, 3, "--auto-rejoin") as three:
         write(three)
         survivor, *wiped = three.members
+        flush(survivor)
         three.kill()
         survivor.start()
         for member in wiped:

@@ -12,6 +12,7 @@ from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
 from raftkv.tools.doctor.remedies import Remedy
+from tests.integration.cluster.store_files import flush
 from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.remedies import add_and_start, advised, check_healthy, doctor, finding, run, wait_gone, write
 from tests.support.restoring import raftctl, restore_flags
@@ -77,6 +78,7 @@ def test_an_old_member_does_not_disturb_a_new_cluster(tmp_path: Path, origin: st
         file = save(running, tmp_path / "s.db")
         raise_term(running, 8 if higher_term == "old" else 0)
         put(old, "old", 60)
+        flush(old)
         old_term = term(old)
         # Kill it first, or the leader's death could raise its term.
         old.kill()
@@ -175,6 +177,7 @@ def test_a_wiped_member_rejoins_the_new_history(tmp_path: Path, origin: str) -> 
     with cluster(tmp_path, 3, "--auto-rejoin") as running:
         wiped, *others = running.members
         file = save(running, tmp_path / "s.db")
+        flush(wiped)
         running.kill()
         if origin == "restored":
             for member in running.members:

@@ -172,14 +172,17 @@ def test_a_peer_url_is_updated_and_used(three: Cluster) -> None:
         assert found.peer_urls == [url]
 
 
-def test_force_new_cluster_keeps_all_acknowledged_writes(three: Cluster, tmp_path: Path) -> None:
-    with three.client() as client:
-        for number in range(100):
+def test_force_new_cluster_keeps_all_writes_that_the_member_has_acknowledged(three: Cluster, tmp_path: Path) -> None:
+    survivor, *lost = three.members
+    follower = three.serving_members(survivor, three.leader())[-1]
+    with survivor.client() as client:
+        for number in range(99):
             client.put(f"key-{number}", "v")
+        with follower.paused():
+            until(lambda: client.put("key-99", "v"), f"{survivor} acknowledges the last write")
         cluster_id = client.admin.status().cluster_id
     for member in three.members:
         member.kill()
-    survivor, *lost = three.members
     survivor.arguments.append("--force-new-cluster")
     survivor.start()
     three.wait_ready(survivor)

@@ -43,12 +43,13 @@ def test_a_member_with_older_data_is_told_to_be_replaced(tmp_path: Path) -> None
     # A new leader would not know what the member had acknowledged, so elections must not happen by chance.
     with cluster(tmp_path, 3, "--election-timeout", "3000") as running:
         leader = running.leader()
-        member = running.serving_members(leader)[0]
+        member, other = running.serving_members(leader)
         member.stop()
         shutil.copytree(member.data, tmp_path / "copy")
         member.start()
         running.wait_ready(member)
-        write(member, 10)
+        with other.paused():
+            write(member, 10)
         member.stop()
         shutil.rmtree(member.data)
         shutil.copytree(tmp_path / "copy", member.data)

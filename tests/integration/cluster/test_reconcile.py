@@ -408,11 +408,8 @@ def test_a_stopped_member_moves_with_its_current_data_but_not_with_older_data(
         member.stop()
         old = clone(running, member)
         member.start()
-        # A member may serve a write before it acknowledges it, unless the quorum needs that member.
-        other.pause()
-        with leader.client() as client:
+        with other.paused(), leader.client() as client:
             until(lambda: client.put("acknowledged", "by the member"), f"{member} acknowledges a write")
-        other.signal(signal.SIGCONT)
         member.stop()
         old.start()
         waits(leader, [leader, other, old], "lacks entries that it has acknowledged")

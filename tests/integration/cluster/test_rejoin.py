@@ -2,7 +2,6 @@
 
 import contextlib
 import shutil
-import signal
 import urllib.request
 from collections.abc import Callable, Iterator
 from itertools import permutations
@@ -187,18 +186,18 @@ def test_old_files_are_quarantined_after_a_loss_of_the_log(three: Cluster, lose:
 def test_a_member_whose_log_was_rolled_back_rejoins(three: Cluster, tmp_path: Path, part: str) -> None:
     """The store is ahead of the log, or the running member learns of its loss from the leader."""
     leader = three.leader()
-    member = three.serving_members(leader)[0]
+    member, other = three.serving_members(leader)
     before = listed(leader)
-    member.pause()
-    shutil.copytree(member.data / part, tmp_path / "copy")
-    member.signal(signal.SIGCONT)
+    with member.paused():
+        shutil.copytree(member.data / part, tmp_path / "copy")
 
     def roll_back() -> bool:
         """Return False after an election: a new leader does not know what the member has acknowledged."""
-        for _ in range(3):
-            put(three, {"later": b""})
-            three.wait_ready(member)
-        term = member.status().raft_term
+        with other.paused():
+            for _ in range(3):
+                put(three, {"later": b""})
+                three.wait_ready(member)
+            term = member.status().raft_term
         member.stop()
         shutil.rmtree(member.data / part)
         shutil.copytree(tmp_path / "copy", member.data / part)

@@ -15,6 +15,7 @@ from raftctl.failure import INCOMPLETE
 from raftkv.client import Client, ClientError, Delete, Key, Put
 from raftkv.store.engine import MANIFEST
 from raftkv.store.engine.files import SALVAGE_REMEDY
+from raftkv.testing import until
 from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.store_files import VALUE, damage_value, flip_bit, flush, segments, store_of
 from tests.support import raftctl as programs
@@ -99,11 +100,12 @@ def test_nothing_is_lost_while_the_log_has_the_damaged_value(new_one: Cluster, t
 def test_the_files_that_a_rejoin_has_quarantined_are_salvaged(tmp_path: Path, intact: bool) -> None:
     file = tmp_path / "salvaged.db"
     with cluster(tmp_path / "old", 3, "--auto-rejoin") as three:
-        member = three.serving_members(three.leader())[0]
+        member, other = three.serving_members(three.leader())
         with member.client() as client:
             fill(client)
             flush(member)
-            client.put("logged", "only")
+            with other.paused():
+                until(lambda: client.put("logged", "only"), f"{member} logs a write")
         former = member.id
         member.kill()
         with three.leader().client() as client:
