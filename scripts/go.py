@@ -9,7 +9,7 @@ TOOLCHAIN = "go1.27.3"
 BUILD_FLAGS = ("-gcflags=all=-l -dwarf=false", "-ldflags=-s -w")
 """No inlining and no debug information, because the programs are built for longer than they run."""
 FAST_COMPILER = {"GOGC": "400"}
-"""Environment in which the compiler collects its garbage less often. The programs that it builds are the same."""
+"""Environment in which the compiler collects its garbage less often. So do the programs of `go run` and `go test`."""
 
 
 class GoError(Exception):

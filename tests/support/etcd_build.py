@@ -88,6 +88,8 @@ def build_program(sources: Path) -> Path:
     built = CACHE / f"{sources.name}-{digest.hexdigest()[:12]}"
     if not built.exists():
         with _build_lock(), tempfile.TemporaryDirectory(dir=CACHE) as scratch:
+            if built.exists():
+                return built
             # The settings with which etcd is built: the code is optimised, and most of it is in Go's build cache.
             settings = {name: os.environ.get(name, "") for name in ("GOTOOLCHAIN", "CGO_ENABLED")}
             go("build", "-o", f"{scratch}/program", ".", cwd=sources, **settings)
