@@ -18,7 +18,7 @@ from tests.support.load.go_client import FLAGS, Figures, GoClient
 
 ARCHIVE = "archive"
 """The name of the workload for `--work`."""
-BASELINE, RATE = "updates without an archive", "rate"
+BASELINE, RATE = "baseline", "rate"
 TITLES = ("sustained updates with an archive", "updates that `export` replays")
 KEYS_DIVISOR = 25
 """The store has this fraction of the keys of the storage workload, because a base backup is due later in a larger
