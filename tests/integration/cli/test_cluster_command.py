@@ -81,7 +81,8 @@ def test_five_members_serve_and_are_stopped_by_ctrl_c(tmp_path: Path, port: int)
     with started(tmp_path, "--members", 5, "--port", port) as five:
         assert five.endpoints == ",".join(f"{LOOPBACK}:{port + 2 * number}" for number in range(5))
         with five.client() as client:
-            assert sorted(member.name for member in client.admin.members()) == ["m0", "m1", "m2", "m3", "m4"]
+            members = client.admin.members(linearizable=True)
+        assert sorted(member.name for member in members) == ["m0", "m1", "m2", "m3", "m4"]
         assert len(alive(five.pids)) == 5
         assert "The member is restarted after 10 seconds." in five.output()
         assert five.end(signal.SIGINT) == 0

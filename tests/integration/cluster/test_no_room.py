@@ -111,7 +111,7 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
         (disk / "ballast").unlink()
     until(lambda: has_all_keys(small), "the member is promoted")
     with three.client() as client:
-        assert former not in [member.id for member in client.admin.members()]
+        assert former not in [member.id for member in client.admin.members(linearizable=True)]
         assert accepts_puts(client)
     assert [path.name for path in (small.data / "member/quarantine/0001-lost").iterdir()] == ["reason.txt"]
 

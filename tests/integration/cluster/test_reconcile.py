@@ -59,7 +59,7 @@ def steps(result: Result) -> list[str]:
 def listed(running: Cluster, **login: Any) -> dict[str, Member]:
     def members() -> dict[str, Member]:
         with running.client(timeout=5.0, **login) as client:
-            return {one.name: one for one in client.admin.members()}
+            return {one.name: one for one in client.admin.members(linearizable=True)}
 
     return until(members, "the members are listed")
 

@@ -168,7 +168,7 @@ def test_an_interrupted_rejoin_without_the_flag_ends_with_a_new_member(tmp_path:
         member.arguments.remove("--auto-rejoin")
         assert "has rejoined before: remove the member and add it as a new one" in refusal(member)
         with members.client() as client:
-            (listed,) = [one for one in client.admin.members() if member.peer_url in one.peer_urls]
+            (listed,) = [one for one in client.admin.members(linearizable=True) if member.peer_url in one.peer_urls]
         run(members, f"raftctl member remove {listed.id:x}")
         add_and_start(members, member)
         check_healthy(members)

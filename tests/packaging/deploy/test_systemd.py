@@ -107,7 +107,7 @@ def test_three_members_notify_serve_and_stop_within_the_filters(tmp_path: Path) 
             # An unread queue would block the member's later notifications.
             manager.close()
         with Client(credentials=folders / "users/root", timeout=CALL_SECONDS) as client:
-            assert sorted(member.name for member in client.admin.members()) == ["n1", "n2", "n3"]
+            assert sorted(member.name for member in client.admin.members(linearizable=True)) == ["n1", "n2", "n3"]
             until(lambda: client.put("key", "value"), "a write succeeds")
             assert client.get("key").value == b"value"
             client.admin.defragment()
