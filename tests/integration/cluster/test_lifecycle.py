@@ -100,11 +100,10 @@ def answers(member: Process) -> dict[str, str]:
 
 @contextlib.contextmanager
 def paused(members: list[Process]) -> Iterator[None]:
-    for member in members:
-        member.pause()
-    yield
-    for member in members:
-        member.signal(signal.SIGCONT)
+    with contextlib.ExitStack() as stack:
+        for member in members:
+            stack.enter_context(member.paused())
+        yield
 
 
 def put(running: Cluster, key: str, value: str, *without: Process) -> None:

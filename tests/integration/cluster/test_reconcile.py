@@ -408,8 +408,8 @@ def test_a_stopped_member_moves_with_its_current_data_but_not_with_older_data(
         member.stop()
         old = clone(running, member)
         member.start()
-        with other.paused(), leader.client() as client:
-            until(lambda: client.put("acknowledged", "by the member"), f"{member} acknowledges a write")
+        with other.paused(), writing(running, [member]):
+            pass
         member.stop()
         old.start()
         waits(leader, [leader, other, old], "lacks entries that it has acknowledged")
