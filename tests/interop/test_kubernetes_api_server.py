@@ -1,6 +1,7 @@
 """Two API servers of Kubernetes store custom resources in three members, over TLS.
 
 One serves reads and watches from its cache, like every API server by default, the other directly from raftkv.
+The newest release has to be built, so its tests are soak tests.
 """
 
 import contextlib
@@ -20,7 +21,7 @@ from raftkv.client._core.tls import ClientTls
 from tests.support.certificates import Authority
 from tests.support.control_plane import ControlPlane
 from tests.support.folders import manage, sole_member
-from tests.support.kubernetes import AMBIGUOUS_TEXTS, ApiServer, Object
+from tests.support.kubernetes import AMBIGUOUS_TEXTS, PREFIX, ApiServer, Object, Release, newest, packaged
 from tests.support.processes import START_SECONDS, Cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.restoring import raftctl, restore_flags
@@ -29,7 +30,7 @@ from tests.support.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 pytestmark = pytest.mark.timeout(1800)
 """The first run on a machine builds the server."""
 
-STORED = "/registry/apiextensions.kubernetes.io/example.com/widgets/{}/{}"
+STORED = PREFIX + "/example.com/widgets/{}/{}"
 COMPRESSION = """
 apiVersion: apiserver.config.k8s.io/v1alpha1
 kind: StorageCompressionConfiguration
@@ -53,7 +54,7 @@ def version_of(found: Object) -> int:
 class Kubernetes:
     """The cluster of members and the API servers on it."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, release: Release) -> None:
         certificates = Authority(directory / "pki")
         certificate, key = certificates.issue("member")
         tls = ("--cert-file", str(certificate), "--key-file", str(key), "--trusted-ca-file", str(certificates.file))
@@ -61,10 +62,10 @@ class Kubernetes:
             directory, 3, *tls, *TIMING, tls=ClientTls(ca=certificates.file, certificate=certificate, key=key)
         )
         endpoints = ",".join(f"https://{member.endpoint}" for member in self.cluster.members)
-        self.cached = ApiServer(directory / "cached", certificates, endpoints)
-        self.direct = ApiServer(directory / "direct", certificates, endpoints, "--watch-cache=false")
+        self.cached = ApiServer(directory / "cached", certificates, endpoints, release=release)
+        self.direct = ApiServer(directory / "direct", certificates, endpoints, "--watch-cache=false", release=release)
         self.servers = (self.cached, self.direct)
-        self.certificates, self.endpoints = certificates, endpoints
+        self.certificates, self.endpoints, self.release = certificates, endpoints, release
         self.client_flags = (
             *("--endpoints", endpoints, "--cacert", str(certificates.file)),
             *("--cert", str(certificate), "--key", str(key), *LONG_TIMEOUTS),
@@ -83,9 +84,9 @@ class Kubernetes:
             yield
 
 
-@pytest.fixture(scope="module")
-def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]:
-    made = Kubernetes(tmp_path_factory.mktemp("kubernetes"))
+@pytest.fixture(scope="module", params=[packaged, pytest.param(newest, marks=pytest.mark.soak)])
+def kubernetes(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Kubernetes]:
+    made = Kubernetes(tmp_path_factory.mktemp("kubernetes"), request.param)
     with made.running():
         yield made
 
@@ -149,7 +150,15 @@ def test_an_update_of_an_older_version_is_a_conflict(kubernetes: Kubernetes) -> 
         assert server.call("GET", path)[1] == updated
 
 
-@pytest.mark.parametrize(("cbor", "compressed"), [(True, False), (False, True), (True, True)])
+@pytest.mark.parametrize(
+    ("kubernetes", "cbor", "compressed"),
+    [
+        (packaged, True, False),
+        *(pytest.param(newest, *one, marks=pytest.mark.soak) for one in [(True, False), (False, True), (True, True)]),
+    ],
+    indirect=["kubernetes"],
+    scope="module",
+)
 def test_raftctl_repairs_an_object_in_each_encoding(
     kubernetes: Kubernetes, tmp_path: Path, cbor: bool, compressed: bool
 ) -> None:
@@ -158,7 +167,9 @@ def test_raftctl_repairs_an_object_in_each_encoding(
     if compressed:
         (tmp_path / "compression").write_text(COMPRESSION)
         flags += ["--storage-compression-config", str(tmp_path / "compression"), "--min-compatibility-version=1.38"]
-    writer = ApiServer(tmp_path / "writer", kubernetes.certificates, kubernetes.endpoints, *flags)
+    writer = ApiServer(
+        tmp_path / "writer", kubernetes.certificates, kubernetes.endpoints, *flags, release=kubernetes.release
+    )
     namespace = f"encoded-{cbor:d}{compressed:d}"
     widgets, key, file = WIDGETS.format(namespace), STORED.format(namespace, "w"), tmp_path / "widget.yaml"
     spec = {"size": 1, "text": "ü<" * 500, "numbers": [-(2**63), 1.5, 0.1, 1e19], "empty": [None, {}, [], "", False]}

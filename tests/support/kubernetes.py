@@ -1,16 +1,17 @@
-"""Kubernetes' API server for custom resources, built with Go. It is the part of an API server that runs alone."""
+"""API servers of Kubernetes that store custom resources, and a client of their REST API."""
 
 import contextlib
 import http.client
 import json
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
 from tests.support.certificates import Authority, trusting
+from tests.support.control_plane import SERVICES, programs
 from tests.support.go_programs import program
 from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
 
@@ -20,7 +21,7 @@ ADMISSION = (
     *("NamespaceLifecycle", "MutatingAdmissionPolicy", "MutatingAdmissionWebhook"),
     *("ValidatingAdmissionPolicy", "ValidatingAdmissionWebhook"),
 )
-"""The plugins of the server, which all need a main API server."""
+"""The plugins that need objects of other kinds than the tests create, such as namespaces."""
 NO_MAIN_SERVER = """
 apiVersion: v1
 kind: Config
@@ -37,12 +38,32 @@ AMBIGUOUS_TEXTS = (
 )
 """Strings that YAML reads as something else, or changes, unless they are written with care."""
 
+PREFIX = "/registry/apiextensions.kubernetes.io"
+"""The start of every key that a server stores."""
+
 Object = dict[str, Any]
+Release = Callable[[Path, str, str], list[str]]
+"""Returns a server's program and the flags that only it needs, given its directory and its two TLS files."""
 
 
-def api_server() -> Path:
-    """Return the program of the server. It is built once per machine, which takes minutes."""
-    return program("k8s.io/apiextensions-apiserver", VERSION)
+def newest(directory: Path, certificate: str, key: str) -> list[str]:
+    """Return the command of the server for custom resources of Kubernetes 1.38. Its first build takes minutes."""
+    config = directory / "kubeconfig"
+    config.write_text(NO_MAIN_SERVER)
+    return [
+        *(str(program("k8s.io/apiextensions-apiserver", VERSION)), "--authentication-skip-lookup"),
+        *(f"--{flag}={config}" for flag in ("kubeconfig", "authentication-kubeconfig", "authorization-kubeconfig")),
+    ]
+
+
+def packaged(directory: Path, certificate: str, key: str) -> list[str]:
+    """Return the command of conda-forge's kube-apiserver, which needs no build."""
+    return [
+        *(str(programs() / "kube-apiserver"), f"--service-cluster-ip-range={SERVICES}"),
+        *(f"--service-account-key-file={certificate}", f"--service-account-signing-key-file={key}"),
+        *("--service-account-issuer=https://test", "--advertise-address=192.0.2.1", "--endpoint-reconciler-type=none"),
+        *("--requestheader-username-headers=X-Remote-User", "--requestheader-group-headers=X-Remote-Group"),
+    ]
 
 
 def without_claim_kinds(shown: Object) -> Object:
@@ -56,21 +77,20 @@ def without_claim_kinds(shown: Object) -> Object:
 class ApiServer:
     """A running API server, and a client of its REST API."""
 
-    def __init__(self, directory: Path, certificates: Authority, endpoints: str, *flags: str) -> None:
+    def __init__(
+        self, directory: Path, certificates: Authority, endpoints: str, *flags: str, release: Release = newest
+    ) -> None:
         directory.mkdir()
-        config = directory / "kubeconfig"
-        config.write_text(NO_MAIN_SERVER)
         certificate, key = map(str, certificates.issue(directory.name))
         ca = str(certificates.file)
         (port,) = free_ports(1)
         self.address = "127.0.0.1", port
         self._command = [
-            *(str(api_server()), "--bind-address", "127.0.0.1", "--secure-port", str(port)),
+            *release(directory, certificate, key),
+            *("--bind-address", "127.0.0.1", "--secure-port", str(port), "--etcd-prefix", PREFIX),
             *("--etcd-servers", endpoints, "--etcd-cafile", ca, "--etcd-certfile", certificate, "--etcd-keyfile", key),
             *("--tls-cert-file", certificate, "--tls-private-key-file", key),
-            *("--client-ca-file", ca, "--requestheader-client-ca-file", ca, "--authentication-skip-lookup"),
-            *("--kubeconfig", str(config), "--authentication-kubeconfig", str(config)),
-            *("--authorization-kubeconfig", str(config), "--enable-priority-and-fairness=false"),
+            *("--client-ca-file", ca, "--requestheader-client-ca-file", ca, "--enable-priority-and-fairness=false"),
             *("--disable-admission-plugins", ",".join(ADMISSION)),
             *flags,
         ]
@@ -83,7 +103,7 @@ class ApiServer:
         """Run the server until the end of the block."""
         with self._log.open("wb") as log, subprocess.Popen(self._command, stdout=log, stderr=log) as process:
             try:
-                # Informers of the main server never synchronise.
+                # Without a main server, the informers never synchronise.
                 self.wait_for("/readyz?exclude=informer-sync")
                 yield
             finally:
