@@ -16,6 +16,7 @@ import pytest
 from tests.support.paths import ROOT
 
 DEFAULT_BASE = "python:3.12-slim"
+DEBIAN = "http://deb.debian.org/debian"
 CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 ENGINE_SECONDS = 30.0
 HEALTHY_SECONDS = 240.0
@@ -102,10 +103,12 @@ def root_file_system() -> Path:
         with tempfile.TemporaryDirectory(dir=cache) as scratch:
             root, unfinished = Path(scratch, "root"), Path(scratch, "tar")
             include = "--include=python3,python3-venv,ca-certificates"
-            run("debootstrap", "--variant=minbase", include, "bookworm", str(root), seconds=600.0)
+            # Without this option, dpkg syncs every file, which delays the members of other tests.
+            unsynced = "--dpkgopt=force-unsafe-io"
+            run("mmdebstrap", "--variant=minbase", include, unsynced, "bookworm", str(root), DEBIAN, seconds=600.0)
             if CERTIFICATES.exists():
                 shutil.copyfile(CERTIFICATES, root / CERTIFICATES.relative_to("/"))
-            run("tar", "-C", str(root), "--exclude=./var/cache/apt/archives/*.deb", "-cf", str(unfinished), ".")
+            run("tar", "-C", str(root), "-cf", str(unfinished), ".")
             unfinished.rename(ready)
     return ready
 
@@ -117,7 +120,7 @@ def base_image(env: Mapping[str, str]) -> str:
         return os.environ["BASE_IMAGE"]
     if succeeds("docker", "image", "inspect", DEFAULT_BASE, env=env):
         return DEFAULT_BASE
-    if os.geteuid() != 0 or shutil.which("debootstrap") is None:
+    if os.geteuid() != 0 or shutil.which("mmdebstrap") is None:
         return DEFAULT_BASE
     run("docker", "import", str(root_file_system()), "raftkv-test-base", env=env)
     return "raftkv-test-base"
