@@ -106,7 +106,7 @@ OPTIMIZATION = "g"
 """gcc's level. Most of a member's time is spent in CPython's functions, so higher levels gain little."""
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w", "-Wno-misleading-indentation"]
 """The first two save an indirection in each call. Nobody can act on warnings about generated code. `-w` only hides
-them, and gcc's check of the indentation is slow in long files."""
+them, so the last flag turns off gcc's slow indentation check."""
 GCC_FLAGS = [f"-fno-{name}" for name in ("cprop-registers", "dce", "dse", "forward-propagate", "shrink-wrap")]
 """Turn off slow passes of gcc that hardly improve this code. Other compilers may reject these flags."""
 

@@ -9,7 +9,7 @@ TOOLCHAIN = "go1.27.3"
 BUILD_FLAGS = ("-gcflags=all=-l -dwarf=false", "-ldflags=-s -w")
 """No inlining and no debug information, because the programs are built for longer than they run."""
 FAST_COMPILER = {"GOGC": "400"}
-"""Environment in which the compiler collects its garbage less often. So do the programs of `go run` and `go test`."""
+"""Environment that makes the compiler collect garbage less often. Programs of `go run` and `go test` inherit it."""
 
 
 class GoError(Exception):

@@ -28,7 +28,7 @@ from tests.support.restoring import raftctl, restore_flags
 from tests.support.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 
 pytestmark = pytest.mark.timeout(1800)
-"""The first run on a machine builds the server."""
+"""The first soak run on a machine builds the newest server."""
 
 STORED = PREFIX + "/example.com/widgets/{}/{}"
 COMPRESSION = """
@@ -153,6 +153,7 @@ def test_an_update_of_an_older_version_is_a_conflict(kubernetes: Kubernetes) -> 
 @pytest.mark.parametrize(
     ("kubernetes", "cbor", "compressed"),
     [
+        # Compression needs Kubernetes 1.38.
         (packaged, True, False),
         *(pytest.param(newest, *one, marks=pytest.mark.soak) for one in [(True, False), (False, True), (True, True)]),
     ],

@@ -21,7 +21,7 @@ ADMISSION = (
     *("NamespaceLifecycle", "MutatingAdmissionPolicy", "MutatingAdmissionWebhook"),
     *("ValidatingAdmissionPolicy", "ValidatingAdmissionWebhook"),
 )
-"""The plugins that need objects of other kinds than the tests create, such as namespaces."""
+"""Admission plugins that need objects the tests do not create, such as namespaces."""
 NO_MAIN_SERVER = """
 apiVersion: v1
 kind: Config

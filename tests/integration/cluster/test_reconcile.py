@@ -408,6 +408,7 @@ def test_a_stopped_member_moves_with_its_current_data_but_not_with_older_data(
         member.stop()
         old = clone(running, member)
         member.start()
+        # The quorum now needs the member, so it acknowledges these writes.
         with other.paused(), writing(running, [member]):
             pass
         member.stop()
