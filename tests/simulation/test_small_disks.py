@@ -102,6 +102,13 @@ def test_every_check_passes_with_small_disks_rejoins_and_repairs() -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.slow
+def test_the_trial_allows_for_retired_segments() -> None:
+    """With this seed, the follower can free nearly the size of its store by deleting them."""
+    done = sim("--seed", "7002511")
+    assert done.returncode == 0, done.stdout
+
+
 def test_a_full_learner_gets_no_entries_raises_no_alarm_and_is_not_promoted(cluster: SimulatedCluster) -> None:
     leader = roles(cluster)[0]
     member, learner = add_learner(cluster, leader)

@@ -45,10 +45,7 @@ class SpaceTrial(StallTrial):
             return
         machine = cluster.machines[rng.choice([one for one in self.voters() if one != self.leader().number])]
         self._fill(rng, STORE_RESERVES * self._reserve_bytes)
-        self._expect(
-            lambda: not any(one.replica.state.store.backend.pending_bytes for one in cluster.serving()),
-            "the members do not flush",
-        )
+        self._wait_flushed()
         # Delete what earlier faults left in quarantine now. The member could otherwise delete it later, and have more
         # room than the case intends.
         Quarantine(machine.disk, machine.data_dir.path).make_room(machine.disk.free_bytes(machine.data_dir.path) + 1)
@@ -67,6 +64,16 @@ class SpaceTrial(StallTrial):
         for number in range(total_bytes // size):
             self._put(rpc_pb2.PutRequest(key=b"large%d" % number, value=rng.randbytes(size)))
 
+    def _wait_flushed(self) -> None:
+        self._expect(
+            lambda: not any(one.replica.state.store.backend.pending_bytes for one in self._cluster.serving()),
+            "the members do not flush",
+        )
+
+    def _store_sizes(self) -> list[int]:
+        """Return the bytes on disk of each serving member's store."""
+        return [one.machine.disk.used_bytes(one.machine.data_dir.store) for one in self._cluster.serving()]
+
     def _fall_behind(self, rng: random.Random, machine: Machine) -> None:
         cluster, disk = self._cluster, machine.disk
         assert machine.process is not None
@@ -76,6 +83,11 @@ class SpaceTrial(StallTrial):
             # The missed entries must not fit either.
             self._fill(rng, STORE_RESERVES * self._reserve_bytes)
         free = rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes))
+        # The snapshot must not fit even if the member deletes everything but its store, such as retired log segments.
+        room = free + disk.used_bytes() - disk.used_bytes(machine.data_dir.store)
+        if (surplus := room - min(self._store_sizes())) > 0:
+            self._fill(rng, surplus + self._reserve_bytes)
+            self._wait_flushed()
         disk.leave_free(free)
         cluster.start(machine.number)
         # Shrink the disk again: the start removes files that the kill left behind, which may make room for a snapshot.
@@ -111,7 +123,7 @@ class SpaceTrial(StallTrial):
             disk.lose(os.path.join(machine.data_dir.wal, name))
         machine.rejoining = True
         old = disk.used_bytes(machine.data_dir.store)
-        new = max(one.machine.disk.used_bytes(one.machine.data_dir.store) for one in cluster.serving())
+        new = max(self._store_sizes())
         # Room for the new store, the reserve and a log, but not also for the old store.
         disk.leave_free(new - old + 7 * self._reserve_bytes)
         cluster.start(machine.number)
