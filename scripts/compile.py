@@ -103,7 +103,7 @@ PRELUDE = """
 """
 """Declares the library's variables as hidden, which `-fvisibility` does only in the unit that defines them."""
 OPTIMIZATION = "g"
-"""gcc's level. Most of a member's time is spent in CPython's functions, so higher levels gain little."""
+"""gcc's level. Higher levels lengthen the build; docs/decisions/0011 gives the price of this one."""
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w", "-Wno-misleading-indentation"]
 """The first two save an indirection in each call. Nobody can act on warnings about generated code. `-w` only hides
 them, so the last flag turns off gcc's slow indentation check."""
