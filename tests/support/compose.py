@@ -103,7 +103,7 @@ def root_file_system() -> Path:
         with tempfile.TemporaryDirectory(dir=cache) as scratch:
             root, unfinished = Path(scratch, "root"), Path(scratch, "tar")
             include = "--include=python3,python3-venv,ca-certificates"
-            # Without this option, dpkg syncs every file, which delays the members of other tests.
+            # Without this option, dpkg syncs every file of this temporary directory.
             unsynced = "--dpkgopt=force-unsafe-io"
             run("mmdebstrap", "--variant=minbase", include, unsynced, "bookworm", str(root), DEBIAN, seconds=600.0)
             if CERTIFICATES.exists():

@@ -49,6 +49,17 @@ def programs() -> Path:
     return conda_forge(f"kubernetes-{VERSION}", f"kubernetes-server={VERSION}", f"kubernetes-client={VERSION}") / "bin"
 
 
+def service_flags(certificate: str | Path, key: str | Path, network: Network | None = None) -> tuple[str, ...]:
+    """Return kube-apiserver's flags for Services and service accounts. `key` signs the accounts' tokens."""
+    return (
+        *(f"--service-account-key-file={certificate}", f"--service-account-signing-key-file={key}"),
+        *("--service-account-issuer=https://test", f"--service-cluster-ip-range={SERVICES}"),
+        # Without nodes, nothing uses the Service of the API server, whose address must not be a loopback address.
+        f"--advertise-address={network.address if network else '192.0.2.1'}",
+        f"--endpoint-reconciler-type={'lease' if network else 'none'}",
+    )
+
+
 class Kubectl:
     """Runs kubectl with the file `config`, on the host or else in `network`."""
 
@@ -117,11 +128,7 @@ class ControlPlane(Kubectl):
         self._api_flags = (
             *(f"--etcd-servers={servers}", f"--bind-address={address}", f"--secure-port={port}"),
             *(f"--tls-cert-file={certificate}", f"--tls-private-key-file={key}", f"--token-auth-file={tokens}"),
-            *(f"--service-account-key-file={certificate}", f"--service-account-signing-key-file={key}"),
-            *("--service-account-issuer=https://test", f"--service-cluster-ip-range={SERVICES}"),
-            # Without nodes, nothing uses the Service of the API server, whose address must not be a loopback address.
-            f"--advertise-address={address if network else '192.0.2.1'}",
-            f"--endpoint-reconciler-type={'lease' if network else 'none'}",
+            *service_flags(certificate, key, network),
             f"--encryption-provider-config={encryption}",
         )
         self._controller_flags = (f"--root-ca-file={authority.file}", f"--flex-volume-plugin-dir={directory}/plugins")

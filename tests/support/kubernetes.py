@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from tests.support.certificates import Authority, trusting
-from tests.support.control_plane import SERVICES, programs
+from tests.support.control_plane import programs, service_flags
 from tests.support.go_programs import program
 from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
 
@@ -47,7 +47,7 @@ Release = Callable[[Path, str, str], list[str]]
 
 
 def newest(directory: Path, certificate: str, key: str) -> list[str]:
-    """Return the command of the server for custom resources of Kubernetes 1.38. Its first build takes minutes."""
+    """Return the command of apiextensions-apiserver from Kubernetes 1.38. Its first build takes minutes."""
     config = directory / "kubeconfig"
     config.write_text(NO_MAIN_SERVER)
     return [
@@ -59,9 +59,8 @@ def newest(directory: Path, certificate: str, key: str) -> list[str]:
 def packaged(directory: Path, certificate: str, key: str) -> list[str]:
     """Return the command of conda-forge's kube-apiserver, which needs no build."""
     return [
-        *(str(programs() / "kube-apiserver"), f"--service-cluster-ip-range={SERVICES}"),
-        *(f"--service-account-key-file={certificate}", f"--service-account-signing-key-file={key}"),
-        *("--service-account-issuer=https://test", "--advertise-address=192.0.2.1", "--endpoint-reconciler-type=none"),
+        str(programs() / "kube-apiserver"),
+        *service_flags(certificate, key),
         *("--requestheader-username-headers=X-Remote-User", "--requestheader-group-headers=X-Remote-Group"),
     ]
 
