@@ -36,6 +36,7 @@ MODULES = (
     "replica/driver/applier replica/driver/consensus replica/driver/fan_out replica/driver/headers",
     "replica/driver/inbox replica/driver/log_writer replica/driver/proposals replica/driver/reads",
     "replica/driver/ready_loop replica/driver/responder replica/driver/watches",
+    "replica/persistence/disk_space replica/persistence/quota",
     "replica/requests/key_reader replica/requests/shared_ranges replica/requests/status",
     "replica/runtime/background replica/runtime/fail_stop replica/runtime/wakeup",
     "replica/state/entries replica/state/results replica/state/state_machine",
@@ -62,7 +63,7 @@ named `_thread`, which is not a valid name in C. `unsafe` finds other problems."
 SIMULATOR = (
     "raft/succession",
     "replica/driver/conf_changes replica/driver/leadership replica/driver/ticker",
-    "replica/persistence/disk_space replica/persistence/flush replica/persistence/quota",
+    "replica/persistence/flush",
     "replica/runtime/conditions replica/runtime/disk_monitor replica/runtime/timings",
     "replica/state/alarms replica/state/membership",
     "store/auth/store",
@@ -102,13 +103,23 @@ PRELUDE = """
 #pragma GCC visibility pop
 """
 """Declares the library's variables as hidden, which `-fvisibility` does only in the unit that defines them."""
-OPTIMIZATION = "g"
-"""gcc's level. Higher levels lengthen the build; docs/decisions/0011 gives the price of this one."""
-C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w", "-Wno-misleading-indentation"]
+C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w", "-Wno-all"]
 """The first two save an indirection in each call. Nobody can act on warnings about generated code. `-w` only hides
-them, so the last flag turns off gcc's slow indentation check."""
-GCC_FLAGS = [f"-fno-{name}" for name in ("cprop-registers", "dce", "dse", "forward-propagate", "shrink-wrap")]
-"""Turn off slow passes of gcc that hardly improve this code. Other compilers may reject these flags."""
+them, so the last flag turns off their checks."""
+SKIPPED_PASSES = """
+cprop-registers dce dse forward-propagate if-conversion if-conversion2 inline-functions-called-once
+ipa-pure-const ipa-reference move-loop-invariants shrink-wrap ssa-backprop ssa-phiopt thread-jumps tree-bit-ccp tree-ccp
+tree-ch tree-copy-prop tree-dce tree-dominator-opts tree-dse tree-forwprop tree-fre tree-loop-optimize tree-phiprop
+tree-pta tree-reassoc tree-sink tree-slsr tree-sra
+"""
+"""Passes of gcc's `-O1` that hardly improve the generated code, which mostly calls Python and counts references."""
+GCC_FLAGS = [
+    *(f"-fno-{name}" for name in SKIPPED_PASSES.split()),
+    "--param=ira-max-conflict-table-size=0",
+    "-D__builtin_expect(value,expected)=(value)",
+]
+"""Shorten the build: skip those passes, use the simpler register allocation, and drop the hint on each error check.
+Other compilers may reject these flags."""
 
 
 def main() -> None:
@@ -186,7 +197,7 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
             sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
     # mypyc keeps most of its objects to the end, so collections would only cost time, also when the process exits.
     gc.disable()
-    library, *shims = mypycify(files, opt_level=OPTIMIZATION, debug_level="0", multi_file=True, group_name="raftkv")
+    library, *shims = mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")
     gc.freeze()
     build(library, shims, target)
 

@@ -35,6 +35,13 @@ def test_all_compiled_modules_exist_and_are_safe() -> None:
         assert "__weakref__" not in source, "mypyc ignores __weakref__, so weak references raise TypeError"
 
 
+@needs_compiler
+def test_gcc_accepts_the_flags_that_shorten_the_build() -> None:
+    """If it rejects one, the build silently omits them all."""
+    is_clang = script.compiler_accepts("#ifndef __clang__\n#error\n#endif")
+    assert is_clang or script.compiler_accepts("", *script.GCC_FLAGS)
+
+
 @pytest.mark.parametrize("lock", ["requirements/dev.lock", "requirements/build.lock"])
 def test_users_get_the_compiler_that_is_tested(lock: str) -> None:
     assert "mypy" in script.pinned()
