@@ -1,15 +1,15 @@
 """Who may end a NOSPACE alarm, and when a member raises and clears its own."""
 
 import asyncio
+import random
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import ConfState, Entry, EntryKind
+from raftkv.raft import ConfState, Entry, EntryKind, HardState, RaftConfig, RaftNode
 from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.quota import MEASURE_SECONDS, Quota
 from raftkv.replica.runtime.background import BackgroundJobs
@@ -136,8 +136,7 @@ class Member:
         self.delayed = False
         self.future: asyncio.Future[list[bytes]]
         fail_stop = FailStop(1)
-        node = Mock(id=1, leader=1, conf_state=ConfState(voters=(1,)), followers=dict, catch_up_index=0)
-        node.config.election_ticks, node.disk.ticks, node.log.last_index = 10, 0, 0
+        node = RaftNode(RaftConfig(id=1, random=random.Random(1)), ConfState(voters=(1,)), HardState(), [])
         self.space = DiskSpace(self.volume, self.store, confirm=unexpected, thread=self.thread.run)
         self.quota = Quota(
             node,
@@ -151,7 +150,9 @@ class Member:
             thread=self.thread.run,
             fail_stop=fail_stop,
         )
-        node.log.last_index += 1
+        # A member raises the alarm only after it has accepted an entry, here the first one of its term.
+        node.campaign()
+        node.advance(node.ready())
 
     def _propose(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
         self.proposed.append(rpc_pb2.AlarmRequest.FromString(request).action)

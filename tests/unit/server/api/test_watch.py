@@ -46,6 +46,7 @@ async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: P
 
 
 @pytest.mark.loop("virtual")
+@pytest.mark.plain_python("replaces the cancel scope")
 async def test_no_stream_is_ended_for_the_watchers_of_locks(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         memory = member.api.memory

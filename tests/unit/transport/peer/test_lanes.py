@@ -99,6 +99,7 @@ async def test_a_silent_first_url_is_not_waited_for() -> None:
             assert a.transport.url(2) == b.url
 
 
+@pytest.mark.plain_python("replaces the stream")
 def test_the_queue_for_a_slow_link_fits_the_memory_limit() -> None:
     memory = memory_budget(256 << 20)
     lane = Lane(memory, bulk=True)
@@ -109,6 +110,7 @@ def test_the_queue_for_a_slow_link_fits_the_memory_limit() -> None:
 
 
 @pytest.mark.parametrize("connected", [True, False])
+@pytest.mark.plain_python("replaces the stream")
 def test_the_queues_of_four_peers_are_counted_until_they_are_sent(connected: bool) -> None:
     memory = memory_budget(256 << 20)
     lanes, queued = [Lane(memory, bulk=True) for _ in range(4)], 0
