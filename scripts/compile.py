@@ -105,7 +105,7 @@ PRELUDE = """
 """Declares the library's variables as hidden, which `-fvisibility` does only in the unit that defines them."""
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w", "-Wno-all"]
 """The first two save an indirection in each call. Nobody can act on warnings about generated code. `-w` only hides
-them, so the last flag turns off their checks."""
+them, so the last flag turns off the checks of `-Wall`."""
 SKIPPED_PASSES = """
 cprop-registers dce dse forward-propagate if-conversion if-conversion2 inline-functions-called-once
 ipa-pure-const ipa-reference move-loop-invariants shrink-wrap ssa-backprop ssa-phiopt thread-jumps tree-bit-ccp tree-ccp
@@ -118,7 +118,7 @@ GCC_FLAGS = [
     "--param=ira-max-conflict-table-size=0",
     "-D__builtin_expect(value,expected)=(value)",
 ]
-"""Shorten the build: skip those passes, use the simpler register allocation, and drop the hint on each error check.
+"""Shorten the build: skip those passes, use the simpler register allocation, and drop the branch prediction hints.
 Other compilers may reject these flags."""
 
 
