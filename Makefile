@@ -24,7 +24,7 @@ SUITE := fast
 FAST_CLUSTER := tests/integration/partition/test_majority.py
 TESTS.fast := $(FAST_CLUSTER) tests/simulation tests/unit raftkv cli/raftctl
 TESTS.slow := tests/simulation tests/unit
-# Only the unit tests of gRPC are repeated on the compiled wheel.
+# Of the slow unit tests, only those of gRPC are repeated on the compiled wheel.
 TESTS.real := tests/interop tests/packaging tests/integration $(if $(COMPILED),tests/unit/transport/grpc)
 TESTS.all := tests raftkv cli/raftctl
 TESTS.soak := tests
