@@ -329,6 +329,12 @@ class SharedRanges:
     def _read_ended(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
         self._take_result(shared, reading)
         if not self._closed:
+            if shared.body is not None:
+                # Other reads must not take the body's memory before the transport counts it. So the first response
+                # does not wait for a turn, and is counted here until it arrives there in the next iteration.
+                self._memory.reserve(shared.body.bytes)
+                self._loop.call_soon(self._memory.release, shared.body.bytes)
+                self._respond(shared)
             self._requeue(shared)
             self._work()
 

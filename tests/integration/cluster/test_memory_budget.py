@@ -158,7 +158,9 @@ def test_one_connection_leaves_memory_to_the_others(tmp_path: Path, held: str) -
                     requests = 4 * requests[:30]
                 streams = [read(request.SerializeToString(), SECONDS) for request in requests]
                 until(lambda: metric(member, "raftkv_reads_waiting_for_memory"), "reads wait")
-            assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < 90 * MIB
+            # Shared bodies are also cached until their memory is needed. They leave 4 MB of the budget's 96 MiB.
+            max_mib = 93 if held == "repeated ranges" else 90
+            assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < max_mib * MIB
             with connect(member) as other:
                 assert not next(watch_many(other, 1)).canceled
                 other.unary_unary("/etcdserverpb.KV/Put")(pb.PutRequest(key=b"k", value=bytes(MIB)).SerializeToString())

@@ -214,6 +214,23 @@ async def test_bodies_that_wait_to_be_sent_are_bounded(monkeypatch: pytest.Monke
     assert decoded(await world.call(requests[-1])).count == 2
 
 
+async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared_ranges, "MAX_KEPT_BYTES", 0)
+    monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
+    world = World(value=bytes(10_000))
+    large = world.call()
+    others = [world.call(pb.RangeRequest(key=b"absent%d" % (number % 10))) for number in range(1000)]
+    for is_reserved in (True, False):
+        while bool(world.memory.used_bytes) != is_reserved and not large.done():
+            await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    assert large.done()
+    assert not others[-1].done()
+    assert world.memory.used_bytes >= 200_000
+    await asyncio.gather(*others)
+    assert world.memory.used_bytes == 0
+
+
 async def test_rounds_in_a_row_leave_no_callbacks_behind() -> None:
     class Counting(asyncio.Future[Any]):
         callbacks = 0
