@@ -31,7 +31,7 @@ MAX_KEPT_BYTES = 32 << 20
 """Maximum size of the bodies that are kept for later calls. A larger one is shared only while calls wait for it."""
 MAX_BUSY_BYTES = 256 << 20
 """Size of the bodies with waiting calls above which the calls for another large body are refused. A body does not count
-as in flight before its responses are sent."""
+as in flight between its responses."""
 MAX_REMEMBERED: Final = 1024
 """Maximum number of requests that are remembered in order to notice a repetition."""
 MAX_REQUEST_BYTES: Final = 1024
@@ -41,7 +41,8 @@ MAX_SCANNED_RECORDS: Final = 4096
 IDLE_SECONDS: Final = 2.0
 """Time without a call after which a range is forgotten. It may take twice as long."""
 ITERATION_BYTES = 4 << 20
-"""Size of the responses that are handed out in one event loop iteration: about 10 ms of sending with TLS."""
+"""Size of the responses that are handed out in one event loop iteration: about 10 ms of sending with TLS. The first
+response of a read may exceed it."""
 CALL_BYTES: Final = 32 << 10
 """Number of bytes that take as long to send as an empty response."""
 
@@ -328,15 +329,16 @@ class SharedRanges:
 
     def _read_ended(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
         self._take_result(shared, reading)
-        if not self._closed:
-            if shared.body is not None:
-                # Other reads must not take the body's memory before the transport counts it. So the first response
-                # does not wait for a turn, and is counted here until it arrives there in the next iteration.
-                self._memory.reserve(shared.body.bytes)
-                self._loop.call_soon(self._memory.release, shared.body.bytes)
-                self._respond(shared)
-            self._requeue(shared)
-            self._work()
+        if self._closed:
+            return
+        # Count the body until the transport does, or other reads would take its memory. So the first response does not
+        # wait for a turn. The release must run just before that response, or the body would count twice.
+        size = 0 if shared.body is None else shared.body.bytes
+        self._loop.call_soon(self._memory.release, size)
+        self._respond(shared)
+        self._requeue(shared)
+        self._memory.reserve(size)
+        self._work()
 
     def _take_result(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
         shared.reading = shared.account = None
@@ -363,15 +365,16 @@ class SharedRanges:
         return busy_bytes <= min(MAX_BUSY_BYTES, max(self._memory.free_bytes, self._memory.reserve_bytes))
 
     def _respond(self, shared: _Range) -> None:
-        """Answer the next call of the round, if there is one."""
+        """Answer the next call of the round that still waits, if there is one."""
+        while shared.admitted and shared.admitted[0].future.done():
+            shared.admitted.popleft()
         if not shared.admitted:
             return
         call, body = shared.admitted.popleft(), shared.body
         assert body is not None
-        if not call.future.done():
-            response = SharedMessage(shared.header, body)
-            self.responses += 1
-            self._spent_bytes += body.bytes
-            call.record(shared.read_seconds, response)
-            shared.read_seconds = 0.0
-            call.future.set_result(response)
+        response = SharedMessage(shared.header, body)
+        self.responses += 1
+        self._spent_bytes += body.bytes
+        call.record(shared.read_seconds, response)
+        shared.read_seconds = 0.0
+        call.future.set_result(response)

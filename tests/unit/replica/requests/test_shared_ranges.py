@@ -218,8 +218,9 @@ async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: py
     monkeypatch.setattr(shared_ranges, "MAX_KEPT_BYTES", 0)
     monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
     world = World(value=bytes(10_000))
-    large = world.call()
     others = [world.call(pb.RangeRequest(key=b"absent%d" % (number % 10))) for number in range(1000)]
+    world.call().cancel()
+    large = world.call()
     for is_reserved in (True, False):
         while bool(world.memory.used_bytes) != is_reserved and not large.done():
             await asyncio.sleep(0)
