@@ -158,9 +158,7 @@ def test_one_connection_leaves_memory_to_the_others(tmp_path: Path, held: str) -
                     requests = 4 * requests[:30]
                 streams = [read(request.SerializeToString(), SECONDS) for request in requests]
                 until(lambda: metric(member, "raftkv_reads_waiting_for_memory"), "reads wait")
-            # The metric includes cached bodies, which others can reclaim. They leave at least 3 of the 96 MiB free.
-            max_mib = 93 if held == "repeated ranges" else 90
-            assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < max_mib * MIB
+            assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < 90 * MIB
             with connect(member) as other:
                 assert not next(watch_many(other, 1)).canceled
                 other.unary_unary("/etcdserverpb.KV/Put")(pb.PutRequest(key=b"k", value=bytes(MIB)).SerializeToString())

@@ -220,7 +220,9 @@ async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: py
     world = World(value=bytes(10_000))
     others = [world.call(pb.RangeRequest(key=b"absent%d" % (number % 10))) for number in range(1000)]
     world.call().cancel()
-    large = world.call()
+    large, used_at_response = world.call(), list[int]()
+    large.add_done_callback(lambda _: used_at_response.append(world.memory.used_bytes))
+    # Wait until the read has reserved its memory, and then until it has released it.
     for is_reserved in (True, False):
         while bool(world.memory.used_bytes) != is_reserved and not large.done():
             await asyncio.sleep(0)
@@ -229,6 +231,7 @@ async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: py
     assert not others[-1].done()
     assert world.memory.used_bytes >= 200_000
     await asyncio.gather(*others)
+    assert used_at_response == [0], "the transport would count the body twice"
     assert world.memory.used_bytes == 0
 
 
