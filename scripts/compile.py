@@ -117,9 +117,11 @@ GCC_FLAGS = [
     *(f"-fno-{name}" for name in SKIPPED_PASSES.split()),
     "--param=ira-max-conflict-table-size=0",
     "-D__builtin_expect(value,expected)=(value)",
+    "-ftrack-macro-expansion=0",
+    "-Wno-free-nonheap-object",
 ]
 """Shorten the build: skip those passes, use the simpler register allocation, and drop the branch prediction hints.
-Other compilers may reject these flags."""
+The last two skip work that only serves warnings. Other compilers may reject these flags."""
 
 
 def main() -> None:
