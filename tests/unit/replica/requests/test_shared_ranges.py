@@ -235,6 +235,14 @@ async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: py
     assert world.memory.used_bytes == 0
 
 
+async def test_a_body_is_kept_if_it_fits_twice() -> None:
+    world = World(value=bytes(10_000))
+    world.memory.max_bytes = 500_000
+    for _ in range(2):
+        await world.call()
+    assert world.shared.reads == 1
+
+
 async def test_rounds_in_a_row_leave_no_callbacks_behind() -> None:
     class Counting(asyncio.Future[Any]):
         callbacks = 0
