@@ -28,5 +28,5 @@ def go(*arguments: str, cwd: Path | None = None, **environment: str) -> str:
     except FileNotFoundError:
         raise GoError("Go is not installed") from None
     if done.returncode:
-        raise GoError(f"go {' '.join(arguments)} failed:\n{done.stdout[-4000:]}{done.stderr[-4000:]}")
+        raise GoError(f"go {' '.join(arguments)} failed:\n{done.stdout}{done.stderr}")
     return done.stdout
