@@ -53,6 +53,9 @@ class FairScheduler:
     pacer: Pacer = field(default_factory=lambda: Pacer(MIN_SLICE_SECONDS))
     """Paces the new data of all connections, each of which may be within its own budget. Its slice does not grow:
     a get can cost five times `WORK_SECONDS`, so its own jobs would keep the iterations long."""
+    _burst_pacer: Pacer = field(default_factory=lambda: Pacer(MIN_SLICE_SECONDS))
+    """Paces the messages that wait together on a stream. In `pacer`, they would delay every other client: thousands
+    of Go clients repeat their renewals when the responses are late."""
     _unpaced_work: int = 0
     _send_credit: int = 0
     _deferred: deque[Callable[[], int]] = field(default_factory=deque)
@@ -72,14 +75,14 @@ class FairScheduler:
             self._unpaced_work = 0
 
     async def admit(self, units: int) -> None:
-        """Count work that a task is about to do, and wait until the pacer has room for it."""
+        """Wait until there is room for a burst of messages that costs `units` work units."""
         admitted = asyncio.Event()
 
         def job() -> float:
             admitted.set()
             return units * WORK_SECONDS
 
-        self.pacer.run(job)
+        self._burst_pacer.run(job)
         await admitted.wait()
 
     def may_send_more(self) -> bool:

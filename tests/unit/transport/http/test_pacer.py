@@ -59,14 +59,15 @@ async def test_the_streams_of_one_lost_connection_end_in_slices() -> None:
     assert client.forgotten == 1
 
 
-async def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
-    handled = []
+async def send_bursts(load: ServerLoad) -> list[bytes]:
+    """Send 50 messages on an open stream of each client. Return the list to which the handlers append them."""
+    handled: list[bytes] = []
 
     async def handle(requests: Requests, context: Context) -> bytes:
         while True:
             handled.append(await anext(requests))
 
-    load, method = ServerLoad(), Method.client_stream(handle)
+    method = Method.client_stream(handle)
     app = GrpcApp({"/s/Plain": method}, load=load)
     clients = [Client(app, load=load) for _ in range(CLIENTS)]
     for client in clients:
@@ -75,9 +76,27 @@ async def test_many_messages_on_many_streams_are_spread_over_iterations() -> Non
         await run_iterations(1)
     for client in clients:
         client.send(frames.frame(frames.DATA, 0, 1, bytes(5) * 50))
+    return handled
+
+
+async def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
+    handled = await send_bursts(ServerLoad())
     while (before := len(handled)) < 50 * CLIENTS:
         await run_iterations(1)
         assert len(handled) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
+
+
+async def test_new_data_overtakes_bursts_of_messages() -> None:
+    load = ServerLoad()
+    other = Client(App(), load=load)
+    handled = await send_bursts(load)
+    await run_iterations(3)
+    other.send(other.headers(1, GET))
+    await run_iterations(1)
+    assert other.status(1) == "200"
+    assert 0 < len(handled) < 50 * CLIENTS
+    while len(handled) < 50 * CLIENTS:
+        await run_iterations(1)
 
 
 async def test_complete_requests_overtake_waiting_streams() -> None:
