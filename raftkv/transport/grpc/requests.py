@@ -19,7 +19,7 @@ from raftkv.transport.http.stream import Stream
 READ_AHEAD_BYTES = 1 << 20
 READ_AHEAD_MESSAGES = 1024
 MESSAGE_WORK = 2
-"""Work units that the pacer counts for handling a message."""
+"""Work units that the scheduler counts for handling a message."""
 UNCOUNTED_BYTES = 64 << 10
 """Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
 wasted work, because most are processed in the same event-loop iteration."""

@@ -18,7 +18,7 @@ BATCH_WORK: Final = 32
 MAX_BATCH_WORK: Final = 16 * BATCH_WORK
 """Work units up to which a batch grows while other connections are busy."""
 WORK_SECONDS: Final = 0.00001
-"""Cost of a work unit for the pacer, which thus allows 400 in an iteration."""
+"""Cost of a work unit for the scheduler's pacers, each of which thus allows 400 in an iteration."""
 SEND_WORK: Final = 16
 """Work units spent on requests that entitle a large response to send another `stream.ITERATION_BYTES` without yielding
 to the event loop."""
@@ -54,8 +54,8 @@ class FairScheduler:
     """Paces the new data of all connections, each of which may be within its own budget. Its slice does not grow:
     a get can cost five times `WORK_SECONDS`, so its own jobs would keep the iterations long."""
     _burst_pacer: Pacer = field(default_factory=lambda: Pacer(MIN_SLICE_SECONDS))
-    """Paces the messages that wait together on a stream. In `pacer`, they would delay every other client: thousands
-    of Go clients repeat their renewals when the responses are late."""
+    """Paces bursts: several messages that wait on one stream. In `pacer`, they would delay all other clients, and
+    thousands of Go clients repeat their renewals when the responses are late."""
     _unpaced_work: int = 0
     _send_credit: int = 0
     _deferred: deque[Callable[[], int]] = field(default_factory=deque)
@@ -68,14 +68,14 @@ class FairScheduler:
         self._send_credit = min(self._send_credit + units, MAX_SEND_CREDIT)
 
     def pace(self, units: int) -> None:
-        """Report work to the pacer in batches, because waking it for each call would add latency."""
+        """Report work to `pacer` in batches, because waking it for each call would add latency."""
         self._unpaced_work += units
         if self._unpaced_work >= BATCH_WORK:
             self.pacer.spend(self._unpaced_work * WORK_SECONDS)
             self._unpaced_work = 0
 
     async def admit(self, units: int) -> None:
-        """Wait until there is room for a burst of messages that costs `units` work units."""
+        """Wait until there is room for a burst of messages, and count its work units."""
         admitted = asyncio.Event()
 
         def job() -> float:

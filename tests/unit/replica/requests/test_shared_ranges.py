@@ -235,8 +235,8 @@ async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: py
     assert world.memory.used_bytes == 0
 
 
-async def test_a_body_is_kept_if_it_fits_twice() -> None:
-    world = World(value=bytes(10_000))
+async def test_a_body_is_kept_despite_the_reservation_for_its_first_response() -> None:
+    world = World(keys=20, value=bytes(10_000))
     world.memory.max_bytes = 500_000
     for _ in range(2):
         await world.call()
