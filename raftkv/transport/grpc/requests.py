@@ -20,6 +20,8 @@ READ_AHEAD_BYTES = 1 << 20
 READ_AHEAD_MESSAGES = 1024
 MESSAGE_WORK = 2
 """Work units that the scheduler counts for handling a message."""
+QUEUED_PER_WORK = 8
+"""Number of messages that cost one work unit to split off and queue."""
 UNCOUNTED_BYTES = 64 << 10
 """Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
 wasted work, because most are processed in the same event-loop iteration."""
@@ -180,6 +182,8 @@ class Requests:
             return
         self._waiting.append(message)
         self._waiting_bytes += len(message)
+        if len(self._waiting) % QUEUED_PER_WORK == 0:
+            self._scheduler.pace(1)
         self._arrived.wake()
 
     def _held_bytes(self) -> int:

@@ -86,6 +86,14 @@ async def test_many_messages_on_many_streams_are_spread_over_iterations() -> Non
         assert len(handled) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
 
 
+async def test_splitting_bursts_counts_as_work_for_new_data() -> None:
+    load = ServerLoad()
+    handled = await send_bursts(load)
+    assert load.scheduler.pacer.has_jobs()
+    while len(handled) < 50 * CLIENTS:
+        await run_iterations(1)
+
+
 async def test_new_data_overtakes_bursts_of_messages() -> None:
     load = ServerLoad()
     other = Client(App(), load=load)
