@@ -54,8 +54,8 @@ class FairScheduler:
     """Paces the new data of all connections, each of which may be within its own budget. Its slice does not grow:
     a get can cost five times `WORK_SECONDS`, so its own jobs would keep the iterations long."""
     _burst_pacer: Pacer = field(default_factory=lambda: Pacer(MIN_SLICE_SECONDS))
-    """Paces bursts: several messages that wait on one stream. In `pacer`, they would delay all other clients, and
-    thousands of Go clients repeat their renewals when the responses are late."""
+    """Paces bursts: several messages that wait on one stream. In `pacer`, they would delay all other clients.
+    Bursts are common after a restart, because Go's client repeats a renewal whose response is late."""
     _unpaced_work: int = 0
     _send_credit: int = 0
     _deferred: deque[Callable[[], int]] = field(default_factory=deque)

@@ -83,7 +83,7 @@ async def test_many_messages_on_many_streams_are_spread_over_iterations() -> Non
     handled = await send_bursts(ServerLoad())
     while (before := len(handled)) < 50 * CLIENTS:
         await run_iterations(1)
-        assert len(handled) - before <= MAX_SLICE_SECONDS / WORK_SECONDS
+        assert len(handled) - before <= MIN_SLICE_SECONDS / WORK_SECONDS
 
 
 async def test_splitting_bursts_counts_as_work_for_new_data() -> None:
