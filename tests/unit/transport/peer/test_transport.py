@@ -92,11 +92,13 @@ async def test_the_transport_reconnects_to_a_restarted_peer() -> None:
 async def test_a_lasting_refusal_is_not_followed_by_reports_of_a_connection(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    both_streams = asyncio.Barrier(2)
+
     class Reluctant(Host):
         async def _admit(self, member: int) -> None:
-            # Refuse only after the caller has seen the connection open.
-            while not caller.transport or not caller.transport.is_connected(2):
-                await asyncio.sleep(0.001)
+            # The caller opens its second stream once it has seen the first one open. Refuse both, in that order.
+            if await both_streams.wait() == 1:
+                await asyncio.sleep(0)
             self.admitted.append(member)
             raise StatusError(Code.UNAVAILABLE, "not yet")
 
