@@ -1,6 +1,8 @@
 """Streams that many connections open or lose at once are spread over iterations, and other requests overtake them."""
 
 import asyncio
+from collections import Counter
+from itertools import count
 
 import pytest
 
@@ -12,7 +14,7 @@ from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.connection import MAX_PACED_BYTES
-from raftkv.transport.http.limits import WORK_SECONDS
+from raftkv.transport.http.limits import BATCH_WORK, WORK_SECONDS, FairScheduler
 from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, STREAM_SECONDS, Pacer
 from tests.unit.transport.http.memory import GET, POST, App, Client, run_iterations, wait
 
@@ -105,6 +107,33 @@ async def test_new_data_overtakes_bursts_of_messages() -> None:
     assert 0 < len(handled) < 50 * CLIENTS
     while len(handled) < 50 * CLIENTS:
         await run_iterations(1)
+
+
+async def test_new_data_and_bursts_each_get_one_slice_while_both_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Every iteration seems to take seconds, which must not make the slices grow.
+    monkeypatch.setattr("time.thread_time", count(0.0).__next__)
+    scheduler, done = FairScheduler(), Counter[str]()
+    slice_work = MIN_SLICE_SECONDS / WORK_SECONDS
+
+    def new_data() -> float:
+        scheduler.worked(BATCH_WORK)
+        done["new data"] += BATCH_WORK
+        return 0.0
+
+    async def burst() -> None:
+        await scheduler.admit(BATCH_WORK)
+        done["bursts"] += BATCH_WORK
+
+    async with asyncio.TaskGroup() as tasks:
+        for _ in range(300):
+            scheduler.pacer.run(new_data)
+            tasks.create_task(burst())
+        await run_iterations(3)
+        for _ in range(10):
+            done.clear()
+            await run_iterations(1)
+            assert slice_work <= done["new data"] <= slice_work + BATCH_WORK
+            assert slice_work <= done["bursts"] <= slice_work + BATCH_WORK
 
 
 async def test_complete_requests_overtake_waiting_streams() -> None:
