@@ -85,7 +85,8 @@ async def test_many_messages_on_many_streams_are_spread_over_iterations() -> Non
     handled = await send_bursts(ServerLoad())
     while (before := len(handled)) < 50 * CLIENTS:
         await run_iterations(1)
-        assert len(handled) - before <= MIN_SLICE_SECONDS / WORK_SECONDS
+        # A slice holds 200 messages, and its last burst may exceed it.
+        assert len(handled) - before <= 200 + 50
 
 
 async def test_splitting_bursts_counts_as_work_for_new_data() -> None:

@@ -98,6 +98,7 @@ async def test_a_lasting_refusal_is_not_followed_by_reports_of_a_connection(
         async def _admit(self, member: int) -> None:
             # The caller opens its second stream once it has seen the first one open. Refuse both, in that order.
             if await both_streams.wait() == 1:
+                # The last task to reach a barrier would otherwise leave it first.
                 await asyncio.sleep(0)
             self.admitted.append(member)
             raise StatusError(Code.UNAVAILABLE, "not yet")
