@@ -121,7 +121,7 @@ GCC_FLAGS = [
     "-Wno-free-nonheap-object",
 ]
 """Shorten the build: skip those passes, use the simpler register allocation, and drop the branch prediction hints.
-The last two flags skip work that only serves warnings. Other compilers may reject any of them."""
+The last two flags skip work that only serves warnings. Other compilers may reject any flag in this list."""
 
 
 def main() -> None:
