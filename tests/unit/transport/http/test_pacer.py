@@ -85,7 +85,7 @@ async def test_many_messages_on_many_streams_are_spread_over_iterations() -> Non
     handled = await send_bursts(ServerLoad())
     while (before := len(handled)) < 50 * CLIENTS:
         await run_iterations(1)
-        # A slice holds 200 messages, and its last burst may exceed it.
+        # A slice allows 200 messages, and can overrun by one burst of 50.
         assert len(handled) - before <= 200 + 50
 
 
