@@ -11,7 +11,9 @@ from typing import NamedTuple
 
 import pytest
 
-from raftkv.client import Client, Event, Item, LeaseInfo, Refused
+from raftkv.backup.snapshot.etcd_file import EtcdFile, EtcdRecord
+from raftkv.client import Client, Delete, Event, Item, LeaseInfo, Put, Refused, rpcs
+from raftkv.pb import rpc_pb2
 from tests.interop.sample_data import LEASES, REVOKED, change, fill
 from tests.support.etcd_programs import required, run, serving
 from tests.support.processes import Cluster, Process
@@ -19,6 +21,14 @@ from tests.support.raftctl import raftctl
 from tests.support.restoring import all_keys, changes, restored
 
 pytestmark = required
+
+PUT_AND_DELETE = rpc_pb2.TxnRequest(
+    success=[
+        {"request_put": {"key": b"z", "value": b"leaked"}},
+        {"request_delete_range": {"key": b"z", "range_end": b"\0"}},
+    ]
+)
+"""A transaction that deletes the key that it puts. etcd's check for duplicates misses a range without an end."""
 
 
 class Content(NamedTuple):
@@ -135,3 +145,36 @@ def test_a_member_started_on_etcds_data_shows_the_command_that_imports_it(
     finally:
         member.signal(signal.SIGTERM)
         assert member.wait() == 0
+
+
+def histories_in_snapshots(member: Process, directory: Path) -> list[list[EtcdRecord]]:
+    """Compact at changes of several kinds, and return the records of a snapshot after each compaction."""
+    changes: list[Callable[[Client], object]] = [
+        lambda client: client.delete("secret/0"),
+        lambda client: client.put("secret/1", "replaced"),
+        lambda client: client.txn(then=[Put("secret/2", "replaced"), Delete("secret/3"), Put("new", "value")]),
+        lambda client: client.call(rpcs.TXN, PUT_AND_DELETE),
+        lambda client: client.delete(prefix="secret/"),
+    ]
+    found = []
+    with member.client() as client:
+        for number in range(6):
+            client.put(f"secret/{number}", "leaked")
+        for change in changes:
+            change(client)
+            client.admin.compact(client.admin.status().revision, physical=True)
+            run("etcdctl", "--endpoints", member.endpoint, "snapshot", "save", str(directory / "saved"))
+            with EtcdFile(str(directory / "saved")) as file:
+                found.append(list(file.records()))
+    return found
+
+
+def test_a_snapshot_has_the_records_of_etcds_after_a_compaction(
+    tmp_path: Path, unstarted: Callable[[Path], Process]
+) -> None:
+    theirs, ours = unstarted(tmp_path / "etcd"), unstarted(tmp_path / "raftkv")
+    with serving(theirs):
+        expected = histories_in_snapshots(theirs, tmp_path)
+    ours.start()
+    ours.wait_ready()
+    assert histories_in_snapshots(ours, tmp_path) == expected

@@ -62,9 +62,9 @@ class View(Tables):
             fields = _select(wanted, segment.mod_revision, segment.sub_revision, segment.keys)
             yield from zip(*fields, read_values(segment, rows_of(wanted)), strict=True)
 
-    def sizes(self) -> Iterator[tuple[int, int, bytes, int]]:
+    def sizes(self, first: int = 0, end: int = _NO_END) -> Iterator[tuple[int, int, bytes, int]]:
         """Iterate like `records`, but yield each value's size in bytes instead of reading the value."""
-        for segment, wanted in self._sources:
+        for segment, wanted in self._between(first, end):
             fields = _select(wanted, segment.mod_revision, segment.sub_revision, segment.keys, segment.size)
             yield from zip(*fields, strict=True)
 

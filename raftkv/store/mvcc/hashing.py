@@ -6,7 +6,7 @@ a view in which no compaction is in progress, because the records that it has ye
 """
 
 import struct
-from collections.abc import Iterable, Iterator, Sized
+from collections.abc import Callable, Iterable, Iterator, Sized
 from heapq import merge
 from itertools import chain
 from typing import NamedTuple
@@ -17,6 +17,7 @@ from raftkv import errors
 from raftkv.protocol.wire import bytes_field, varint
 from raftkv.store.engine import Record, View
 from raftkv.store.mvcc.encoding import KV, KV_KEY
+from raftkv.store.mvcc.keyspace import KEPT_PREVIOUS_CHANGES
 from raftkv.store.mvcc.records import stored_bump, stored_compaction, stored_revision
 
 _ETCD_KEY = struct.Struct(">QcQ")
@@ -28,13 +29,16 @@ def etcd_history(view: View) -> Iterator[tuple[bytes, bytes]]:
     Raises:
         StoreDamaged: a value cannot be read, or fails its checksum.
     """
-    return _etcd_items(_with_bump(view, view.records()))
+    kept = _kept_by_etcd(view)
+    return _etcd_items(_with_bump(view, (one for one in view.records() if not one[3] or kept(*one[:3]))))
 
 
 def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
     """Iterate like `etcd_history` without reading the disk: each value is a placeholder of the right length."""
     bump = [(main, sub, key, len(value)) for main, sub, key, value in _with_bump(view, iter(()))]
-    for main, sub, key, size in merge(view.sizes(), bump):
+    kept = _kept_by_etcd(view)
+    sizes = (one for one in view.sizes() if not one[3] or kept(*one[:3]))
+    for main, sub, key, size in merge(sizes, bump):
         if size:
             # etcd's value lacks our tag and length prefix. The prefix is a varint, so search for the body size that
             # adds up to the stored size.
@@ -44,6 +48,21 @@ def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
             yield _ETCD_KEY.pack(main, b"_", sub), range(body)
         else:
             yield from _etcd_items([(main, sub, key, b"")])
+
+
+def _kept_by_etcd(view: View) -> Callable[[int, int, bytes], bool]:
+    """Return a test of whether etcd would still have a version, given by its main and sub revision and its key.
+
+    etcd removes the versions that a change at the compacted revision has replaced. This store keeps them for watchers
+    (docs/decisions/0013).
+    """
+    compacted = stored_compaction(view)
+    last_sub: dict[bytes, int] = {}
+    for count, (_, sub, key, size) in enumerate(view.sizes(compacted, compacted + 1)):
+        # A large revision keeps no earlier versions, so its deletions, which may be millions, need no memory.
+        if count < KEPT_PREVIOUS_CHANGES or size or key in last_sub:
+            last_sub[key] = sub
+    return lambda main, sub, key: key not in last_sub or (main, sub) >= (compacted, last_sub[key])
 
 
 def _with_bump(view: View, records: Iterator[Record]) -> Iterator[Record]:
@@ -107,23 +126,18 @@ def hash_as_etcd(view: View, revision: int = 0) -> EtcdHash:
 
 def _compacted_versions(view: View, compacted: int, last: int) -> Iterator[Record]:
     """Return the versions up to the compacted revision that etcd's hash at revision `last` includes."""
-    # Leave out the versions that a change at the compacted revision replaced: this store keeps them, but etcd does not.
-    changed_then = {key: deleted for _, key, deleted in view.changes(compacted, compacted + 1)}
-
-    def is_current_then(main: int, key: bytes) -> bool:
-        return not changed_then[key] if main == compacted else key not in changed_then
-
+    is_current_then = _kept_by_etcd(view)
     exists = {key: not deleted for _, key, deleted in view.changes(compacted + 1, last + 1)}
     """Whether a key exists at `last`, for each key that has changed since the compacted revision."""
     current_then = (
-        key for main, key, deleted in view.changes(0, compacted + 1) if not deleted and is_current_then(main, key)
+        key for main, sub, key, size in view.sizes(0, compacted + 1) if size and is_current_then(main, sub, key)
     )
     if not stored_bump(view) and not any(exists.values()) and all(key in exists for key in current_then):
         exists.clear()
     kept = (
         record
         for record in view.records(0, compacted + 1)
-        if record[3] and record[2] not in exists and is_current_then(record[0], record[2])
+        if record[3] and record[2] not in exists and is_current_then(*record[:3])
     )
     return _with_bump(view, kept)
 

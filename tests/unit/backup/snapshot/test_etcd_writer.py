@@ -114,7 +114,9 @@ def test_every_bucket_matches_etcd(store: Store, written: Callable[[], Path]) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_a_written_store_can_be_read_back_unchanged(seed: int, store: Store, written: Callable[[], Path]) -> None:
+def test_a_written_store_can_be_read_back_without_previous_values(
+    seed: int, store: Store, written: Callable[[], Path]
+) -> None:
     leases = LeaseStore(store)
     for lease in (-7, 1, 77, 1 << 62):
         leases.grant(lease, 1 + abs(lease) % 1000)
@@ -134,7 +136,11 @@ def test_a_written_store_can_be_read_back_unchanged(seed: int, store: Store, wri
     with EtcdFile(str(written()), skip_hash_check=True) as file:
         assert file.compacted_revision == store.compacted_revision
         convert(file, read)
-    assert list(read.view().records()) == list(store.view().records())
+    records = list(store.view().records())
+    # Of each key, etcd keeps only the last record up to the compacted revision.
+    last = {record[2]: record for record in records if record[0] <= store.compacted_revision}
+    expected = [one for one in records if one[0] > store.compacted_revision or not one[3] or last[one[2]] is one]
+    assert list(read.view().records()) == expected
     assert [(key, record[:16]) for key, record in read.scan(LEASES)] == [
         (key, record[:16]) for key, record in store.backend.scan(LEASES)
     ]
