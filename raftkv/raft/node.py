@@ -6,8 +6,8 @@ everything that must be sent or made durable is returned in a `Ready`. `Ready` a
 `advance(ready)` reports that. Only there do the node's own vote and its own copies of entries count, so a leader writes
 to its disk in parallel with its followers (dissertation section 10.2.1).
 
-`ready()` may be called again before an earlier Ready has been advanced. Readys are advanced in the order in which they
-were returned.
+`ready()` may be called again before an earlier Ready has been advanced. Readys with something to persist are advanced
+in the order in which they were returned.
 
 This module implements terms, votes, elections and followers; `leader.py` implements leaders. Only the `_become_*`
 methods change the term and the role. Within a term, a node also grants its vote (`_handle_request_vote`) and learns who
@@ -451,16 +451,21 @@ class RaftNode:
         out.messages_after_persist, out.read_states = [], []
         self._snapshot = None
         self._handed_leader = self.leader
-        self._outstanding.append(ready)
+        if ready.must_sync:
+            self._outstanding.append(ready)
         return ready
 
     @_guarded
     def advance(self, ready: Ready) -> None:
         """Record that a Ready is durable. From now on our own vote and our own copies of its entries count.
 
+        A Ready with nothing to persist may be advanced at any time, or never.
+
         Raises:
             InvariantViolation: this is not the oldest Ready that has yet to be advanced.
         """
+        if not ready.must_sync:
+            return
         if not self._outstanding or self._outstanding[0] is not ready:
             raise InvariantViolation("Readys must be advanced in the order they were handed out")
         self._outstanding.popleft()

@@ -7,6 +7,7 @@ that fsync. The log's thread sees only the encoded records, which it owns.
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from raftkv.raft import Message, RaftNode, Ready, SnapshotMetadata
 from raftkv.replica.driver.log_retention import LogRetention
@@ -20,6 +21,10 @@ from raftkv.system.failpoints import failpoint
 
 logger = logging.getLogger(__name__)
 
+MAX_QUEUED_RESPONSES: Final = 256
+"""Length of the queue beyond which a Ready is dropped if it has only messages. The leader probes a lagging follower in
+every ReadIndex round, so a stalled log would otherwise keep a response for each. Raft repeats what is lost."""
+
 Unsynced = tuple[Ready | SnapshotMetadata, RecordGroup | None]
 """A Ready, or a point up to which the log will be compacted, and its records if it has any."""
 
@@ -29,7 +34,7 @@ class LogWriter:
 
     Invariants:
     1. `_unsynced` holds the Readys whose write has not started, oldest first, and between them the points up to which
-       the log will be compacted. Readys are advanced in that order.
+       the log will be compacted. Readys are advanced in that order. Each has records, or messages that must wait.
     2. At most one write is in progress.
     3. Nothing is advanced or sent after the member has stopped.
     """
@@ -95,13 +100,11 @@ class LogWriter:
         """Whether a write is in progress."""
 
     def add(self, ready: Ready) -> None:
-        """Queue a Ready for the next `sync`, or advance it now if it waits for nothing."""
+        """Queue a Ready for the next `sync`, if it has something to persist or to send afterwards."""
         suffix = self._take_identity_suffix()
         group = self._encode(ready, suffix) if ready.must_sync or suffix else None
-        if group is not None or ready.messages_after_persist or self.writing or self._unsynced:
+        if group is not None or (ready.messages_after_persist and len(self._unsynced) < MAX_QUEUED_RESPONSES):
             self._unsynced.append((ready, group))
-        else:
-            self._node.advance(ready)
 
     def expect_snapshot(self, move_into_place: Work, then: Callable[[], None]) -> None:
         """Prepare for a Ready with a snapshot.

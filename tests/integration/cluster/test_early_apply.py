@@ -1,6 +1,7 @@
 """A real member serves writes that its stalled log lacks, and then crashes (docs/decisions/0045)."""
 
 import contextlib
+import resource
 import shutil
 import time
 from pathlib import Path
@@ -70,3 +71,19 @@ def test_the_archive_continues_after_the_crash_of_a_leader_whose_log_was_behind(
     assert (span.timeline, span.first) == (first.timeline, first.first)
     assert len(verify(bucket, BlockDecoder()).spans) == 1
     assert exported_keys(bucket, Target(), tmp_path).keys() >= {*KEYS}
+
+
+@pytest.mark.soak
+def test_reads_take_no_memory_while_the_log_is_stalled() -> None:
+    with Cluster(3, flags=STABLE_LEADER) as cluster:
+        victim = cluster.followers()[0]
+        with victim.client(timeout=5.0) as client, cluster.failpoint(victim, "wal-sync", "delay(600)"):
+            client.put("key", "value")
+            sizes = []
+            for reads in (2_000, 20_000):
+                for _ in range(reads):
+                    client.get("key")
+                sizes.append(int(Path(f"/proc/{victim.pid}/statm").read_text().split()[1]) * resource.getpagesize())
+            victim.kill()
+    print(f"20,000 reads took {sizes[1] - sizes[0]:,} bytes")
+    assert sizes[1] - sizes[0] < 1 << 20

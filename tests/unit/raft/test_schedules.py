@@ -196,6 +196,7 @@ def test_two_members_may_use_the_same_read_context() -> None:
 @pytest.mark.parametrize("broken", ["advance", "applied_to", "compact"])
 def test_an_invalid_call_poisons_the_node(broken: str) -> None:
     node = start([1])
+    node.campaign()
     ready = node.ready()
     with pytest.raises(InvariantViolation):
         {
