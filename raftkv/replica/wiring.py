@@ -350,7 +350,9 @@ def _build_core(
         lease_observer=lessor,
         on_conf_change=inputs.conf_changes.applied,
     )
-    consensus = Consensus(node, state, inputs.proposals, inputs.reads, runtime.fail_stop, runtime.wakeup)
+    consensus = Consensus(
+        node, state, inputs.proposals, inputs.reads, runtime.fail_stop, runtime.wakeup, runtime.conditions.until
+    )
     return _Core(tokens, lessor, state, consensus)
 
 
@@ -396,6 +398,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         core.lessor,
         propose=core.consensus.propose,
         linearizable=core.consensus.linearizable,
+        apply_committed=core.consensus.apply_committed,
         peers=environment.peers,
         forwarder=forwarder,
         scheduler=runtime.scheduler,

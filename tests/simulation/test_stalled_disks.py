@@ -1,16 +1,20 @@
 """Stalled disks in virtual time, with an election timeout of one second: who leads, and who is still served."""
 
+import gc
 import logging
 from collections.abc import Callable, Iterator
 
 import pytest
 
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import NOBODY, Message, Role, TimeoutNow
+from raftkv.raft import NOBODY, Message, Ready, Role, TimeoutNow
+from raftkv.replica.driver.log_writer import MAX_QUEUED_RESPONSES
 from raftkv.replica.replica import Replica
 from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.network import LinkConditions
 from raftkv.tools.simulation.options import Options
 from raftkv.tools.simulation.stalls import GRANT, KEEP_ALIVE, LEASE_ID, PUT, Probe, StallTrial
+from tests.simulation.calls import call
 
 TRANSFER_SECONDS = 1.8
 """An election timeout, a few ticks, and the pause between two requests of a probe."""
@@ -135,6 +139,45 @@ def test_no_client_notices_a_short_stall_of_one_disk(start: Start, leads: bool) 
     log = stage.replica(stalled).node.log
     assert log.applied - log.durable > 300
     assert max(probe.stop() for probe in probes) < 0.05
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reader", ["the stalled follower", "the leader"])
+def test_a_stalled_log_keeps_nothing_for_each_read(start: Start, reader: str) -> None:
+    stage = start()
+    stage.cluster.network.conditions = LinkConditions(latency=0.0001, jitter=0.0)
+    stalled = stage.others[0]
+    stage.stall(stalled, 2.5)
+    stage.call(PUT, rpc_pb2.PutRequest(key=b"k").SerializeToString())
+    # The leader's rounds now need the stalled follower.
+    stage.cluster.network.cuts[stage.others[1], stage.first] += 1
+    get = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
+    probe = Probe(stage.cluster, stage.first if reader == "the leader" else stalled, "/etcdserverpb.KV/Range", get, 0.0)
+    gc.collect()
+    others, sent = count_readys(), stage.cluster.network.sent
+    stage.run_for(2.0)
+    assert probe.stop() < 0.2
+    assert stage.cluster.network.sent - sent > 16 * MAX_QUEUED_RESPONSES
+    assert count_readys() - others <= MAX_QUEUED_RESPONSES
+    stage.run_for(1.0)
+    assert stage.replica(stalled).node.log.durable == stage.replica(stage.first).node.log.last_index
+
+
+def count_readys() -> int:
+    return sum(type(one) is Ready for one in gc.get_objects())
+
+
+def test_a_leader_reports_no_time_for_a_lease_whose_revocation_it_has_yet_to_apply(start: Start) -> None:
+    """The leader waits for its disk, as it does beyond the limit of early entries. A follower acknowledges the call."""
+    stage = start()
+    stage.replica(stage.first).node.log._max_early_bytes = 0
+    stage.stall(stage.first, 0.5)
+    revocation = rpc_pb2.LeaseRevokeRequest(ID=LEASE_ID).SerializeToString()
+    call(stage.cluster, stage.others[0], "/etcdserverpb.Lease/LeaseRevoke", revocation)
+    assert stage.replica(stage.first).state.leases.exists(LEASE_ID)
+    question = rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE_ID).SerializeToString()
+    answer = call(stage.cluster, stage.first, "/etcdserverpb.Lease/LeaseTimeToLive", question)
+    assert rpc_pb2.LeaseTimeToLiveResponse.FromString(answer).TTL == -1
 
 
 def test_proposals_still_share_entries_if_all_disks_are_slow(start: Start) -> None:

@@ -587,6 +587,8 @@ class AsyncKeyspace(Generic[V]):
     async def lease_info(self, lease_id: int, *, keys: bool = False, timeout: float | None = None) -> LeaseInfo | None:
         """Return the remaining time of any lease, and its `keys` if requested; None: it does not exist.
 
+        A leader that has just been replaced may still report a lease that has ended. Only a renewal rules that out.
+
         etcd RPC: `Lease.LeaseTimeToLive`.
         """
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)

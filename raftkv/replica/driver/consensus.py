@@ -8,6 +8,7 @@ from raftkv.raft import RaftNode
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
 from raftkv.replica.runtime.fail_stop import FailStop
+from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.entries import Proposal
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -29,6 +30,7 @@ class Consensus:
         reads: LinearizableReads,
         fail_stop: FailStop,
         wakeup: Wakeup,
+        until: Until,
     ) -> None:
         """Connect the two queues to the Ready loop.
 
@@ -39,6 +41,7 @@ class Consensus:
             reads: the queue of linearizable reads.
             fail_stop: shows whether the member has stopped.
             wakeup: wakes the Ready loop.
+            until: waits for a condition.
         """
         self._node = node
         self._state = state
@@ -46,6 +49,7 @@ class Consensus:
         self._reads = reads
         self._fail_stop = fail_stop
         self._wakeup = wakeup
+        self._until = until
         self.current: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """A completed future: what a serializable read waits for."""
         self.current.set_result(None)
@@ -94,6 +98,14 @@ class Consensus:
     def behind_leader(self) -> bool:
         """Whether a leader is known, and a read has shown committed entries that this log lacks."""
         return bool(self._node.leader) and self._reads.confirmed_index > self._node.log.last_index
+
+    async def apply_committed(self, seconds: float) -> bool:
+        """Wait up to `seconds` until the current commit index is applied, and return whether it is.
+
+        No message is sent. On the leader, the state then has every acknowledged write, unless it has a successor.
+        """
+        commit = self._node.log.commit
+        return await self._until(lambda: self._state.index >= commit, seconds)
 
     def linearizable(self) -> asyncio.Future[None]:
         """Wait until a read of the local state is linearizable (dissertation section 6.4).

@@ -13,7 +13,7 @@ import asyncio
 import logging
 import math
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from raftkv import errors
@@ -64,6 +64,7 @@ class LeaseManager:
         *,
         propose: Proposer,
         linearizable: Linearizable,
+        apply_committed: Callable[[float], Awaitable[bool]],
         peers: PeerClient,
         forwarder: Forwarder,
         scheduler: ReadScheduler,
@@ -81,6 +82,7 @@ class LeaseManager:
             lessor: observes `store`, and tracks the deadlines of its leases.
             propose: replicates an operation through the log.
             linearizable: waits until a read of the local state is linearizable.
+            apply_committed: waits up to some seconds until all committed entries are applied, and returns whether so.
             peers: calls other members.
             forwarder: finds the leader.
             scheduler: encodes the keys of a large lease over several event loop iterations.
@@ -95,6 +97,7 @@ class LeaseManager:
         self._lessor = lessor
         self._propose = propose
         self._linearizable = linearizable
+        self._apply_committed = apply_committed
         self._peers = peers
         self._forwarder = forwarder
         self._scheduler = scheduler
@@ -253,11 +256,16 @@ class LeaseManager:
     async def time_to_live_here(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> bytes:
         """Return the remaining time of a lease as the leader, -1 if it does not exist; encoded, without header.
 
+        As in etcd, the answer for a known lease takes no ReadIndex round, so a leader that has been replaced without
+        noticing can still give it. A lease is reported as missing only after a round.
+
         Raises:
             NotLeader: this member does not lead.
         """
         term = await self._primary_term()
-        await self._linearizable()
+        # A follower may already have acknowledged a revocation that is not applied here yet.
+        if not await self._apply_committed(self._election_seconds) or not self._store.exists(request.ID):
+            await self._linearizable()
         self._check_still_primary(term)
         response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
         lease = self._store.get(request.ID)

@@ -7,6 +7,7 @@ from typing import Final
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.wire import bytes_field, field_tag, int_field
+from raftkv.raft import Role
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import caller, check_user
 from raftkv.server.api.keep_alive import KeepAliveStream
@@ -57,7 +58,10 @@ class LeaseService:
         body = await self._leases.time_to_live(decode(rpc_pb2.LeaseTimeToLiveRequest, request))
         if self._auth.enabled:
             keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(body).keys
-            await self._replica.consensus.linearizable()
+            if keys and self._replica.status.role is not Role.LEADER:
+                # The keys come from the leader, so they must not be checked against older permissions than its own.
+                await self._replica.consensus.linearizable()
+            await check_user(self._replica, caller(context))
             await self._replica.scheduler.run(partial(self._check_keys, context, keys))
         return [self._replica.status.header(), body]
 

@@ -33,6 +33,8 @@ class LeaseState:
     """A lease that has not ended. `serial` is the position of its grant among all grants, counting from 1."""
 
     serial: int
+    term: int
+    """Term of its grant."""
     keys: set[bytes] = field(default_factory=set)
 
 
@@ -42,6 +44,8 @@ class LeaseEnd:
 
     index: int
     expired: bool
+    after_election: bool
+    """Whether it ended in a later term than that of its grant, so that an earlier leader may still know it."""
 
 
 class Model:
@@ -225,7 +229,7 @@ class Model:
         if request.ID in self.leases:
             raise errors.LeaseExist
         self.grants += 1
-        self.leases[request.ID] = LeaseState(self.grants)
+        self.leases[request.ID] = LeaseState(self.grants, self._term)
         self.granted.setdefault(request.ID, []).append(self.index)
         return rpc_pb2.LeaseGrantResponse(ID=request.ID, TTL=request.TTL)
 
@@ -241,10 +245,11 @@ class Model:
                 self._end(lease_id, expired=True)
 
     def _end(self, lease_id: int, *, expired: bool) -> None:
-        for key in sorted(self.leases.pop(lease_id).keys):
+        lease = self.leases.pop(lease_id)
+        for key in sorted(lease.keys):
             self._delete(key)
         self._commit()
-        self.ended.setdefault(lease_id, []).append(LeaseEnd(self.index, expired))
+        self.ended.setdefault(lease_id, []).append(LeaseEnd(self.index, expired, self._term > lease.term))
 
     # Reads
 

@@ -195,6 +195,8 @@ def _gone(operation: ClientOperation) -> int | None:
 def check_left(history: History, model: Model, known: Sequence[int]) -> None:
     """Check that a lease has no time left after it has ended (I16).
 
+    As in etcd, a leader that has been replaced may still report a lease that its successor has ended.
+
     Raises:
         Violation: time was reported for a lease that had ended.
     """
@@ -203,7 +205,7 @@ def check_left(history: History, model: Model, known: Sequence[int]) -> None:
         if left is None or left.TTL == GONE:
             continue
         ends = model.ended.get(left.ID)
-        if ends and known[ends[-1].index - 1] < operation.invoked:
+        if ends and not ends[-1].after_election and known[ends[-1].index - 1] < operation.invoked:
             raise Violation(f"I16: lease {left.ID:x} was reported to have {left.TTL} s left after it had ended")
 
 

@@ -357,3 +357,21 @@ def test_a_client_without_a_responding_member_reports_its_lease_as_lost(three: C
         finally:
             for member in three.members:
                 member.signal(signal.SIGCONT)
+
+
+def test_the_leader_reports_the_time_of_a_known_lease_without_its_followers(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as running, contextlib.ExitStack() as stack:
+        leader = running.leader()
+        with leader.client() as client:
+            lease_id = client.lease(600).id
+            client.put("key", "value", lease=lease_id)
+            client.auth.add_user("root", "s3cret")
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
+        client = stack.enter_context(leader.client(user="root", password="s3cret"))
+        assert client.lease_info(lease_id + 1) is None
+        for member in running.serving_members(leader):
+            stack.enter_context(member.paused())
+        assert client.lease_info(lease_id, keys=True).keys == ["key"]
+        with pytest.raises(ClientError):
+            client.lease_info(lease_id + 1, timeout=0.3)

@@ -159,10 +159,17 @@ def renewed_after_its_end(recorder: Recorder, settled: Settled) -> None:
     history.renewals.append((gone.request.ID, gone.returned + 10**9, 3))
 
 
+def ended_under_one_leader(recorder: Recorder) -> list[ClientOperation]:
+    """Return the reports of missing leases that were granted in the term of the report."""
+    operations = recorder.history.operations
+    granted = {(op.response.ID, op.response.header.raft_term) for op in operations if op.ok and op.kind == "grant"}
+    return [op for op in operations if is_gone(op) and (op.request.ID, op.response.header.raft_term) in granted]
+
+
 def time_left_after_its_end(recorder: Recorder, settled: Settled) -> None:
     """A lease has time left one second after its end."""
     operations = recorder.history.operations
-    gone = next(op for op in operations if is_gone(op))
+    gone = ended_under_one_leader(recorder)[-1]
     left = rpc_pb2.LeaseTimeToLiveResponse(ID=gone.request.ID, TTL=1)
     again = replace(gone, number=len(operations) + 1, invoked=gone.returned + 10**9, returned=gone.returned + 2 * 10**9)
     again.response = left
@@ -212,7 +219,8 @@ DAMAGES = [
 def can_be_damaged(recorder: Recorder) -> bool:
     """Return whether the history contains what the damages change. On a slow machine, this takes longer."""
     revisions = {op.response.header.revision for op in register_reads(recorder)}
-    return recorder.loses() and min(map(len, (revisions, acquisitions(recorder), fenced_writes(recorder)))) >= 2
+    kinds = revisions, acquisitions(recorder), fenced_writes(recorder)
+    return recorder.loses() and bool(ended_under_one_leader(recorder)) and min(map(len, kinds)) >= 2
 
 
 Seen = tuple[History, dict[bytes, list[Access]], set[int], Settled]

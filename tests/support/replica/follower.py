@@ -83,7 +83,7 @@ def unexpected(*arguments: object, **options: object) -> NoReturn:
 
 
 def new_consensus(one: Follower) -> Consensus:
-    return Consensus(one.node, one.state, one.proposals, one.reads, one.fail_stop, one.wakeup)
+    return Consensus(one.node, one.state, one.proposals, one.reads, one.fail_stop, one.wakeup, poll_until)
 
 
 def new_status(one: Follower) -> MemberStatus:

@@ -71,6 +71,7 @@ class Member:
             self.lessor,
             propose=self.propose,
             linearizable=self.linearizable,
+            apply_committed=self.apply_committed,
             peers=PeerClient(group.call, url=str),
             forwarder=Forwarder(self.node, poll_until, OPTIONS.request_seconds),
             scheduler=ReadScheduler(),
@@ -94,6 +95,9 @@ class Member:
         self.reads.append(future)
         self.group.read_asked(self)
         return future
+
+    async def apply_committed(self, seconds: float) -> bool:
+        return True
 
     def catch_up(self) -> None:
         for entry in self.group.log[self.state.index :]:
@@ -572,6 +576,18 @@ async def test_a_follower_asks_the_leader_for_the_remaining_time() -> None:
     expected.keys[:] = [b"a", b"b"]
     assert await ask(7, keys=True) == expected
     assert await ask(8, keys=True) == rpc_pb2.LeaseTimeToLiveResponse(ID=8, TTL=-1)
+
+
+async def test_only_a_missing_lease_is_confirmed_by_a_quorum() -> None:
+    group = Group()
+    await group.grant(7, 10)
+    group.elect(2, unaware=(1,))
+    await group.grant(8, 10)
+    deposed = group.members[1]
+    known = await deposed.leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=7))
+    assert (rpc_pb2.LeaseTimeToLiveResponse.FromString(known).grantedTTL, deposed.reads) == (10, [])
+    with pytest.raises(errors.Timeout):
+        await deposed.leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=8))
 
 
 async def test_stopping_ends_renewals() -> None:
