@@ -34,7 +34,7 @@ RUN ln -s /opt/raftkv/bin/raftkv /opt/raftkv/bin/raftctl /usr/local/bin/ \
  && install -d -o 2379 -g 2379 -m 0700 /data /backup
 # The official Python images have no bytecode for the standard library, and a read-only container cannot keep any.
 # Importing the modules once saves half a second at each start.
-RUN env -u PYTHONDONTWRITEBYTECODE /opt/raftkv/bin/python -c 'import raftkv.main, raftkv.server.member, prometheus_client, uvloop' \
+RUN env -u PYTHONDONTWRITEBYTECODE /opt/raftkv/bin/python -c 'import raftkv.main, raftkv.serve, prometheus_client, uvloop' \
  && env -u PYTHONDONTWRITEBYTECODE raftctl endpoint health --help > /dev/null
 # Defaults for containers. Flags and variables take precedence over this file.
 RUN printf '%s\n' \

@@ -1,7 +1,7 @@
 """raftkv: a key-value store in Python that speaks the etcd v3 API and is replicated with Raft.
 
-`main` is the `raftkv` command, `errors` has etcd's errors, and `pytest_plugin` the fixtures for applications. The
-packages follow in layer order: each imports only packages that are listed before it.
+`main` is the `raftkv` command, `serve` runs its member, `errors` has etcd's errors, and `pytest_plugin` the fixtures
+for applications. The packages follow in layer order: each imports only packages that are listed before it.
 
 - `system`: the interface to the operating system, and facilities that a whole process shares.
 - `pb`: the generated protobuf messages.

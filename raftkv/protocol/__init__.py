@@ -7,6 +7,7 @@
 - `enum_names`: names of protobuf enum values.
 - `prefix`: the key range of a prefix.
 - `duration`: durations in Go's notation.
+- `urls`: the URLs of members.
 - `times`: points in time, as flags accept them.
 - `drain`: how a member sends raftkv's client to another member.
 - `overload`: how a member refuses requests at its limits.

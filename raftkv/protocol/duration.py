@@ -1,6 +1,5 @@
 """Durations as etcd and etcdctl read them: `500ms`, `5s`, `1m30s` (Go's `time.ParseDuration`)."""
 
-import json
 import re
 
 _NANOSECONDS = {
@@ -28,14 +27,20 @@ def parse_duration(text: str, *, signed: bool = False) -> float:
         >>> parse_duration("1m30s"), parse_duration("300ms"), parse_duration("0"), parse_duration("-1.5h", signed=True)
         (90.0, 0.3, 0.0, -5400.0)
     """
-    shown = json.dumps(text, ensure_ascii=False)
     if not _DURATION.fullmatch(text):
-        raise ValueError(f"{shown} is not a duration with units, such as 300ms, 5s or 1m30s")
+        raise ValueError(f"{_quoted(text)} is not a duration with units, such as 300ms, 5s or 1m30s")
     nanoseconds = sum(float(number) * _NANOSECONDS[unit] for number, unit in _PART.findall(text))
     if nanoseconds > _MAX_NANOSECONDS:
-        raise ValueError(f"{shown} is not a duration of at most 292 years")
+        raise ValueError(f"{_quoted(text)} is not a duration of at most 292 years")
     if not nanoseconds or not text.startswith("-"):
         return nanoseconds / 1e9
     if not signed:
-        raise ValueError(f"{shown} is not a duration of 0s or more")
+        raise ValueError(f"{_quoted(text)} is not a duration of 0s or more")
     return -nanoseconds / 1e9
+
+
+def _quoted(text: str) -> str:
+    # A member imports this module before it listens.
+    import json
+
+    return json.dumps(text, ensure_ascii=False)

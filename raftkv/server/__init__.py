@@ -3,6 +3,7 @@
 Each part imports only parts that are listed before it. To follow a start from the top, begin with `member`.
 
 - `config`: flags, environment variables and the configuration file.
+- `ports`: binds the URLs of the settings.
 - `api`: the gRPC services and their interceptors.
 - `gateway`: the JSON gateway, health checks and metrics.
 - `datadir`: locks, creates, checks and restores the data directory.

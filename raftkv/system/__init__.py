@@ -17,6 +17,7 @@ Their functions raise OSError if the system refuses a call. On Windows, those th
 
 The other modules are the same on every system:
 
+- `listening`: listening sockets, built on `sockets`.
 - `disk`: the file system as an interface, which the simulation replaces.
 - `budget`, `budget_wait`: the account of a member's memory, and waiting for it.
 - `stdio`, `logs`, `progress_bars`: the output of a process.

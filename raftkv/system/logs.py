@@ -49,6 +49,18 @@ def set_up(level: str, log_format: str, outputs: Sequence[str] = ()) -> None:
             logging.getLogger(library).setLevel(logging.WARNING)
 
 
+def say(line: str, level: int = logging.ERROR) -> None:
+    """Print one of the last lines of `raftkv` on stderr, whatever the settings of the log are."""
+    line = f"raftkv: {line}"
+    print(systemd.with_priority(line, level) if systemd.is_journal(sys.stderr) else line, file=sys.stderr, flush=True)
+
+
+def refuse(problem: object) -> int:
+    """Say in one line why `raftkv` cannot go on, and return its exit status."""
+    say(" ".join(str(problem).split()))
+    return 1
+
+
 def _handler(output: str) -> logging.Handler:
     streams = {"stderr": sys.stderr, "stdout": sys.stdout}
     if output in streams:

@@ -20,6 +20,7 @@ else:
     SIGKILL, SIGSTOP, SIGCONT, SIGUSR1 = signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGUSR1
     _HANG_UP = signal.SIGHUP
 
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, SIGUSR1)
 _SIGNAL_POLL_SECONDS = 0.1
 _TERMINAL_SECONDS = 1.0
 """Time after SIGHUP at which the terminal is checked. A shell sends the signal before it exits and closes it."""
@@ -33,6 +34,26 @@ def termination_signals() -> list[signal.Signals]:
 def ignore_hang_up() -> None:
     """Ignore SIGHUP in this process and its future children."""
     signal.signal(_HANG_UP, signal.SIG_IGN)
+
+
+@contextlib.contextmanager
+def deferring_stop() -> Iterator[None]:
+    """Keep SIGTERM, SIGINT and SIGUSR1 pending until `accept_stop` or the end of the block.
+
+    Threads inherit this, so start none meanwhile. It does nothing on Windows.
+    """
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+    try:
+        yield
+    finally:
+        accept_stop()
+
+
+def accept_stop() -> None:
+    """Deliver the signals that `deferring_stop` keeps pending, now that they have handlers."""
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
 
 
 @contextlib.contextmanager

@@ -125,7 +125,7 @@ class MemberProcess(ServerProcess):
         self.start()
 
     def wait_listening(self) -> None:
-        """Wait until the member accepts connections.
+        """Wait until the client port accepts connections. The member may not have opened its data or its peer port yet.
 
         Raises:
             MemberExited: the member has exited.

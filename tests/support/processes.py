@@ -73,7 +73,7 @@ def consecutive_ports(count: int) -> Iterator[int]:
 class Process(MemberProcess):
     """A member whose output is searched for secrets."""
 
-    preload: tuple[str, ...] = ("raftkv.main", "raftkv.server.member", "prometheus_client", "uvloop")
+    preload: tuple[str, ...] = ("raftkv.main", "raftkv.serve", "prometheus_client", "uvloop")
     """The modules of the zygote from which the member is forked."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:

@@ -5,11 +5,11 @@ import sys
 
 import pytest
 
-from raftkv.main import YOUNG_OBJECTS
+from raftkv.serve import YOUNG_OBJECTS
 
 SETUP = """
 import collections, gc
-from raftkv.main import _tune_interpreter
+from raftkv.serve import _tune_interpreter
 _tune_interpreter()
 """
 

@@ -17,6 +17,7 @@ from functools import partial
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
+from raftkv.protocol.urls import url_problem
 from raftkv.raft import NOBODY, NodeId, ProposalDropped, RaftNode, Role
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.requests import replacement
@@ -24,7 +25,6 @@ from raftkv.replica.requests.forwarding import Forwarder
 from raftkv.replica.runtime.protocols import Linearizable, Until
 from raftkv.replica.state.membership import Membership
 from raftkv.system.failpoints import failpoint
-from raftkv.transport.peer.addresses import url_problem
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)

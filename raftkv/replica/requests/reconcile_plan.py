@@ -18,9 +18,9 @@ from typing import NamedTuple
 from raftkv.pb.members_pb2 import ReconcileStep
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.protocol.status import Code, StatusError
+from raftkv.protocol.urls import url_problem
 from raftkv.raft import NodeId
 from raftkv.replica.requests.probes import Finding, Presence
-from raftkv.transport.peer.addresses import url_problem
 
 ADD, PROMOTE, UPDATE, REMOVE = ReconcileStep.ADD, ReconcileStep.PROMOTE, ReconcileStep.UPDATE, ReconcileStep.REMOVE
 

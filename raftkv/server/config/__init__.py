@@ -4,7 +4,8 @@
 - `flag_types`: parsers for the values.
 - `flags`: reads the three sources into a `Config`.
 - `etcd_flags`: the flags of etcd that are renamed, ignored or refused.
-- `tls`: checks the TLS settings, and turns them into rules for connections.
+- `tls_settings`: the checks between the TLS settings.
+- `tls`: turns them into rules for connections, and checks their files.
 - `memory`: turns the memory limit into a budget.
 - `help`: the output of --help and --version.
 """

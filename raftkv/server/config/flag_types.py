@@ -5,8 +5,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from raftkv.protocol.duration import parse_duration
+from raftkv.protocol.urls import url_problem
 from raftkv.server.config.etcd_flags import FEATURE_GATES
-from raftkv.transport.peer.addresses import url_problem
 
 _BOOLEANS = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True)
 _BOOLEANS |= dict.fromkeys(("false", "f", "no", "n", "off", "0", ""), False)

@@ -4,7 +4,6 @@ A flag takes precedence over its environment variable (`RAFTKV_…`, then `ETCD_
 file. Every error is one line that names the setting, where it comes from, and the remedy.
 """
 
-import difflib
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,7 +13,7 @@ from typing import Any, NamedTuple
 from raftkv.server.config import etcd_flags
 from raftkv.server.config import flag_types as kinds
 from raftkv.server.config.settings import Config, ConfigError, check
-from raftkv.server.config.tls import check_tls
+from raftkv.server.config.tls_settings import check_tls
 from raftkv.system.failpoints import VARIABLE
 
 SETTINGS = {re.sub("_(ms|seconds)$", "", one.name).replace("_", "-"): one for one in fields(Config) if one.metadata}
@@ -47,6 +46,8 @@ _VARIABLES = {
 """The flag of each environment variable, in ascending order of precedence."""
 _FILE_VARIABLES = ("RAFTKV_CONFIG_FILE", "ETCD_CONFIG_FILE")
 _MIN_PROGRESS_SECONDS = 0.1
+_MISSPELT = 0.8
+"""Similarity, from 0 to 1, at which a variable counts as a misspelt setting."""
 _YAML = "tag:yaml.org,2002:"
 
 
@@ -143,13 +144,17 @@ def _means_default(flag: str, text: str) -> bool:
 def environment_warnings(environ: Mapping[str, str]) -> list[str]:
     """Return a line for each variable that looks like a setting but is not one."""
     known = {*_VARIABLES, *_FILE_VARIABLES, VARIABLE, "RAFTKV_PURE"}
-    # Kubernetes sets such variables in every container for services named raftkv or etcd.
-    foreign = re.compile(r"(RAFTKV|ETCD)_(\w+_)?(SERVICE_|PORT(_|$))|ETCD_(UNSUPPORTED_ARCH|VERIFY)$")
-    return [
-        _unknown("environment variable", name, sorted(known)) + " (ignored)"
-        for name in sorted(environ)
-        if name.startswith(("RAFTKV_", "ETCD_")) and name not in known and not foreign.match(name)
-    ]
+    # Kubernetes sets such variables in every container for services named raftkv or etcd. ETCD_ENDPOINTS
+    # is for clients.
+    foreign = re.compile(r"(RAFTKV|ETCD)_(\w+_)?(SERVICE_|PORT(_|$))|ETCD_(UNSUPPORTED_ARCH|VERIFY|ENDPOINTS)$")
+    warnings = []
+    for name in sorted(environ):
+        if name.startswith(("RAFTKV_", "ETCD_")) and name not in known and not foreign.match(name):
+            # Compare without the prefix, which would make all names look alike. Clients use it for their settings too.
+            prefix, _, rest = name.partition("_")
+            close = _closest(rest, [one.partition("_")[2] for one in known if one.startswith(prefix)], _MISSPELT)
+            warnings.append(_suggest("environment variable", name, close and f"{prefix}_{close}") + " (ignored)")
+    return warnings
 
 
 def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
@@ -272,6 +277,16 @@ def _build(given: dict[str, Any]) -> Config:
 
 
 def _unknown(what: str, name: str, known: Sequence[str]) -> str:
-    close = difflib.get_close_matches(name, known, n=1, cutoff=0.6)
-    hint = f"did you mean {close[0]}?" if close else "see `raftkv --help`"
+    return _suggest(what, name, _closest(name, known))
+
+
+def _closest(name: str, known: Sequence[str], similarity: float = 0.6) -> str:
+    """Return the known name that is most similar, or an empty string if none is similar enough."""
+    import difflib
+
+    return next(iter(difflib.get_close_matches(name, known, n=1, cutoff=similarity)), "")
+
+
+def _suggest(what: str, name: str, close: str) -> str:
+    hint = f"did you mean {close}?" if close else "see `raftkv --help`"
     return f"unknown {what} {name}: {hint}"

@@ -5,14 +5,14 @@ import contextlib
 import errno
 import os
 import socket
-from ipaddress import ip_address
-from urllib.parse import urlsplit
 
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.flag_types import socket_path
-from raftkv.server.config.tls import Port, listener_tls
+from raftkv.server.config.tls import listener_tls
+from raftkv.server.config.tls_settings import Port
 from raftkv.server.member.resource_scope import completed
-from raftkv.transport.http import HttpServer, ServerLoad, listen, listen_unix
+from raftkv.server.ports import bind
+from raftkv.transport.http import HttpServer, ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.http.connection_budget import ConnectionBudget
 from raftkv.transport.http.tls import ListenerTls
@@ -22,11 +22,6 @@ _REMEDIES = {
     errno.EACCES: "allow this user to use it, or choose another",
     errno.EADDRNOTAVAIL: "no interface of this machine has that address: choose another",
 }
-
-
-def _host(name: str | None) -> str:
-    """Return the host to bind. As in etcd, 0.0.0.0 and :: both stand for all addresses of IPv4 and IPv6."""
-    return name if name and (name == "localhost" or not ip_address(name).is_unspecified) else ""
 
 
 def _duplicate(listener: socket.socket) -> socket.socket:
@@ -40,7 +35,13 @@ class Listeners:
     """The sockets of one kind of port, one for each URL of a --listen-... flag."""
 
     def __init__(
-        self, config: Config, flag: str, port: Port, budget: ConnectionBudget, closing: contextlib.AsyncExitStack
+        self,
+        config: Config,
+        flag: str,
+        port: Port,
+        budget: ConnectionBudget,
+        closing: contextlib.AsyncExitStack,
+        bound: dict[str, socket.socket] | None = None,
     ) -> None:
         """Bind every URL of a flag.
 
@@ -50,6 +51,7 @@ class Listeners:
             port: selects the TLS settings for clients or for peers.
             budget: shared by all ports of the member.
             closing: receives the callback that closes the sockets.
+            bound: sockets that listen already, by URL. Those of this flag are taken out of it.
 
         Raises:
             StartError: a URL cannot be served.
@@ -64,19 +66,17 @@ class Listeners:
         """The loaded certificates, kept between servers so that a repair cannot fail on half-rotated files."""
         closing.callback(self.unbind)
         for url in self._urls:
-            self._sockets.append(self._bind(flag, url))
+            self._sockets.append(bound.pop(url) if bound and url in bound else self._bind(flag, url))
         self.addresses: tuple[str, ...] = ()
         """`host:port` or `unix://PATH` of each URL, once served."""
 
     def _bind(self, flag: str, url: str) -> socket.socket:
-        parts, path = urlsplit(url), socket_path(url)
         try:
-            listener = listen_unix(path) if path else listen(_host(parts.hostname), parts.port or 0)
+            return bind(url)
         except OSError as error:
             reason = (error.strerror or str(error)).lower()
             remedy = _REMEDIES.get(error.errno or 0, "choose another")
             raise StartError(f"cannot listen on {url}: {reason}: {remedy} --{flag}") from error
-        return listener
 
     async def serve(self, app: ASGIApp, load: ServerLoad | None = None, *, ping_seconds: float = 0.0) -> None:
         """Serve an application on every socket. `ping_seconds` is the minimum time between a client's pings.

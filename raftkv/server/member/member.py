@@ -7,6 +7,7 @@ A port in use or a data directory of another cluster is found before anything is
 import asyncio
 import contextlib
 import logging
+import socket
 import time
 from collections.abc import Callable
 from typing import Any
@@ -52,16 +53,21 @@ class MemberServer:
         *,
         clock: Callable[[], float] = time.monotonic,
         collect_garbage: Callable[[], None] = lambda: None,
+        bound: dict[str, socket.socket] | None = None,
     ) -> None:
         """Describe a member. `start` runs it.
 
-        `clock` returns monotonic seconds, for leases. `collect_garbage` is called when a replica or a
-        repair has ended.
+        Args:
+            config: its settings.
+            clock: returns monotonic seconds, for leases.
+            collect_garbage: called when a replica or a repair has ended.
+            bound: the sockets of client URLs that listen already, from `bound_in_advance`.
         """
         self.config = config
         self.memory = memory_budget(config.memory_limit_bytes)
         """The budget of all listeners and of the replica."""
         self._collect_garbage = collect_garbage
+        self._bound = bound
         self._clock = clock
         self._exit = contextlib.AsyncExitStack()
         self._current = CurrentState()
@@ -159,7 +165,7 @@ class MemberServer:
         check_config(config)
         backup = Backup(config, scope)
         connections = ConnectionBudget(self.memory)
-        clients = Listeners(config, "listen-client-urls", "client", connections, self._exit)
+        clients = Listeners(config, "listen-client-urls", "client", connections, self._exit, self._bound)
         peers = Listeners(config, "listen-peer-urls", "peer", connections, self._exit)
         monitors = Listeners(config, "listen-metrics-urls", "client", connections, self._exit)
         data_dir = DataDir(config.data_dir, etcd_import_command(config))

@@ -19,9 +19,10 @@ In reading order:
     handshakes, tls_transport the TLS layer of an accepted connection
 """
 
+from raftkv.system.listening import listen
 from raftkv.transport.http.connection import MAX_STREAMS, STREAM_WINDOW_BYTES
 from raftkv.transport.http.limits import ServerLoad
-from raftkv.transport.http.server import HttpServer, listen, listen_unix
+from raftkv.transport.http.server import HttpServer
 from raftkv.transport.http.tls import Tls
 
-__all__ = ["MAX_STREAMS", "STREAM_WINDOW_BYTES", "HttpServer", "ServerLoad", "Tls", "listen", "listen_unix"]
+__all__ = ["MAX_STREAMS", "STREAM_WINDOW_BYTES", "HttpServer", "ServerLoad", "Tls", "listen"]

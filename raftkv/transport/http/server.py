@@ -1,16 +1,11 @@
 """A server for HTTP/2 and HTTP/1.1 on one port; ALPN or the first bytes of a connection tell which one it uses."""
 
 import asyncio
-import contextlib
-import errno
 import logging
-import os
 import socket
 from functools import partial
-from pathlib import Path
-from typing import Any, TypeAlias, cast
+from typing import TypeAlias, cast
 
-from raftkv.system import files, sockets
 from raftkv.system.timeouts import MAX_HAND_OVER_SECONDS
 from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import ASGIApp, Scope
@@ -40,9 +35,6 @@ _FULL_SECONDS = 0.02
 """Pause of accepts while there is no room for another connection."""
 _WRITE_BUFFER_BYTES = 8 << 10
 """Output that the kernel has not taken, above which writing pauses and the buffer is counted."""
-_DEAD_PEER_SECONDS = 60
-_BACKLOG = 65_535
-"""Maximum connections that wait to be accepted. The kernel lowers it to net.core.somaxconn, which Go uses too."""
 
 
 ServerConnection: TypeAlias = "Connection | Http1 | WebSocket | _NewConnection"
@@ -73,7 +65,7 @@ class HttpServer:
 
         Args:
             app: the application that handles the requests.
-            listener: a socket from `listen` or `listen_unix`.
+            listener: a socket from `raftkv.system.listening`.
             max_concurrent_streams: the limit on open streams of each HTTP/2 connection.
             grace_seconds: how long `stop` waits for requests.
             tls: the TLS settings, if any. A `ListenerTls` has already loaded its files, and can be passed from one
@@ -369,69 +361,3 @@ class _NewConnection(asyncio.Protocol):
 
     def shutdown(self) -> None:
         """Keep waiting for the first bytes. The server then shuts down the protocol that they select."""
-
-
-def listen(host: str, port: int) -> socket.socket:
-    """Bind a TCP listener; port 0 selects a free port.
-
-    As in Go, an empty host means all addresses of IPv4 and IPv6, and a name means its IPv4 address if it has one.
-
-    Raises:
-        OSError: the address is in use or not local.
-    """
-    both = not host and socket.has_dualstack_ipv6()
-    found = socket.getaddrinfo("::" if both else host or "0.0.0.0", port, type=socket.SOCK_STREAM)
-    family, kind, protocol, _, address = min(found, key=lambda one: one[0] != socket.AF_INET)
-    listener = socket.socket(family, kind, protocol)
-    sockets.allow_restart(listener)
-    if both:
-        listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    # Let TCP detect clients that have vanished, because the server sends no HTTP/2 pings.
-    sockets.detect_dead_peers(listener, _DEAD_PEER_SECONDS)
-    return _bind(listener, address)
-
-
-def listen_unix(path: str) -> socket.socket:
-    """Bind a Unix socket, which replaces that of a dead process.
-
-    Raises:
-        OSError: the path is in use.
-    """
-    # Without the lock, two members that start at once could both find a dead socket, and one remove the other's. Only
-    # its owner may read the lock file, because everyone who can read the file could hold the lock.
-    with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock, sockets.ShortPath(path) as short:
-        try:
-            files.lock(lock.fileno())
-        except BlockingIOError:
-            raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE)) from None
-        if Path(path).is_socket():
-            with socket.socket(sockets.unix_family()) as probe:
-                probe.setblocking(False)
-                if probe.connect_ex(short) == errno.ECONNREFUSED:
-                    os.unlink(path)
-        return _bind(_UnixListener(path), short)
-
-
-class _UnixListener(socket.socket):
-    def __init__(self, path: str) -> None:
-        super().__init__(sockets.unix_family())
-        self._path = path
-
-    def close(self) -> None:
-        """Remove the socket's file, then close the socket. After the close, another process could own the path."""
-        with contextlib.suppress(OSError):
-            # A socket that is not bound has no name, and the file is that of another process.
-            if self.getsockname():
-                os.unlink(self._path)
-        super().close()
-
-
-def _bind(listener: socket.socket, address: Any) -> socket.socket:
-    try:
-        listener.bind(address)
-        listener.listen(_BACKLOG)
-        listener.setblocking(False)
-    except OSError:
-        listener.close()
-        raise
-    return listener

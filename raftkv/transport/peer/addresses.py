@@ -7,9 +7,7 @@ go to the listed URLs.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from ipaddress import ip_address
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
 from raftkv.raft import AppendEntriesResponse, HeartbeatResponse, NodeId, ReadIndexResponse, RequestVoteResponse
 
@@ -63,30 +61,3 @@ class AddressBook(NamedTuple):
 
 def _uses_tls(url: str) -> bool:
     return url.lower().startswith("https:")
-
-
-def url_problem(url: str, *, listen: bool) -> str | None:
-    """Return what is wrong with a URL, or None. A listen URL needs an IP address or localhost, as in etcd."""
-    try:
-        parts = urlsplit(url)
-        host, port = parts.hostname, parts.port
-    except ValueError as error:
-        return f"{url} is not a URL: {error}"
-    if not url:
-        return "no valid URLs given"
-    if parts.scheme not in ("http", "https"):
-        return f"URL scheme must be http or https: {url} (or unix://PATH, for clients)"
-    if port is None:
-        return f'URL address does not have the form "host:port": {url}'
-    if parts.path or parts.query or parts.fragment:
-        return f"URL must not contain a path: {url}"
-    if "@" in parts.netloc:
-        return f"URL must not contain a user: {url}"
-    if not host:
-        return None if listen else f'URL must be "host:port" (unexpected empty host ({url}))'
-    if listen and host != "localhost":
-        try:
-            ip_address(host)
-        except ValueError:
-            return f"expected IP in URL for binding ({url})"
-    return None

@@ -12,9 +12,10 @@ from urllib.parse import quote, unquote
 
 from raftkv import errors
 from raftkv.protocol.status import Code, StatusError
+from raftkv.protocol.urls import url_problem
 from raftkv.raft import NodeId
 from raftkv.transport.grpc import Context
-from raftkv.transport.peer.addresses import Announcement, url_problem
+from raftkv.transport.peer.addresses import Announcement
 
 logger = logging.getLogger(__name__)
 

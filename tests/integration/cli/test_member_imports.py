@@ -31,7 +31,7 @@ print("imported:", *set(sys.modules) - before, file=sys.stderr)
 """
 FORBID_IMPORTS = """
 import sys
-from raftkv import main
+from raftkv import main, serve
 
 class Forbidden:
     def find_spec(name, *_):
@@ -42,7 +42,7 @@ def forbid():
     sys.meta_path.insert(0, Forbidden)
     print("imports are forbidden", file=sys.stderr)
 
-main._tune_interpreter = forbid
+serve._tune_interpreter = forbid
 main.main()
 """
 UPGRADE = (

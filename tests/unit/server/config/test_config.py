@@ -259,6 +259,16 @@ def test_unknown_environment_variables_cause_a_warning() -> None:
     ]
 
 
+def test_the_variables_of_clients_are_not_taken_for_misspelt_settings() -> None:
+    names = ("ETCD_ENDPOINTS", "ETCD_LEASE_TTL", "ETCD_AUTH_USERNAME", "ETCD_NAMESPACE", "ETCD_DATADIR")
+    assert environment_warnings(dict.fromkeys(names, "1")) == [
+        "unknown environment variable ETCD_AUTH_USERNAME: see `raftkv --help` (ignored)",
+        "unknown environment variable ETCD_DATADIR: did you mean ETCD_DATA_DIR? (ignored)",
+        "unknown environment variable ETCD_LEASE_TTL: see `raftkv --help` (ignored)",
+        "unknown environment variable ETCD_NAMESPACE: see `raftkv --help` (ignored)",
+    ]
+
+
 @pytest.mark.parametrize(("size", "warned"), [(1, False), (2, True), (3, False), (4, True), (5, False)])
 def test_an_even_number_of_members_causes_a_warning(size: int, warned: bool) -> None:
     cluster = tuple((f"n{i}", (f"http://n{i}:2380",)) for i in range(size))

@@ -9,7 +9,8 @@ from cryptography import x509
 
 from raftkv.server.config import ConfigError
 from raftkv.server.config.flags import parse
-from raftkv.server.config.tls import CIPHERS, dial_tls, listener_tls, needs_own, own_files, tls_warnings
+from raftkv.server.config.tls import dial_tls, listener_tls, needs_own, own_files
+from raftkv.server.config.tls_settings import CIPHERS, tls_warnings
 from raftkv.transport.http.self_signed import ensure_certificate
 from raftkv.transport.http.tls import DialTls, Tls
 

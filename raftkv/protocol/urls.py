@@ -1,0 +1,31 @@
+"""The URLs of members, as flags and membership changes accept them."""
+
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+
+def url_problem(url: str, *, listen: bool) -> str | None:
+    """Return what is wrong with a URL, or None. A listen URL needs an IP address or localhost, as in etcd."""
+    try:
+        parts = urlsplit(url)
+        host, port = parts.hostname, parts.port
+    except ValueError as error:
+        return f"{url} is not a URL: {error}"
+    if not url:
+        return "no valid URLs given"
+    if parts.scheme not in ("http", "https"):
+        return f"URL scheme must be http or https: {url} (or unix://PATH, for clients)"
+    if port is None:
+        return f'URL address does not have the form "host:port": {url}'
+    if parts.path or parts.query or parts.fragment:
+        return f"URL must not contain a path: {url}"
+    if "@" in parts.netloc:
+        return f"URL must not contain a user: {url}"
+    if not host:
+        return None if listen else f'URL must be "host:port" (unexpected empty host ({url}))'
+    if listen and host != "localhost":
+        try:
+            ip_address(host)
+        except ValueError:
+            return f"expected IP in URL for binding ({url})"
+    return None
