@@ -102,10 +102,21 @@ class Starter:
             ConflictingHistories: a repair has found committed entries that the others lack.
             OSError, WalError: the disk fails.
         """
-        host = self._host
         if self._is_first_look:
-            use_up = partial(markers.use_up_force, host.disk, self._data_dir, given=self._config.force_new_cluster)
-            self._config = replace(self._config, force_new_cluster=await host.blocking(use_up))
+            may_force = partial(
+                markers.may_force, self._host.disk, self._data_dir, given=self._config.force_new_cluster
+            )
+            self._config = replace(self._config, force_new_cluster=await self._host.blocking(may_force))
+        try:
+            return await self._until_open(failure)
+        except StartError:
+            # Files or flags can be refused before the decision on --force-new-cluster.
+            if self._config.force_new_cluster:
+                await self._host.blocking(partial(markers.use_up_force, self._host.disk, self._data_dir))
+            raise
+
+    async def _until_open(self, failure: BaseException | None) -> OpenData:
+        host = self._host
         while True:
             if not self._is_first_look:
                 await self._scope.end()
@@ -196,6 +207,8 @@ class Starter:
             if directory.identity and case in (Case.NOT_ASKED, Case.FORCE_DELAYED):
                 return
             self._config = replace(config, force_new_cluster=False)
+            if case is not Case.FORCED:
+                await self._host.blocking(partial(markers.use_up_force, self._host.disk, self._data_dir))
             if case not in (Case.FORCED, Case.FORCE_IMPOSSIBLE):
                 why = (
                     "a running leader lists a member at this URL"
@@ -249,6 +262,8 @@ class Starter:
         if force:
             force_new_cluster(self._config, wal, contents, self._host.rng)
             markers.remove_markers(disk, self._data_dir)
+            # This comes last, so that a crash repeats the forced start. Nothing has been served in between.
+            markers.use_up_force(disk, self._data_dir)
         return OpenData(Identity.decode(contents.identity), wal, contents, store, membership, known_peers)
 
     async def _create(self, directory: Directory, files: Files, identity: Identity, known: KnownMembers) -> None:

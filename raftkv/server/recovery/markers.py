@@ -8,7 +8,7 @@ or repairs itself.
     member/wal/conflicts     another member contradicts this one about a term or about committed entries
     member/store/differs     the state in the store differs from that of a majority
     member/took-part         there is no log, but another member knows that this one has run before
-    member/force-used        the last start had --force-new-cluster
+    member/force-used        a start has decided on --force-new-cluster, and all later ones had the flag too
 
 The marker file of a log or a store is in its directory, so it is moved or replaced together with it. Only the existence
 of a marker file counts; its text is for operators. All functions block, and raise OSError.
@@ -65,17 +65,20 @@ def rollback(disk: Disk, data_dir: DataDir, identity: Identity) -> DataLost | No
     return DataLost(problem, f"{problem}, and it may have forgotten votes too: {remedy}")
 
 
-def use_up_force(disk: Disk, data_dir: DataDir, *, given: bool) -> bool:
-    """Durably record whether this start has --force-new-cluster. Return whether it has, and the last one had not."""
+def may_force(disk: Disk, data_dir: DataDir, *, given: bool) -> bool:
+    """Return whether --force-new-cluster is `given` and not used up. A start without the flag makes it usable again."""
     used = FORCE_USED in disk.list(data_dir.path)
     if given and used:
         warn_of_ignored_force(data_dir, "an earlier start or a restore has used it up")
-    elif given:
-        _write(disk, data_dir.path, FORCE_USED, "--force-new-cluster is ignored while this file exists")
     elif used:
         disk.remove(os.path.join(data_dir.path, FORCE_USED))
         disk.sync_directory(data_dir.path)
     return given and not used
+
+
+def use_up_force(disk: Disk, data_dir: DataDir) -> None:
+    """Durably record that a start has decided on --force-new-cluster, so that later starts ignore the flag."""
+    _write(disk, data_dir.path, FORCE_USED, "--force-new-cluster is ignored while this file exists")
 
 
 def warn_of_ignored_force(data_dir: DataDir, reason: str) -> None:

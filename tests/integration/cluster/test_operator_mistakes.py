@@ -1,6 +1,7 @@
 """Wrong or forgotten flags at a start lose no write, and mix no clusters."""
 
 import shutil
+import socket
 from pathlib import Path
 
 import pytest
@@ -123,6 +124,26 @@ def test_a_forgotten_force_is_ignored_until_the_operator_forces_again(tmp_path: 
         (forced.data / "member/force-used").unlink()
         forced.start()
         assert size(forced) == 1
+
+
+def test_a_start_that_is_stopped_before_its_decision_does_not_use_up_the_force(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2) as two, socket.socket() as silent:
+        forced, lost = two.members
+        two.kill()
+        silent.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        silent.bind(("127.0.0.1", int(lost.peer_url.rpartition(":")[2])))
+        silent.listen()
+        silent.settimeout(60)
+        forced.arguments.append(FORCE)
+        # The survey waits for two election timeouts.
+        forced.set_flag("--election-timeout", "50000")
+        forced.start()
+        with silent.accept()[0]:
+            forced.kill()
+        silent.close()
+        forced.start()
+        assert size(forced) == 1
+        assert (forced.data / "member/force-used").exists()
 
 
 def test_a_force_beside_a_healthy_majority_is_ignored_and_used_up(tmp_path: Path) -> None:

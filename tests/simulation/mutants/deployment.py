@@ -69,7 +69,7 @@ def ignores_moved_peers(original: Any) -> Any:
 @replaces(markers, "use_up_force")
 def forces_at_every_start(original: Any) -> Any:
     """A start does not use up --force-new-cluster."""
-    return lambda disk, data_dir, given: given
+    return lambda disk, data_dir: None
 
 
 @searched("I50", seeds=20, seconds=1, faults="deployment/needless-force")

@@ -248,14 +248,14 @@ def forced_start(deployment: Deployment) -> None:
     datacenter.run_for(rng.uniform(0.1, 1))
     old.close()
     service = deployment.service = Service(datacenter, [survivor], old)
-    had_flag, lives = survivor.config.force_new_cluster, survivor.lives
+    had_flag = survivor.config.force_new_cluster
     configure([survivor], force_new_cluster=True)
     deployment.share_list()
     datacenter.start(survivor)
     datacenter.run_for(MISTAKE_SECONDS)
     datacenter.calm()
-    if had_flag or survivor.lives > lives + 1:
-        # An earlier start, or one that crashed, may have used the flag up. It works again after a start without it.
+    if had_flag:
+        # An earlier start may have used the flag up. It works again after a start without it.
         for force in (False, True):
             datacenter.stop(survivor)
             configure([survivor], force_new_cluster=force)
