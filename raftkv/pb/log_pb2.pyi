@@ -265,16 +265,18 @@ class MemberVersion(_message.Message):
     def __init__(self, member: _Optional[int] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ...) -> None: ...
 
 class Identity(_message.Message):
-    __slots__ = ("cluster_id", "member_id", "cluster_token", "history")
+    __slots__ = ("cluster_id", "member_id", "cluster_token", "history", "ancestors")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    ANCESTORS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     member_id: int
     cluster_token: str
     history: str
-    def __init__(self, cluster_id: _Optional[int] = ..., member_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., history: _Optional[str] = ...) -> None: ...
+    ancestors: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_id: _Optional[int] = ..., member_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., history: _Optional[str] = ..., ancestors: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class HardState(_message.Message):
     __slots__ = ("term", "voted_for", "commit")

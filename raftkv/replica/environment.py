@@ -102,8 +102,8 @@ class ReplicaOptions:
     watch_budget: int = WATCH_BUDGET
     strict_reconfig_check: bool = True
     """Refuse membership changes that could cost the quorum."""
-    has_history: bool = True
-    """Whether the identity in the log has a history ID. Otherwise the replica agrees on one with the other founders."""
+    history: str | None = None
+    """The history ID in the log's identity. Unless it is agreed, the replica agrees on one. None: it needs none."""
     max_learners: int = 1
 
     @property

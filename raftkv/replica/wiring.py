@@ -154,7 +154,7 @@ def connect(
     inputs = _build_inputs(runtime, membership)
     core = _build_core(runtime, inputs, store, membership, headers)
     requests = _build_requests(runtime, inputs, core, headers)
-    founding = Founding(node, core.state, environment.rng, recorded=options.has_history)
+    founding = Founding(node, core.state, environment.rng, options.history)
     persistence = _build_persistence(runtime, inputs, core, requests, wal, founding)
     appliers = _build_appliers(runtime, inputs, core, requests, persistence)
     integrity = _build_integrity(runtime, inputs, core, requests, persistence)

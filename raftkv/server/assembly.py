@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import Coroutine
 from dataclasses import replace
+from functools import partial
 
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
@@ -111,7 +112,7 @@ def assemble(
         membership=membership,
         headers=headers,
         environment=environment,
-        options=replace(options, has_history=bool(identity.history)),
+        options=replace(options, history=identity.history),
     )
 
 
@@ -192,8 +193,29 @@ def watch_for_damage(
     ]
 
 
+async def _agree_on_history(replica: Replica) -> None:
+    """Let a restored member propose candidates until the winner is durable in its log's identity."""
+    founding = replica.components.founding
+    while founding.delays_name:
+        await replica.api.leadership.wait()
+        try:
+            # Once the winner is known, the proposal is empty. Its entry follows the identity to the disk.
+            attributes = log_pb2.MemberAttributes(history=founding.candidate())
+            await replica.api.consensus.propose("member_attributes", attributes.SerializeToString())
+        except StatusError as error:
+            logger.warning("could not agree on the ID of the restored history yet: %s", error.message)
+            await asyncio.sleep(PUBLISH_RETRY_SECONDS)
+        else:
+            await replica.until(partial(_is_durable, replica, replica.state.index))
+
+
+def _is_durable(replica: Replica, index: int) -> bool:
+    return replica.node.log.durable >= index
+
+
 async def publish(config: Config, replica: Replica, version: str = "") -> None:
     """Publish this member's name, client URLs, release and cluster version: retry until they have been applied."""
+    await _agree_on_history(replica)
     attributes = log_pb2.MemberAttributes(
         member_id=replica.node.id,
         name=config.name,

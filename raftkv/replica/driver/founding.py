@@ -1,56 +1,100 @@
-"""How the founders of a cluster agree on the ID of its history, and record it in their logs (docs/decisions/0043).
+"""How founders and restored members agree on the ID of their history, and record it (docs/decisions/0043).
 
-Each founder publishes a random candidate with its name, and the first one in the log wins. A founder with peers serves
-clients only after it has applied its own name, so the winner is committed before the first write of a client.
+Each proposes a random candidate, and the first one in the log wins. A member with peers serves clients only after it
+has applied its own name, so the winner is committed before the first write of a client.
+
+A founder publishes its candidate with its name. A restored member publishes its name only once the winner is in its
+log's identity. If it has a name and later lacks the winner, it must therefore have been restored again.
 """
 
 import random
+from collections.abc import Iterator
 
 from raftkv.pb import log_pb2
-from raftkv.raft import EntryKind, RaftNode
+from raftkv.raft import EntryKind, NodeId, RaftNode
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.transport.peer.authentication import FOUNDED, history_id
+from raftkv.transport.peer import histories
+
+SEARCHED_ENTRIES = 1000
+"""Maximum number of unapplied entries that are searched for a name. Names are among the first entries of a log."""
 
 
 class Founding:
-    """One member's part in the agreement. It does nothing once the log's identity has a history."""
+    """One member's part in the agreement. It implements `Agreement` for the member's authenticator."""
 
-    def __init__(self, node: RaftNode, state: ReplicatedState, rng: random.Random, *, recorded: bool) -> None:
+    def __init__(self, node: RaftNode, state: ReplicatedState, rng: random.Random, history: str | None) -> None:
         """Begin with what the log and the store hold.
 
         Args:
             node: the Raft node, whose log is only read.
             state: holds the winner once it has been applied.
             rng: draws the candidate.
-            recorded: whether the log's identity already has a history.
+            history: the history ID in the log's identity; None: this replica needs none.
         """
         self._node = node
         self._state = state
         self._rng = rng
-        self._recorded = recorded
+        self._history = history or ""
+        self._recorded_after = -1 if history is None or histories.is_agreed(history) else None
+        """The last index of the log when the winner was added to its identity; None until then."""
+
+    @property
+    def delays_name(self) -> bool:
+        """Whether this member was restored, and the winner may not be durable in its log's identity yet."""
+        is_durable = self._recorded_after is not None and self._node.log.durable > self._recorded_after
+        return self._history.startswith(histories.RESTORED) and not is_durable
 
     def candidate(self) -> str:
-        """Return a random history ID to publish; empty if this member has a history."""
-        return "" if self._recorded else history_id(FOUNDED, self._rng.randbytes(8))
+        """Return a random history ID to propose; empty if this member knows the winner."""
+        return "" if self._recorded_after is not None else histories.candidate_id(self._history, self._rng.randbytes(8))
 
     def take_identity_suffix(self) -> bytes:
         """Return the encoded winner for the log's identity, once, as soon as it is committed; otherwise nothing."""
-        if self._recorded:
+        if self._recorded_after is not None:
             return b""
-        winner = self._state.membership.history or self._first_unapplied()
-        self._recorded = bool(winner)
-        return log_pb2.Identity(history=winner).SerializeToString()
-
-    def _first_unapplied(self) -> str:
         # A late founder receives the winner together with writes of clients. If it waited until the winner is applied,
         # a crash could leave it with those writes but without a history.
+        applied = self._state.membership.history
+        winner = applied if histories.is_agreed(applied) else self._first_candidate(self._node.log.commit)
+        if winner:
+            self._recorded_after = self._node.log.last_index
+        return log_pb2.Identity(history=winner).SerializeToString()
+
+    def claim(self) -> str:
+        """Return what a member that has not applied the winner tells the others about its history."""
+        log = self._node.log
+        if not self._history or self._state.index < log.snapshot_index:
+            return self._history
+        return histories.claim(self._history, self._first_candidate(log.last_index), log.last_term)
+
+    def took_part(self, member: NodeId) -> bool:
+        """Return whether a member was restored with this one, and is known to have recorded the winner, or is gone."""
+        membership, applied = self._state.membership, self._state.index
+        if not self._history.startswith(histories.RESTORED) or all(
+            member != one.ID for one in membership.initial_members
+        ):
+            return False
+        if membership.is_removed(member) or any(member == one.ID and one.name for one in membership.members):
+            return True
+        last = min(self._node.log.last_index, applied + SEARCHED_ENTRIES)
+        return any(attributes.member_id == member for _, attributes in self._unapplied(last))
+
+    def _first_candidate(self, last: int) -> str:
+        found = (histories.agreed_id(one.history, term) for term, one in self._unapplied(last) if one.history)
+        return next(found, "")
+
+    def _unapplied(self, last: int) -> Iterator[tuple[int, log_pb2.MemberAttributes]]:
+        """Yield what members have published in the unapplied entries up to `last`, with the term of each entry."""
         log, applied = self._node.log, self._state.index
         if applied < log.snapshot_index:
             # The snapshot that is being installed may hold an earlier candidate.
-            return ""
-        for entry in log.slice(applied + 1, log.commit + 1):
+            return
+        for entry in log.slice(applied + 1, last + 1):
             if entry.kind is EntryKind.NORMAL:
-                for proposal in log_pb2.Batch.FromString(entry.data).proposals:
-                    if proposal.member_attributes.history:
-                        return proposal.member_attributes.history
-        return ""
+                yield from ((entry.term, one) for one in published_in(entry.data))
+
+
+def published_in(data: bytes) -> list[log_pb2.MemberAttributes]:
+    """Return what members publish in the data of a normal entry."""
+    proposals = log_pb2.Batch.FromString(data).proposals
+    return [one.member_attributes for one in proposals if one.HasField("member_attributes")]

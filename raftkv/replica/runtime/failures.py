@@ -44,10 +44,10 @@ def removal(member: NodeId) -> str:
 def explain_conflict(evidence: str) -> str:
     """Return causes and remedy of conflicting histories, in one line."""
     return (
-        f"the members have conflicting histories: {evidence}. Members were started from older copies of their data, "
-        "or a snapshot was restored twice with the same token. Delete nothing yet, because any member may "
-        "have writes that the others lack. Stop them all, save the data of each one (`raftctl snapshot salvage "
-        "DATA_DIR FILE`), and restore all from the file that you want to keep, with a new --initial-cluster-token"
+        f"the members have conflicting histories: {evidence}. Members were started from older copies of their data. "
+        "Delete nothing yet, because any member may have writes that the others lack. Stop them all, save the data of "
+        "each one (`raftctl snapshot salvage DATA_DIR FILE`), and restore all from the file that you want to keep, "
+        "with a new --initial-cluster-token"
     )
 
 

@@ -15,6 +15,7 @@ from raftkv.replica.state.versions import Versions
 from raftkv.store.engine import META, Tables
 from raftkv.store.mvcc import Store
 from raftkv.transport.peer.addresses import AddressBook, Announcement
+from raftkv.transport.peer.histories import agreed_id, is_agreed
 
 _MEMBERS = b"members"
 _CONF_STATE = b"conf_state"
@@ -109,7 +110,7 @@ class Membership:
         self.changed_at = 0
         """Log index of the last membership change."""
         self.history = ""
-        """The history ID as of the applied entries; empty until the founders have agreed."""
+        """The history ID as of the applied entries. Until it is agreed, it is empty or the hash of a restore."""
         self.versions = Versions(store)
         """The versions of the members, and the cluster version."""
         self.load()
@@ -149,7 +150,7 @@ class Membership:
         self._save()
 
     def begin_history(self, history: str) -> None:
-        """Record the history ID of a restored cluster."""
+        """Record the hash by which the members of a restored cluster find each other."""
         self.history = history
         self._save()
 
@@ -245,12 +246,13 @@ class Membership:
 
     # Changes
 
-    def publish(self, attributes: log_pb2.MemberAttributes) -> None:
+    def publish(self, attributes: log_pb2.MemberAttributes, term: int = 0) -> None:
         """Apply the name, client URLs and version that a member has published; ignored if the member is unknown.
 
-        The first candidate for the history ID wins, whichever member has published it.
+        The first candidate for the history ID wins, whichever member has published it. `term` is that of the entry.
         """
-        self.history = self.history or attributes.history
+        if attributes.history and not is_agreed(self.history):
+            self.history = agreed_id(attributes.history, term)
         member = self._members.get(attributes.member_id)
         if member is not None:
             member.name = attributes.name

@@ -182,7 +182,7 @@ class ReplicatedState:
         short: dict[str, Callable[[Any], bytes | None]] = {
             "compaction": lambda request: store.compact(request.revision),
             "lease_checkpoints": self._checkpoint_leases,
-            "member_attributes": membership.publish,
+            "member_attributes": self._publish,
             "cluster_version_confirmation": self._confirm_cluster_version,
             "state_check": self._check_state,
             "timeline_marker": self._store_timeline_marker,
@@ -343,6 +343,10 @@ class ReplicatedState:
         except StatusError as refused:
             error = refused
         self._on_conf_change(change, entry.index, error)
+
+    def _publish(self, attributes: log_pb2.MemberAttributes) -> None:
+        assert self._applying is not None, "no entry is in progress"
+        self.membership.publish(attributes, self._applying.term)
 
     def _confirm_cluster_version(self, confirmation: log_pb2.ClusterVersionConfirmation) -> None:
         assert self._applying is not None, "no entry is in progress"

@@ -14,6 +14,7 @@ import shlex
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.pb.peer_pb2 import KnownMembers
 from raftkv.raft import Entry, EntryKind
+from raftkv.replica.driver.founding import published_in
 from raftkv.replica.persistence.snapshot_files import open_backend
 from raftkv.replica.state.membership import Membership, encode_conf_state, stored_conf_state
 from raftkv.replica.state.state_machine import applied_position
@@ -27,7 +28,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import RefusedLog, Wal, WalContents, votes
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, with_retries
-from raftkv.transport.peer.authentication import FORCED, history_id
+from raftkv.transport.peer.histories import FORCED, agreed_id, history_id, is_agreed
 
 logger = logging.getLogger(__name__)
 
@@ -210,11 +211,22 @@ def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
     logger.warning("the log continues from the store, which has applied the entries up to %d", index)
 
 
+def _agreed_history(contents: WalContents) -> str:
+    """Return the history ID of a log whose entries all count as committed; empty if it has none."""
+    history = Identity.decode(contents.identity).history
+    if is_agreed(history):
+        return history
+    normal = ((term, data) for term, _, kind, data in contents.entries if kind == EntryKind.NORMAL)
+    return next(
+        (agreed_id(one.history, term) for term, data in normal for one in published_in(data) if one.history), ""
+    )
+
+
 def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: random.Random) -> None:
     """Make a member the only one of its cluster (--force-new-cluster), without asking the others. Blocks.
 
     Every entry of its log counts as committed, because acknowledged writes are among them. One more entry removes all
-    other members for good. The same write begins a new history, to which they are strangers.
+    other members for good. The same write begins a new history, which names the old one as its ancestor.
 
     Args:
         config: provides the member's new peer URLs.
@@ -226,6 +238,7 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
         WalError: the log cannot be written.
     """
     member, history = Identity.decode(contents.identity).member_id, history_id(FORCED, rng.randbytes(8))
+    parent = _agreed_history(contents)
     term, voted_for, _ = contents.hard_state
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
     own = rpc_pb2.Member(ID=member, peerURLs=config.initial_advertise_peer_urls)
@@ -233,8 +246,8 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
     entry = Entry(term, last + 1, EntryKind.CONF_CHANGE, data)
     contents.hard_state = (term, voted_for, last + 1)
     contents.entries.append((term, last + 1, EntryKind.CONF_CHANGE, data))
-    # In protobuf, the last value of a field wins.
-    suffix = log_pb2.Identity(history=history).SerializeToString()
+    # In protobuf, the last value of a field wins, and those of a repeated field add up.
+    suffix = log_pb2.Identity(history=history, ancestors=[parent] if parent else []).SerializeToString()
     contents.identity += suffix
     wal.write([wal.encode(contents.hard_state, [entry], identity_suffix=suffix)])
     logger.warning(

@@ -18,7 +18,8 @@ from typing import NamedTuple
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.state.membership import Membership
 from raftkv.server.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN, Config, StartError, check_first_start
-from raftkv.transport.peer.authentication import PeerAuthenticator, same_history
+from raftkv.transport.peer.authentication import PeerAuthenticator
+from raftkv.transport.peer.histories import is_agreed, same_history
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +30,9 @@ class Identity:
     member_id: int
     cluster_token: str
     history: str = ""
-    """The history ID; empty for a founder that has not learned it yet. A forced start replaces it."""
+    """The history ID; until it is agreed, empty or the hash of a restore. A forced start replaces it."""
+    ancestors: tuple[str, ...] = ()
+    """The histories from which this one was forced, directly or in several steps, oldest first."""
 
     @classmethod
     def decode(cls, encoded: bytes) -> "Identity":
@@ -44,6 +47,7 @@ class Identity:
             member_id=found.member_id,
             cluster_token=found.cluster_token,
             history=found.history,
+            ancestors=tuple(found.ancestors),
         )
 
     def encode(self) -> bytes:
@@ -64,10 +68,10 @@ class Identity:
         return self.cluster_id == other.cluster_id and same_history(self.history, other.history)
 
     def authenticator(self, membership: Membership | None = None) -> PeerAuthenticator:
-        """Return an authenticator with these IDs. A founder's takes the history from `membership` once it is there."""
-        if self.history or membership is None:
+        """Return an authenticator with these IDs. It takes a history that is not agreed yet from `membership`."""
+        if is_agreed(self.history) or membership is None:
             return PeerAuthenticator(self.cluster_id, self.member_id, lambda: self.history)
-        return PeerAuthenticator(self.cluster_id, self.member_id, lambda: membership.history)
+        return PeerAuthenticator(self.cluster_id, self.member_id, lambda: membership.history or self.history)
 
 
 class RestoredToken(NamedTuple):

@@ -43,7 +43,7 @@ from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system import resources
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.failpoints import failpoint
-from raftkv.transport.peer.authentication import RESTORED, history_id
+from raftkv.transport.peer.histories import RESTORED, history_id
 
 RESTORING = "restoring"
 INDEX, TERM = 1, 1
@@ -211,7 +211,7 @@ def _copy(disk: Disk, path: str, directory: str, writing: Progress) -> Backend:
 def take_over(
     store: Store, identity: Identity, members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored
 ) -> Identity:
-    """Make a store that of a new cluster, durably. Return the member's identity with its history ID.
+    """Make a store that of a new cluster, durably. Return the member's identity with the hash of its history.
 
     Args:
         store: the restored store.

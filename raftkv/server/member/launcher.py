@@ -59,6 +59,7 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
             if search.cancelled() or search.exception():
                 raise errors.Stopped
 
+    network.authenticator.follow(replica.components.founding)
     network.attach(replica, admit)
     scope.closing.push_async_callback(replica.components.incoming.close)
     scope.closing.push_async_callback(replica.close)

@@ -255,7 +255,7 @@ class MemberLifecycle:
             await replica.until(lambda: not replica.node.leader, lazy=True)
             await asyncio.sleep(replica_options(config).request_seconds)
             if not replica.node.leader:
-                identity = replace(self.identity, history=self.identity.history or membership.history)
+                identity = replace(self.identity, history=self.identity.authenticator(membership).history)
                 own = Directory(identity=identity, members=[Member(peerURLs=one) for one in membership.peers.values()])
                 survey = await Surveyor(config, own, peers, self._peer_port.callers, self._host.look_up).ask()
                 if any(identity.member_id in one.known.removed for one in survey.clusters):

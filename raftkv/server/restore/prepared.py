@@ -23,7 +23,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, replace_file
 from raftkv.system.failpoints import failpoint
-from raftkv.transport.peer.authentication import RESTORED, history_id
+from raftkv.transport.peer.histories import RESTORED, history_id
 
 
 class PreparedRestore:

@@ -24,6 +24,7 @@ from raftkv.server.datadir.identity import Identity, founded_with, own_urls
 from raftkv.server.start.directory import Directory
 from raftkv.transport.peer.addresses import AddressBook, Announcement
 from raftkv.transport.peer.client import NoAnswer, PeerClient
+from raftkv.transport.peer.histories import is_agreed, same_history
 
 Callers = Sequence[tuple[NodeId, Announcement]]
 """The members that have called the peer port, and the URLs that they have announced."""
@@ -189,13 +190,15 @@ class Surveyor:
         if self._identity is not None:
             wanted = [self._identity]
         elif self._stored_history:
-            wanted = [one for one in existing.values() if one.history == self._stored_history]
+            wanted = [
+                one for one in existing.values() if one.history and same_history(one.history, self._stored_history)
+            ]
         else:
             wanted = [*self._seen, *(one for url, one in existing.items() if url in self._listed)]
             wanted = wanted or [one for one in existing.values() if founded_with(self._config, one)]
         found: list[Identity] = []
-        # A founder that has not learned its history yet comes last, and counts towards a cluster that has one.
-        for one in sorted(existing.values(), key=lambda one: not one.history):
+        # A member that has not learned its history yet comes last, and counts towards a cluster that has one.
+        for one in sorted(existing.values(), key=lambda one: not is_agreed(one.history)):
             if any(map(one.shares_history, wanted)) and not any(map(one.shares_history, found)):
                 found.append(one)
         self._seen += [one for one in found if one not in self._seen]

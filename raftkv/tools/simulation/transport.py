@@ -22,6 +22,7 @@ from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.transport.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata
+from raftkv.transport.peer.histories import is_agreed
 from raftkv.transport.peer.lanes import is_bulk
 from raftkv.transport.peer.paths import MESSAGES, SNAPSHOT
 
@@ -191,7 +192,10 @@ class SimulatedTransport:
     def _is_admitted(self, other: "SimulatedTransport", to: NodeId) -> bool:
         """Return whether another process would accept a stream from this one to the member `to`."""
         own, theirs = self.authenticator, other.authenticator
-        return theirs.member_id == to and theirs.is_own(own.cluster_id, own.history)
+        if theirs.member_id != to or not theirs.is_own(own.cluster_id, own.claim):
+            return False
+        sides = ((own, theirs), (theirs, own))
+        return not any(not is_agreed(one.history) and peer.took_part(one.member_id) for one, peer in sides)
 
     def _receive(self, message: Message) -> None:
         if message.sender not in self._known_peers:

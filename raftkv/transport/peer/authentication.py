@@ -5,9 +5,9 @@ and forced start begins a new history. A member of another history is a stranger
 """
 
 import asyncio
-import hashlib
 import logging
 from collections.abc import AsyncIterable, AsyncIterator, Callable
+from typing import Protocol
 from urllib.parse import quote, unquote
 
 from raftkv import errors
@@ -16,11 +16,14 @@ from raftkv.protocol.urls import url_problem
 from raftkv.raft import NodeId
 from raftkv.transport.grpc import Context
 from raftkv.transport.peer.addresses import Announcement
+from raftkv.transport.peer.histories import is_agreed, same_history
 
 logger = logging.getLogger(__name__)
 
 CLUSTER_ID = "x-raftkv-cluster-id"
 HISTORY = "x-raftkv-history"
+TOOK_PART = "x-raftkv-took-part"
+"""Present if the caller knows that the recipient has learned the ID of their restored history."""
 FROM = "x-raftkv-member-id"
 TO = "x-raftkv-to"
 URLS = "x-raftkv-peer-urls"
@@ -40,28 +43,16 @@ STRANGER_REMEDY = (
     "other one, and save any writes that only they have (`raftctl snapshot salvage DATA_DIR FILE`). To use one again, "
     "move its data directory away, remove it if it is still listed, and add it as a new member"
 )
-FOUNDED, RESTORED, FORCED = "founded-", "restored-", "forced-"
-"""Prefixes of history IDs, which tell how a history began."""
 
 
-def history_id(origin: str, seed: bytes) -> str:
-    """Return the ID of a history that was `FOUNDED`, `RESTORED` or `FORCED`. Equal seeds give equal IDs.
+class Agreement(Protocol):
+    """What a replica knows of the agreement on its history ID."""
 
-    >>> history_id(RESTORED, b"")
-    'restored-e3b0c44298fc1c14'
-    """
-    return origin + hashlib.sha256(seed).hexdigest()[:16]
+    def claim(self) -> str:
+        """Return what the calls of this member carry until it knows the ID."""
 
-
-def same_history(one: str, other: str) -> bool:
-    """Return whether two members may belong to the same history. A founder's ID is empty until it has learned it.
-
-    >>> same_history("", "founded-01"), same_history("", "restored-01"), same_history("founded-01", "founded-02")
-    (True, False, False)
-    """
-    if one and other:
-        return one == other
-    return (one or other or FOUNDED).startswith(FOUNDED)
+    def took_part(self, member: NodeId) -> bool:
+        """Return whether a restored member must know the ID, because it has taken part in this history."""
 
 
 def announcement_metadata(own: Announcement) -> tuple[tuple[str, str], ...]:
@@ -96,10 +87,11 @@ class PeerAuthenticator:
     """Identifies one member in its calls, and admits calls from its own cluster and history that are meant for it."""
 
     def __init__(self, cluster_id: int, member_id: NodeId, history: Callable[[], str]) -> None:
-        """`history` returns the member's history ID. It may change once, from empty to that of a founding."""
+        """`history` returns the member's history ID. It may change once, when the members have agreed on it."""
         self.cluster_id = cluster_id
         self.member_id = member_id
         self._history = history
+        self._agreement: Agreement | None = None
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
         self._strangers: dict[NodeId, float] = {}
         """Time of the last refusal (seconds) by stranger, oldest first."""
@@ -108,21 +100,36 @@ class PeerAuthenticator:
 
     @property
     def history(self) -> str:
-        """This member's history ID; empty for a founder that has not learned it yet."""
+        """This member's history ID. Until it `is_agreed`, it is empty or only the hash of a restore."""
         return self._history()
+
+    @property
+    def claim(self) -> str:
+        """What this member's calls say about its history."""
+        history = self._history()
+        return history if self._agreement is None or is_agreed(history) else self._agreement.claim()
+
+    def follow(self, agreement: Agreement) -> None:
+        """Take the claim, and the members that have taken part, from a replica."""
+        self._agreement = agreement
+
+    def took_part(self, member: NodeId) -> bool:
+        """Return whether a member that lacks the ID of this history must have been restored again."""
+        return self._agreement is not None and is_agreed(self.history) and self._agreement.took_part(member)
 
     def metadata(self, to: NodeId) -> tuple[tuple[str, str], ...]:
         """Return the metadata that identifies this member as the caller, and the intended recipient."""
         return (
             (CLUSTER_ID, f"{self.cluster_id:x}"),
-            (HISTORY, self.history),
+            (HISTORY, self.claim),
             (FROM, f"{self.member_id:x}"),
             (TO, f"{to:x}"),
+            *([(TOOK_PART, "1")] if self.took_part(to) else ()),
         )
 
     def is_own(self, cluster_id: int, history: str) -> bool:
         """Return whether a caller or a response with these IDs belongs to this member's cluster and history."""
-        return cluster_id == self.cluster_id and same_history(history, self.history)
+        return cluster_id == self.cluster_id and same_history(history, self.claim)
 
     def strangers(self) -> list[NodeId]:
         """Return the members of other histories or clusters that were refused recently, or have refused this one."""
@@ -146,13 +153,29 @@ class PeerAuthenticator:
         Raises:
             StatusError: FAILED_PRECONDITION, with a message that begins with `STRANGER`.
         """
-        if same_history(history, self.history):
+        if same_history(history, self.claim):
             return
-        self._count_refusal(sender)
         problem = (
-            f"member {sender:x} has {_describe(history)}, but member {self.member_id:x} has {_describe(self.history)}"
+            f"member {sender:x} has {_describe(history)}, but member {self.member_id:x} has {_describe(self.claim)}"
         )
-        if self._refusals.allows((sender, history)):
+        self._refuse(sender, address, problem)
+
+    def _check_not_restored_again(self, sender: NodeId, context: Context) -> None:
+        """Refuse a call if one side has taken part in the other's history, and has lost its data by a new restore."""
+        history = claimed_history(context)
+        if not is_agreed(history) and self.took_part(sender):
+            member, history = sender, self.history
+        elif TOOK_PART in context.metadata and not is_agreed(self.history):
+            member = self.member_id
+        else:
+            return
+        self._refuse(
+            sender, context.peer, f"member {member:x} was restored again after its part in {_describe(history)}"
+        )
+
+    def _refuse(self, sender: NodeId, address: str, problem: str) -> None:
+        self._count_refusal(sender)
+        if self._refusals.allows((sender, problem)):
             logger.warning("refused a member of another history, at %s: %s. %s", address, problem, STRANGER_REMEDY)
         raise StatusError(Code.FAILED_PRECONDITION, f"{STRANGER}: {problem}")
 
@@ -173,6 +196,7 @@ class PeerAuthenticator:
         cluster, sender, to = (_hexadecimal(context.metadata.get(name)) for name in (CLUSTER_ID, FROM, TO))
         if cluster == self.cluster_id and sender:
             self.check_history(claimed_history(context), sender, context.peer)
+            self._check_not_restored_again(sender, context)
             if to == self.member_id and (or_itself or sender != self.member_id):
                 return sender
         elif sender and claimed_history(context):
@@ -223,7 +247,7 @@ class LogThrottle:
 
 def _describe(history: str) -> str:
     # Quote and shorten the ID, because any caller can choose it.
-    return f"history {history[:32]!r}" if history else "an unfinished founding"
+    return f"history {history[:64]!r}" if history else "an unfinished founding"
 
 
 def _hexadecimal(value: str | bytes | None) -> int:

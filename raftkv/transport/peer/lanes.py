@@ -82,12 +82,12 @@ class Lane:
         return len(self._queue) >= MAX_URGENT_MESSAGES
 
     def flush(self, history: str) -> int:
-        """Send a newly learned history ID, then messages until the connection is congested. Return the bytes sent."""
+        """Send a changed history claim, then messages until the connection is congested. Return the bytes sent."""
         call, sent = self.call, 0
         if call is None:
             self._count(self._queued_bytes)
             return 0
-        if history and not self.sent_history:
+        if history != self.sent_history:
             self.sent_history = history
             batch = peer_pb2.MessageBatch(history=history).SerializeToString()
             call.write(batch)

@@ -19,8 +19,9 @@ so no message follows that.
 Both sides name the cluster, the sender and the recipient; other callers are refused. Responses to a caller that is not
 at its listed address travel on separate streams (`raftkv.transport.peer.addresses`).
 
-A founder opens its streams before it knows its history. It sends the ID on the open streams once it has learned it,
-because opening them again could lose proposals. Every batch is checked against the receiver's current history.
+A founder or a restored member opens its streams before it knows its history. It sends each new claim, and finally the
+ID, on the open streams, because opening them again could lose proposals. Every batch is checked against the receiver's
+current history.
 """
 
 import asyncio
@@ -58,10 +59,10 @@ from raftkv.transport.peer.authentication import (
     announcement,
     announcement_metadata,
     claimed_history,
-    same_history,
 )
 from raftkv.transport.peer.connection import ClientStream, Dialer, Metadata
 from raftkv.transport.peer.happy_eyeballs import first_connected
+from raftkv.transport.peer.histories import is_agreed, same_history
 from raftkv.transport.peer.lanes import BULK_HEADER, Lane, is_bulk
 from raftkv.transport.peer.paths import MESSAGES
 
@@ -129,7 +130,7 @@ class PeerTransport:
         """
         self.authenticator = authenticator
         self._member_id = authenticator.member_id
-        self._founding = not authenticator.history
+        self._founding = not is_agreed(authenticator.history)
         """Whether the streams have yet to be checked against the history that this member will learn."""
         self._on_messages = on_messages
         self.on_unreachable = on_unreachable
@@ -258,7 +259,7 @@ class PeerTransport:
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages; those without a known address are dropped."""
-        if self._founding and self.authenticator.history:
+        if self._founding and is_agreed(self.authenticator.history):
             self._end_founding()
         streams: dict[_Stream, None] = {}
         for message in messages:
@@ -377,7 +378,8 @@ class PeerTransport:
         sender, address = caller.member, caller.address
         self.received_bytes[sender] += len(batch)
         try:
-            caller.history = caller.history or peer_pb2.MessageBatch.FromString(batch).history
+            if not is_agreed(caller.history):
+                caller.history = peer_pb2.MessageBatch.FromString(batch).history or caller.history
             self.authenticator.check_history(caller.history, sender, address)
             messages = [
                 message
@@ -494,7 +496,7 @@ class _Stream:
 
     def flush(self) -> None:
         """Pass queued messages to the connections until they are congested."""
-        history = self._transport.authenticator.history
+        history = self._transport.authenticator.claim
         if sent := self._urgent.flush(history) + self._bulk.flush(history):
             self._transport.sent_bytes[self.peer] += sent
         if self._reported and self._urgent.writable and self._bulk.writable:
@@ -569,7 +571,7 @@ class _Stream:
         self.url, target = url, urlsplit(url).netloc
         observe = transport.round_trips[self.peer].observe
         call = ClientStream(MESSAGES, target, transport.metadata(self.peer), self.flush, observe)
-        self._urgent.sent_history = opened_with = transport.authenticator.history
+        self._urgent.sent_history, opened_with = transport.authenticator.claim, transport.authenticator.history
         bulk: asyncio.Task[None] | None = None
         try:
             await transport.dial.handshake(url, opened, call)
@@ -624,7 +626,7 @@ class _Stream:
         transport = self._transport
         metadata = (*transport.metadata(self.peer), (BULK_HEADER, "1"))
         call = ClientStream(MESSAGES, urlsplit(url).netloc, metadata, self.flush)
-        self._bulk.sent_history = transport.authenticator.history
+        self._bulk.sent_history = transport.authenticator.claim
         try:
             await transport.dial.connect(url, call)
             if not call.ended.done():

@@ -124,7 +124,76 @@ def test_restored_members_do_not_wait_for_an_old_one_that_runs(tmp_path: Path) -
             assert not {"isolated", "not-started"} & {one["code"] for one in report["findings"]}
 
 
-def test_only_equal_restores_share_a_history(tmp_path: Path) -> None:
+def keys(member: Process) -> list[str]:
+    with member.client() as client:
+        return sorted({one.key.partition("/")[0] for one in client.range(prefix="") if "/" in one.key})
+
+
+def fill(member: Process, prefix: str, count: int) -> None:
+    with member.client() as client:
+        for number in range(count):
+            client.put(f"{prefix}/{number}", "")
+
+
+@pytest.mark.parametrize("first", ["restored", "old"])
+def test_a_repeated_restore_is_another_history(tmp_path: Path, first: str) -> None:
+    with cluster(tmp_path, 3) as running:
+        *again, old = running.members
+        file = save(running, tmp_path / "s.db")
+        running.kill()
+        for member in running.members:
+            restore(running, member, file)
+        running.start()
+        fill(old, "first", 60)
+        running.kill()
+        for member in again:
+            restore(running, member, file)
+        if first == "old":
+            # These two are a majority, and the restored one has not agreed on anything yet.
+            for member in (old, again[0]):
+                member.start()
+            for member in (old, again[0]):
+                wait_log(member, IS_REFUSED)
+                wait_log(member, "was restored again")
+        start(running, *(one for one in again if not one.running()))
+        running.wait_ready(again[0])
+        fill(again[0], "second", 20)
+        if first == "restored":
+            old.start()
+        for member in again:
+            wait_log(member, REFUSES)
+            assert keys(member) == ["second"]
+        assert old.running()
+        assert not old.responds("/readyz", 1)
+        running.kill()
+        (history,) = set(map(logged_history, again))
+        assert history != logged_history(old)
+
+
+def test_a_restored_member_that_starts_late_adopts_the_history_only_once(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3) as running:
+        *early, late = running.members
+        file = save(running, tmp_path / "s.db")
+        running.kill()
+        for member in running.members:
+            restore(running, member, file)
+        start(running, *early)
+        fill(early[0], "first", 5)
+        start(running, late)
+        assert keys(late) == ["first"]
+        assert not any(REFUSES in member.log() for member in running.members)
+        late.kill()
+        history = logged_history(late)
+        # It would have forgotten its votes.
+        restore(running, late, file)
+        late.start()
+        wait_log(late, "was restored again")
+        check_healthy(running, early)
+        running.kill()
+        assert {*map(logged_history, early)} == {history} != {logged_history(late)}
+
+
+def test_only_equal_restores_share_a_hash(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as running:
         (member,) = running.members
         early, late = save(running, tmp_path / "early.db"), save(running, tmp_path / "late.db")

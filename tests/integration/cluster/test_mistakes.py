@@ -60,14 +60,13 @@ def test_a_member_with_older_data_is_told_to_be_replaced(tmp_path: Path) -> None
         write(leader, 1)
 
 
-def test_two_equal_restores_that_meet_are_told_to_delete_nothing(tmp_path: Path) -> None:
-    """They share their history ID, so only their logs show the conflict."""
+def test_a_majority_that_was_rolled_back_is_told_to_delete_nothing(tmp_path: Path) -> None:
+    """The copies share their history ID with the third member, so only the logs show the conflict."""
     with cluster(tmp_path, 3) as running:
         *restored, old = running.members
-        save(old, tmp_path / "s.db")
         running.kill()
-        for place in range(3):
-            restore(running, place, tmp_path / "s.db")
+        for member in restored:
+            shutil.copytree(member.data, tmp_path / f"{member.name}.copy")
         running.start()
         write(old, 50)
         with old.client() as client:
@@ -75,8 +74,9 @@ def test_two_equal_restores_that_meet_are_told_to_delete_nothing(tmp_path: Path)
         # Otherwise its log might not say that the last write is committed.
         flush(old)
         running.kill()
-        for place, member in enumerate(restored):
-            restore(running, place, tmp_path / "s.db")
+        for member in restored:
+            shutil.rmtree(member.data)
+            shutil.copytree(tmp_path / f"{member.name}.copy", member.data)
             member.start()
         for member in restored:
             running.wait_ready(member)

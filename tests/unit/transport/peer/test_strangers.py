@@ -36,3 +36,16 @@ async def test_both_streams_end_if_the_histories_turn_out_to_differ(idle: bool) 
         await until(lambda: min(one.transport.authenticator.refused_strangers for one in (a, b)) > 2)
         assert a.received == b.received == []
         assert (a.admitted, b.admitted) == ([2, 2], [1, 1])
+
+
+@pytest.mark.deadline(90)
+async def test_each_new_claim_of_a_restored_member_is_checked() -> None:
+    async with hosts(1, 2) as (a, b):
+        for a.history, b.history in (("restored-0--2?",) * 2, ("restored-0-a-2?", "restored-0--2?")):
+            await connect(a, b)
+            await connect(b, a)
+        b.history = "restored-0-b-2?"
+        a.received.clear()
+        b.send(heartbeat(2, 1))
+        await until(lambda: a.transport.authenticator.strangers())
+        assert a.received == []
