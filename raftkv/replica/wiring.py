@@ -158,7 +158,7 @@ def connect(
     persistence = _build_persistence(runtime, inputs, core, requests, wal, founding)
     appliers = _build_appliers(runtime, inputs, core, requests, persistence)
     integrity = _build_integrity(runtime, inputs, core, requests, persistence)
-    ticker = _build_loops(runtime, inputs, core, requests, persistence, appliers.applier)
+    ticker = _build_loops(runtime, inputs, core, requests, persistence, appliers)
 
     api = ReplicaApi(
         consensus=core.consensus,
@@ -697,7 +697,7 @@ def _build_integrity(
 
 
 def _build_loops(
-    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, persistence: _Persistence, applier: Applier
+    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, persistence: _Persistence, appliers: _Appliers
 ) -> Ticker:
     """Build the rest of `driver/`: the ticker and the Ready loop, which call all other components."""
     node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
@@ -721,6 +721,7 @@ def _build_loops(
             persistence.retired,
             persistence.flusher,
             persistence.reclaimer,
+            appliers.hub,
             RecoveryLog(node),
             runtime.conditions,
         ),
@@ -739,7 +740,7 @@ def _build_loops(
         proposals=inputs.proposals,
         reads=inputs.reads,
         writer=persistence.writer,
-        applier=applier,
+        applier=appliers.applier,
         leadership=inputs.leadership,
         send=environment.send,
         is_connected=environment.is_connected,

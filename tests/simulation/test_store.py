@@ -10,7 +10,7 @@ import pytest
 from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.watch import backlog
-from raftkv.store.watch.event import EventBatch, merge
+from raftkv.store.watch.event import EventBatch, Response
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
@@ -62,11 +62,11 @@ def test_small_limits_reach_the_rare_paths(monkeypatch: pytest.MonkeyPatch) -> N
 def test_small_limits_let_events_wait_in_watch_backlogs(monkeypatch: pytest.MonkeyPatch) -> None:
     lengths = set()
 
-    def counted_merge(batches: list[EventBatch]) -> EventBatch:
-        lengths.add(len(batches))
-        return merge(batches)
+    def counted_batch(responses: list[Response]) -> EventBatch:
+        lengths.add(len(responses))
+        return EventBatch(responses)
 
-    monkeypatch.setattr(backlog, "merge", counted_merge)
+    monkeypatch.setattr(backlog, "EventBatch", counted_batch)
     limits: dict[str, float] = {"SMALL_GROUP": 0, "BACKLOG_BYTES": 2000, "COST_PER_SECOND": 100}
     assert run(Options(seed=1, seconds=5, rate=20, watchers=3, compactions=8, limits=limits)).violation == ""
     assert max(lengths) > 1

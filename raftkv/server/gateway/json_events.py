@@ -17,6 +17,8 @@ CACHE_BYTES = 4 << 20
 """Maximum memory of the recent responses and their lines."""
 _EVENT_BYTES = 2 << 10
 """Number of bytes whose conversion takes as long as that of a small event."""
+_LINE_BYTES = 1 << 10
+"""Number of bytes whose conversion takes as long as sending a short line."""
 _ENTRY_BYTES = 200
 """Memory of a cached line without the line and its response."""
 
@@ -39,12 +41,14 @@ class WatchLines:
 
     def try_convert(self, message: bytes) -> bytes | None:
         """Return the line of a small response, or None if it needs `convert` because this iteration has no time."""
-        line = self._lines.get(message)
-        if line is None and self._budget.left > 0:
-            response = rpc_pb2.WatchResponse.FromString(message)
-            self._budget.spend(_work(message, response))
-            line = self._encode(message, response)
-        return line
+        if self._budget.left <= 0:
+            return None
+        if (line := self._lines.get(message)) is not None:
+            self._budget.spend(_work_of_sending(message))
+            return line
+        response = rpc_pb2.WatchResponse.FromString(message)
+        self._budget.spend(_work(message, response))
+        return self._encode(message, response)
 
     async def convert(self, message: bytes) -> bytes:
         """Return the line of a response.
@@ -54,8 +58,7 @@ class WatchLines:
         """
         if len(message) <= INLINE_BYTES:
             if (line := self._lines.get(message)) is not None:
-                # Sending a line costs about a quarter as much as converting it.
-                await self._budget.reserve(len(message) // 4)
+                await self._budget.reserve(_work_of_sending(message))
                 return line
             response = rpc_pb2.WatchResponse.FromString(message)
             if (work := _work(message, response)) <= INLINE_BYTES:
@@ -72,33 +75,43 @@ class WatchLines:
 
 
 def _work(message: bytes, response: rpc_pb2.WatchResponse) -> int:
-    return len(message) + len(response.events) * _EVENT_BYTES
+    return _LINE_BYTES + len(message) + len(response.events) * _EVENT_BYTES
+
+
+def _work_of_sending(message: bytes) -> int:
+    # Sending a long line costs about a quarter as much as converting it.
+    return _LINE_BYTES + len(message) // 4
 
 
 def encode_watch_response(response: rpc_pb2.WatchResponse) -> bytes:
-    """Return the same as `encode`. The events are removed from the response."""
-    events = b",".join(map(_event, response.events))
-    response.ClearField("events")
-    rest = encode(response)
-    if not events:
-        return rest
-    return b'%b%b"events":[%b]}' % (rest[:-1], b"" if rest == b"{}" else b",", events)
+    """Return the same as `encode`."""
+    fields = []
+    for field, value in response.ListFields():
+        if field.name == "events":
+            fields.append(b'"events":[%b]' % b",".join(map(_event, value)))
+        elif field.name == "header":
+            fields.append(b'"header":' + _flat(value))
+        elif field.name == "watch_id":
+            fields.append(b'"watch_id":"%d"' % value)
+        else:
+            fields.append(encode(rpc_pb2.WatchResponse(**{field.name: value}))[1:-1])
+    return b"{%b}" % b",".join(fields)
 
 
 def _event(event: kv_pb2.Event) -> bytes:
     fields = [b'"type":"DELETE"'] if event.type == kv_pb2.Event.DELETE else []
     if event.HasField("kv"):
-        fields.append(b'"kv":' + _key_value(event.kv))
+        fields.append(b'"kv":' + _flat(event.kv))
     if event.HasField("prev_kv"):
-        fields.append(b'"prev_kv":' + _key_value(event.prev_kv))
+        fields.append(b'"prev_kv":' + _flat(event.prev_kv))
     return b"{%b}" % b",".join(fields)
 
 
-def _key_value(kv: kv_pb2.KeyValue) -> bytes:
-    """Encode a KeyValue. All its fields are bytes or 64-bit integers, which need no escaping."""
+def _flat(message: kv_pb2.KeyValue | rpc_pb2.ResponseHeader) -> bytes:
+    """Encode a message whose fields are all bytes or 64-bit integers, which need no escaping."""
     fields = [
         b'"%b":"%b"'
         % (field.name.encode(), b2a_base64(value, newline=False) if type(value) is bytes else b"%d" % value)
-        for field, value in kv.ListFields()
+        for field, value in message.ListFields()
     ]
     return b"{%b}" % b",".join(fields)

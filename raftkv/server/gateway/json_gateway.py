@@ -24,7 +24,7 @@ from raftkv.server.gateway.json_paths import Route, json_routes
 from raftkv.server.gateway.json_shared import SharedJson
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps, parsing_bytes
 from raftkv.server.gateway.rope import Rope
-from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout, single_message
+from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
 from raftkv.transport.grpc.responses import READ_SECONDS
 from raftkv.transport.http.account import Account, Priority
@@ -72,6 +72,8 @@ _STREAMED_BYTES = 1 << 20
 """Size of the JSON that is converted at a time for such a response. A smaller response is never streamed."""
 _COUNTED_LINE_BYTES = 64 << 10
 """Size of a streamed message above which it counts as in flight until its line is sent."""
+_WRITE_BYTES = 16 << 10
+"""Size up to which the lines of a stream are collected for one write."""
 
 T = TypeVar("T")
 
@@ -142,11 +144,13 @@ class Gateway:
         except StatusError as error:
             await _send_error(send, error.code, error.message)
             return
-        responses = _Responses(route, send, self._watch_lines, self._shared_json, self._load, requests.reserved.account)
+        try_send = _try_send_of(scope) if route.response is rpc_pb2.WatchResponse else None
+        account = requests.reserved.account
+        responses = _Responses(route, send, try_send, self._watch_lines, self._shared_json, self._load, account)
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}
         call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
-        if route.response is rpc_pb2.WatchResponse and (try_send := _try_send_of(scope)) is not None:
-            call["extensions"][TRY_SEND] = partial(responses.try_send_watch, try_send)
+        if try_send is not None:
+            call["extensions"][TRY_SEND] = responses.try_send_watch
         await self._grpc(call, requests.receive, responses.handle)
 
 
@@ -239,6 +243,7 @@ class _Responses:
         self,
         route: Route,
         send: Send,
+        try_send: Callable[..., bool] | None,
         watch_lines: WatchLines,
         shared_json: SharedJson,
         load: ServerLoad,
@@ -250,6 +255,7 @@ class _Responses:
         self._watch_lines = watch_lines
         self._shared_json = shared_json
         self._send = send
+        self._try_send = try_send
         self._frames = Deframer(b"", _MAX_FRAME_BYTES)
         self._chunks: list[bytes] = []
         """The only response with its prefix, unless responses are streamed."""
@@ -265,11 +271,7 @@ class _Responses:
             elif self._shared is None:
                 self._chunks.append(event["body"])
         elif event["type"] == "http.response.body":
-            for message in self._frames.feed(event["body"]):
-                if len(message) <= _COUNTED_LINE_BYTES:
-                    await self._send_line(200, await self._line(message), more=True)
-                else:
-                    await self._send_large_line(message)
+            await self._send_messages(self._frames.feed(event["body"]))
         elif event["type"] == "http.response.trailers":
             trailers = dict(event["headers"])
             await self.end(Code(int(trailers[b"grpc-status"])), unquote(trailers.get(b"grpc-message", b"").decode()))
@@ -326,6 +328,29 @@ class _Responses:
         async with asyncio.timeout(READ_SECONDS):
             await self._send({"type": "http.response.body", "body": chunk, "more_body": more})
 
+    async def _send_messages(self, messages: Iterable[bytes]) -> None:
+        lines: list[bytes] = []
+        size = 0
+        for message in messages:
+            if size >= _WRITE_BYTES or len(message) > _COUNTED_LINE_BYTES:
+                await self._send_lines(lines)
+                lines, size = [], 0
+            if len(message) > _COUNTED_LINE_BYTES:
+                await self._send_large_line(message)
+            else:
+                lines.append(await self._line(message))
+                size += len(lines[-1])
+        await self._send_lines(lines)
+
+    async def _send_lines(self, lines: list[bytes]) -> None:
+        if len(lines) < 2 or not self._try_send_lines(lines):
+            for line in lines:
+                await self._send_line(200, line, more=True)
+
+    def _try_send_lines(self, lines: list[bytes]) -> bool:
+        """Send lines in one write. Each is a chunk of HTTP/1.1, as in etcd: etcd3gw parses a chunk as one object."""
+        return self._started and self._try_send is not None and self._try_send(*lines)
+
     async def _send_large_line(self, message: bytes) -> None:
         """Send a message of a stream.
 
@@ -355,13 +380,16 @@ class _Responses:
         finally:
             self._load.release_shared(body)
 
-    def try_send_watch(self, try_send: Callable[[bytes], bool], body: bytes) -> bool:
-        """Send a body that is exactly one watch response now, or return False if it must go through `handle`."""
+    def try_send_watch(self, body: bytes) -> bool:
+        """Send a body of whole watch responses now, or return False if it must go through `handle`."""
         if not self._started or self._frames.waiting_bytes:
             return False
-        message = single_message(body, _MAX_FRAME_BYTES)
-        line = None if message is None else self._watch_lines.try_convert(message)
-        return line is not None and try_send(line)
+        frames, lines = Deframer(b"", _MAX_FRAME_BYTES), []
+        for message in frames.feed(body):
+            if (line := self._watch_lines.try_convert(message)) is None:
+                return False
+            lines.append(line)
+        return not frames.waiting_bytes and self._try_send_lines(lines)
 
     async def _line(self, message: bytes) -> bytes:
         kind = self._route.response
@@ -403,11 +431,13 @@ def _next_part(chunks: Iterator[bytes]) -> bytes:
     return b"".join(part)
 
 
-def _try_send_of(scope: Scope) -> Callable[[bytes], bool] | None:
-    """Return the function that sends a chunk of the response without a task, if the server has one."""
+def _try_send_of(scope: Scope) -> Callable[..., bool] | None:
+    """Return the function that sends chunks of the response without a task, if the server has one."""
     extensions = scope.get("extensions", {})
-    try_send: Callable[[bytes], bool] | None = extensions.get(TRY_SEND)
-    return extensions[DIRECT].try_send if DIRECT in extensions else try_send
+    if DIRECT in extensions:
+        return lambda *chunks: extensions[DIRECT].try_send(b"".join(chunks))
+    try_send: Callable[..., bool] | None = extensions.get(TRY_SEND)
+    return try_send
 
 
 async def _convert(size: int, conversion: Callable[[], T]) -> T:

@@ -99,7 +99,7 @@ class HistoryBatch:
         """Keys and numbers of consecutive changes, each run sorted by key."""
         self._selected: dict[Interval, list[int]] = {}
         self._next_lookups: dict[Interval, int] = {}
-        self._responses: dict[tuple[Interval, int, int], EventBatch] = {}
+        self._responses: dict[tuple[Interval, int, int, int], EventBatch] = {}
 
     def close(self) -> None:
         """Release the history, so that compaction can remove it."""
@@ -152,23 +152,34 @@ class HistoryBatch:
         """Return whether the batch has used up its time."""
         return self._clock() > self._deadline
 
-    def events_for(self, span: Interval, options: int, min_revision: int) -> Task[tuple[EventBatch, bool]]:
-        """Return the next response for a watcher, and whether more may follow in this batch.
+    def events_for(
+        self, span: Interval, options: int, min_revision: int, merge_until: int
+    ) -> Task[tuple[EventBatch, bool]]:
+        """Return the next responses for a watcher, and whether more may follow in this batch.
 
         Calls with equal arguments share the result. Responses are encoded on demand, because a slow client takes only
         the first ones. Errors are those of `next_batch`.
+
+        Args:
+            span: the watched interval.
+            options: the watcher's bits of `PREV_KV`, `NO_PUT` and `NO_DELETE`.
+            min_revision: the revision at which the watcher continues.
+            merge_until: the last revision that may share a response with others.
         """
         if span not in self._selected:
             selected = yield from self._select(span)
             self._selected[span] = selected
-        changes, wanted = self._selected[span], (span, options, min_revision)
+        merge_until = min(merge_until, self.last) if merge_until >= min_revision else 0
+        changes, wanted = self._selected[span], (span, options, min_revision, merge_until)
         batch = self._responses.get(wanted)
         if batch is None:
             start = bisect_left(changes, self._store.history.first_at(min_revision))
-            batch = yield from next_batch(self._events, changes, start, options, self._fragment_bytes)
+            batch = yield from next_batch(
+                self._events, changes, start, options, self._fragment_bytes, self._header, merge_until
+            )
             # As in etcd, the header of the response that completes the history has the store's current revision.
-            complete = batch.used == len(changes) and self.last >= self._store.revision
-            batch.header = self._header(self._store.revision if complete else batch.last)
+            if 0 < batch.last <= merge_until and batch.used == len(changes) and self.last >= self._store.revision:
+                batch.responses[0].header = self._header(self._store.revision)
             self._responses[wanted] = batch
         return batch, batch.used < len(changes)
 

@@ -5,6 +5,9 @@ applied. A watcher that starts in the past, or whose stream has a full queue, is
 history until it has caught up with the store. Watchers change between the two states only between two changes of the
 store, so no event is lost or repeated.
 
+In either state, each revision has its own response. Only the revisions before a watcher's creation are merged, and
+those that a slow client lacks (`raftkv.store.watch.lag`).
+
 Synced watchers of the same interval and options form a group. A small group receives a change during `notify`. For a
 large one, `notify` only adds it to the group's `Backlog`, which `fan_out` delivers at any later time.
 `fan_out` also runs *chores*: loops over any number of watchers that do not read the store, such as the removal of those
@@ -32,14 +35,15 @@ from itertools import chain, filterfalse, islice
 from typing import Final, NamedTuple
 
 from raftkv.protocol.status import StatusError
-from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, Task, batches
+from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, Task
 from raftkv.store.mvcc import Events, Store
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.watch import event as wire
 from raftkv.store.watch.backlog import Backlog
-from raftkv.store.watch.event import MAX_HEAD_BYTES, EventBatch, next_batch
+from raftkv.store.watch.event import EventBatch, next_batch
 from raftkv.store.watch.history import BATCH_SECONDS, CatchUpShare, HistoryBatch
 from raftkv.store.watch.index import WatcherGroup, WatcherIndex
+from raftkv.store.watch.lag import Lag
 from raftkv.store.watch.progress import ProgressWaits
 from raftkv.store.watch.queue import WatchMemory
 from raftkv.store.watch.stream import StreamHub, Watcher, WatchStream, cancel_reason
@@ -52,7 +56,7 @@ CLOSEST_BATCHES: Final = 8
 SMALL_GROUP = 64
 """Maximum number of watchers in a group that has no backlog."""
 BACKLOG_BYTES = 64 << 10
-"""Maximum size of a backlog. Merging more would hardly save work, so `notify` then delivers the events itself."""
+"""Maximum size of a backlog. Larger writes would hardly save work, so `notify` then delivers the events itself."""
 WRITE_COST: Final = 25
 """Cost of sending a queue to its client."""
 WATCHER_COST: Final = 16
@@ -61,6 +65,8 @@ SMALL_CHORE_COST = 64
 """Cost up to which a chore runs at once. Thousands may start together, as when a connection closes."""
 MATCH_COST: Final = 1024
 """Cost after which a step of finding the watchers of changes ends. A key may have thousands of groups."""
+MAX_TICK_SECONDS: Final = 1.0
+"""Longest time that counts between two ticks, so that no client is blamed for a pause of the member."""
 
 
 class WatchCounters(NamedTuple):
@@ -104,7 +110,7 @@ class WatchHub(StreamHub):
             fragment_bytes: maximum size of a response fragment, for watchers that ask for fragments.
             memory: counts the watchers and their queues.
             on_unsynced: called when `sync` has work, or `fan_out` has a new chore.
-            clock: returns seconds, to limit the duration of a history batch.
+            clock: returns seconds, to limit the duration of a history batch, and for `tick`.
         """
         super().__init__(WatchMemory(memory or MemoryBudget()))
         self._max_event_bytes = self.memory.max_event_bytes
@@ -112,6 +118,9 @@ class WatchHub(StreamHub):
         self._header = header
         self._on_unsynced = on_unsynced
         self._clock = clock
+        self._ticked_at = clock()
+        self._running_seconds = 0.0
+        """The clock of each `Lag`, which stops while the member does not run."""
         self._share = CatchUpShare(store)
         self._unsynced = 0
         self.fragment_bytes = fragment_bytes
@@ -192,6 +201,7 @@ class WatchHub(StreamHub):
         if self._abandoned:
             # Their memory no longer counts, so they must go at least as fast as new watchers come.
             self.leave(self._abandoned.pop())
+        watcher.history_end = self._store.revision
         if start_revision > self.revision:
             watcher.stream.future[watcher] = None
         if 0 < start_revision <= self.revision or self._notifying:
@@ -213,6 +223,7 @@ class WatchHub(StreamHub):
         del stream.unsynced[watcher]
         self._unsynced -= 1
         if not stream.unsynced:
+            stream.lag = None
             self._resumable.pop(stream, None)
             if stream.progress_requested and not stream.closed:
                 self._progress_waits.add(stream, self.revision)
@@ -278,14 +289,15 @@ class WatchHub(StreamHub):
                 start = 0
                 while start < len(changes) and options in group.watchers:
                     try:
-                        batch = yield from next_batch(events, changes, start, options, self.fragment_bytes)
+                        batch = yield from next_batch(
+                            events, changes, start, options, self.fragment_bytes, self._header
+                        )
                     except StatusError as error:
                         revision = events.describe(changes[start], False)[0]
                         self._failed(tuple(group.watchers.get(options, ())), revision, error)
                         break
                     start = batch.used
                     if batch.count and options in group.watchers:
-                        batch.header = self._header(batch.last)
                         yield from self._publish(group.watchers[options], batch)
 
     def _publish(self, watchers: dict[Watcher, None], batch: EventBatch) -> Task[None]:
@@ -294,19 +306,23 @@ class WatchHub(StreamHub):
         backlog = self._backlogs.get(group)
         if len(watchers) > SMALL_GROUP:
             size = batch.size + (0 if backlog is None else backlog.size)
-            if size <= min(BACKLOG_BYTES, self.fragment_bytes - MAX_HEAD_BYTES):
+            if size <= BACKLOG_BYTES:
                 if backlog is None:
                     backlog = self._backlogs[group] = Backlog(watchers, self.memory)
                 backlog.add(batch)
                 return
-        for some in batches(list(watchers)):
-            for watcher in some:
-                if watcher in watchers and (backlog is None or self._send_backlog(watcher)):
-                    self._send(watcher, batch)
-                    watcher.stream.make_room()
-            if len(some) > OPERATION_COST:
-                # The cost of the batch covers a few watchers.
-                yield len(some)
+        cost = 0
+        for watcher in list(watchers):
+            if watcher in watchers and (backlog is None or self._send_backlog(watcher)):
+                self._send(watcher, batch)
+                watcher.stream.make_room()
+            cost += batch.cost if backlog is None else batch.cost + backlog.size // BYTES_PER_UNIT
+            if cost >= BATCH_ITEMS:
+                yield cost
+                cost = 0
+        if cost > OPERATION_COST:
+            # The cost of the batch covers a few watchers.
+            yield cost
         if group in self._backlogs:
             self._backlogs.pop(group).close()
 
@@ -451,13 +467,31 @@ class WatchHub(StreamHub):
         watcher.next_revision = next_revision
         watcher.stream.unsynced[watcher] = None
         self._unsynced += 1
-        self.resume(watcher.stream)
+        self._resume_or_pause(watcher.stream)
 
     def resume(self, stream: WatchStream) -> None:
-        """Let the unsynced watchers of a stream continue, if its queue has room."""
-        if stream not in self._resumable and stream.queue.has_room and not stream.closed:
+        """Record that the client of a stream has read, and let its unsynced watchers continue if there is room."""
+        lag = stream.lag
+        if lag is not None and lag.end_wait(self._running_seconds):
+            lag.compare(self.revision - min(map(_position, stream.unsynced)))
+        if stream not in self._resumable:
+            self._resume_or_pause(stream)
+
+    def _resume_or_pause(self, stream: WatchStream) -> None:
+        if stream.closed or not stream.unsynced:
+            return
+        if not stream.queue.has_room:
+            self._resumable.pop(stream, None)
+            lag = stream.lag = stream.lag or Lag()
+            lag.begin_wait(self._running_seconds)
+        elif stream not in self._resumable:
             self._resumable[stream] = None
             self._on_unsynced()
+
+    def tick(self) -> None:
+        """Advance the time by which clients are judged to be slow. Call it at least once a second."""
+        before, self._ticked_at = self._ticked_at, self._clock()
+        self._running_seconds += min(self._ticked_at - before, MAX_TICK_SECONDS)
 
     @property
     def can_sync(self) -> bool:
@@ -562,7 +596,7 @@ class WatchHub(StreamHub):
     def _pause_full_streams(self, served: list[Watcher]) -> None:
         for watcher in served:
             if not watcher.stream.queue.has_room:
-                self._resumable.pop(watcher.stream, None)
+                self._resume_or_pause(watcher.stream)
 
     def _cancel_compacted(self, watcher: Watcher) -> None:
         watcher.stream.cancel(watcher.id, compact_revision=self._store.compacted_revision)
@@ -590,8 +624,11 @@ class WatchHub(StreamHub):
             del stream.unsynced[watcher]
             stream.unsynced[watcher] = None
         while watcher in stream.unsynced and not stream.queue.full:
+            merge_until = history.last if stream.lag is not None and stream.lag.slow else watcher.history_end
             try:
-                batch, more = yield from history.events_for(watcher.span, watcher.options, watcher.next_revision)
+                batch, more = yield from history.events_for(
+                    watcher.span, watcher.options, watcher.next_revision, merge_until
+                )
             except StatusError as error:
                 _cancel(watcher, error)
                 return

@@ -1,15 +1,14 @@
 """The queue of responses to one client, and the memory used by all queues and watchers."""
 
 from collections.abc import Callable
-from typing import Final
 
 from raftkv.system.budget import MemoryBudget
 from raftkv.system.resources import UNLIMITED
 
 QUEUE_BYTES = 256 << 10
-"""Size at which a queue is full. One response can exceed it, because a response cannot be split."""
+"""Size at which a queue is full. One batch of responses can exceed it, because a revision cannot be split."""
 RESUME_BYTES = QUEUE_BYTES // 2
-DEEP_QUEUE_BYTES: Final = 4 << 20
+DEEP_QUEUE_BYTES = 4 << 20
 """Size at which a deep queue is full. It holds the events of a busy event loop iteration."""
 SEND_BYTES = 64 << 10
 SHARED_BYTES = 1 << 10
@@ -136,19 +135,11 @@ class ResponseQueue:
             return self.size <= DEEP_QUEUE_BYTES // 2
         return self.size <= RESUME_BYTES and (not self.size or not self._memory.queues_full)
 
-    def add(self, data: bytes, head: bytes = b"") -> None:
-        """Queue a response. Its `head` is short; `data` may be in many queues."""
+    def add(self, data: bytes, responses: int = 1) -> None:
+        """Queue a buffer, which may be in many queues, and count a number of `responses` as queued."""
         if not self.size:
             self._on_ready()
-        self.responses += 1
-        if head:
-            self._buffers.append(head)
-            self.size += len(head)
-            self._memory.add_queued(len(head))
-        self.extend(data)
-
-    def extend(self, data: bytes) -> None:
-        """Append to the response that was just queued."""
+        self.responses += responses
         self._buffers.append(data)
         self.size += len(data)
         if len(data) < SHARED_BYTES:

@@ -12,6 +12,7 @@ from raftkv.store.cooperative import OPERATION_COST
 from raftkv.store.mvcc.interval import EVERYTHING, Interval, interval
 from raftkv.store.watch import event as wire
 from raftkv.store.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch
+from raftkv.store.watch.lag import Lag
 from raftkv.store.watch.queue import ResponseQueue, WatchMemory
 
 WATCHER_BYTES: Final = 1 << 10
@@ -50,6 +51,7 @@ class Watcher:
         "fragment",
         "grant",
         "group",
+        "history_end",
         "id",
         "next_lookup",
         "next_revision",
@@ -78,6 +80,8 @@ class Watcher:
         self.next_lookup = 0
         """Value of `next_revision` from which its history is looked up again, instead of scanned."""
         self.start_revision = request.start_revision
+        self.history_end = 0
+        """The store's revision at its creation. The events up to it are history, and may share a response."""
         self.grant: Grant | None = None
 
     def rely_on(self, grant: Grant | None) -> None:
@@ -110,6 +114,7 @@ class WatchStream:
         "closed",
         "events_sent",
         "future",
+        "lag",
         "on_watcher_bytes",
         "progress_requested",
         "queue",
@@ -136,6 +141,8 @@ class WatchStream:
         self.queue = ResponseQueue(hub.memory, on_ready, deep=deep)
         self.watchers: dict[int, Watcher] = {}
         self.unsynced: dict[Watcher, None] = {}
+        self.lag: Lag | None = None
+        """Set once unsynced watchers have had to wait for the client, until all are synced."""
         self.future: dict[Watcher, None] = {}
         """The watchers whose start revision the store may not have reached."""
         self.progress_requested = False
@@ -273,13 +280,10 @@ class WatchStream:
         """Queue events for a watcher. The queue must not be full."""
         watcher.quiet = False
         self.events_sent += batch.count
-        if watcher.fragment and len(batch.chunks) > 1:
-            for number, chunk in enumerate(batch.chunks):
-                self.queue.add(chunk, batch.fragment_head(watcher.id, number))
-        else:
-            self.queue.add(batch.chunks[0], batch.head(watcher.id))
-            for chunk in batch.chunks[1:]:
-                self.queue.extend(chunk)
+        messages = batch.fragments if watcher.fragment else len(batch.responses)
+        for buffer in batch.encode(watcher.id, watcher.fragment):
+            self.queue.add(buffer, messages)
+            messages = 0
 
     def make_room(self) -> None:
         """Send what the client accepts if the queue is filling up. Within `take`, this would reorder the data."""
@@ -327,7 +331,7 @@ class StreamHub:
 
     @abstractmethod
     def resume(self, stream: WatchStream) -> None:
-        """Let the unsynced watchers of a stream continue, if its queue has room."""
+        """Record that the client of a stream has read, and let its unsynced watchers continue if there is room."""
 
     @abstractmethod
     def start_chore(self, steps: Iterator[int]) -> None:

@@ -22,8 +22,8 @@ BODY_COMPLETE = "raftkv.body_complete"
 """Key in the extensions of a scope without `DIRECT`: a function that returns whether the whole body has arrived."""
 
 TRY_SEND = "raftkv.try_send"
-"""Key in the extensions of a scope without `DIRECT`: a function that sends a chunk of a started response's body at once
-and returns True, or returns False if the chunk must go through `send`."""
+"""Key in the extensions of a scope without `DIRECT`: a function that sends its arguments, chunks of a started
+response's body, in one write and returns True, or returns False if they must go through `send`."""
 
 COUNTED_STREAM = "raftkv.counted_stream"
 """Key in a scope: set if the request already counts as an open stream."""

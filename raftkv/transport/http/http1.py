@@ -305,12 +305,12 @@ class Http1(asyncio.Protocol):
         else:
             raise RuntimeError(f"unexpected ASGI event {kind}")
 
-    def _try_send(self, body: bytes) -> bool:
+    def _try_send(self, *chunks: bytes) -> bool:
         if self._closed or self._transport.is_closing() or not self._writable.is_set():
             return False
         if self._h11.our_state is not h11.SEND_BODY or self._bodiless:
             return False
-        self._write(h11.Data(data=body))
+        self._write(*[h11.Data(data=chunk) for chunk in chunks])
         return True
 
     def _check_open(self) -> None:

@@ -368,6 +368,22 @@ async def test_json_watchers_share_a_conversion_and_need_no_task(
             client.transport.abort()
 
 
+@pytest.mark.parametrize("puts", [5, 200])
+async def test_json_responses_share_writes_but_not_chunks(puts: int, tmp_path: Path) -> None:
+    """200 responses exceed what is sent without the task of the call."""
+    async with running(tmp_path, Load(puts, 1, 500)) as member:
+        client = JsonConnection(Gateway(member.app, max_receive_bytes=1 << 20), http2=False)
+        await run_iterations()
+        write = client.transport.write = Mock(wraps=client.transport.write)  # type: ignore[method-assign]
+        await member.iterate()
+        await run_iterations()
+        assert client.revisions() == list(range(2, puts + 2))
+        assert 0 < write.call_count <= puts // 5
+        chunks = bytes(client.transport.written).partition(b"\r\n\r\n")[2].split(b"\r\n")[1::2]
+        assert [len(json.loads(chunk)["result"].get("events", ())) for chunk in chunks] == [0] + [1] * puts
+        client.transport.abort()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(http2: bool, tmp_path: Path) -> None:

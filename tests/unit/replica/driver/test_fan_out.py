@@ -18,13 +18,16 @@ pytestmark = pytest.mark.loop("virtual")
 STREAMS = 3000
 
 
-def prompt_stream(member: Follower, write_seconds: float = 0.0) -> WatchStream:
+def prompt_stream(member: Follower, write_seconds: float = 0.0, writes: list[bytes] | None = None) -> WatchStream:
+    """Open a stream whose client reads at once. Its data with events is appended to `writes`."""
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
 
     def write() -> None:
         loop.spend(write_seconds)
-        stream.take()
+        data = stream.take()
+        if writes is not None and stream.events_sent:
+            writes.append(data)
 
     def on_ready() -> None:
         loop.call_soon(write)
@@ -50,27 +53,30 @@ async def test_an_occasional_change_is_delivered_in_steps_without_a_pause(tmp_pa
 
 
 @pytest.mark.slow
-async def test_sustained_changes_share_responses(tmp_path: Path) -> None:
+async def test_sustained_changes_share_writes(tmp_path: Path) -> None:
+    writes: list[bytes] = []
     async with follower(tmp_path) as member:
-        streams = [prompt_stream(member) for _ in range(STREAMS)]
+        streams = [prompt_stream(member, writes=writes) for _ in range(STREAMS)]
         for _ in range(50):
             await member.apply(put(b"k"))
             await asyncio.sleep(0.02)
         await asyncio.sleep(0.2)
         assert member.api.hub.count() == (STREAMS, STREAMS, 0, 50 * STREAMS)
-        responses = sum(stream.queue.responses - 1 for stream in streams)
-        assert responses * WRITE_COST <= (1.2 + BURST_SECONDS) * COST_PER_SECOND
+        assert {stream.queue.responses for stream in streams} == {1 + 50}
+        assert len(writes) * WRITE_COST <= (1.2 + BURST_SECONDS) * COST_PER_SECOND
 
 
 @pytest.mark.slow
 async def test_slow_writes_leave_time_for_other_work(tmp_path: Path) -> None:
     clock, write_seconds = asyncio.get_running_loop().time, 0.0002
     async with follower(tmp_path) as member:
-        streams = [prompt_stream(member, write_seconds) for _ in range(STREAMS)]
+        writes: list[bytes] = []
+        for _ in range(STREAMS):
+            prompt_stream(member, write_seconds, writes)
         await iterations(2)
         began = clock()
         while clock() - began < 5:
             await member.apply(put(b"k"))
             await asyncio.sleep(0.1)
-        writing_seconds = sum(stream.queue.responses - 1 for stream in streams) * write_seconds
+        writing_seconds = len(writes) * write_seconds
         assert 0 < writing_seconds <= (clock() - began + 2 * BURST_SECONDS) * TIME_SHARE

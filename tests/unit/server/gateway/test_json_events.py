@@ -21,7 +21,7 @@ events = st.builds(
 )
 responses = st.builds(
     rpc_pb2.WatchResponse,
-    header=st.none() | st.builds(rpc_pb2.ResponseHeader, revision=numbers),
+    header=st.none() | st.builds(rpc_pb2.ResponseHeader, revision=numbers, member_id=st.integers(0, (1 << 64) - 1)),
     watch_id=numbers,
     fragment=st.booleans(),
     cancel_reason=st.text(max_size=5),

@@ -68,7 +68,7 @@ def test_the_work_of_catching_up_is_linear(tmp_path: Path, monkeypatch: pytest.M
     assert work_of_a_change(tmp_path, 2000, 2)[1] <= 1.1 * work_of_a_change(tmp_path, 400, 2)[1]
 
 
-def test_a_watcher_receives_all_that_it_lacks_in_one_response(world: World) -> None:
+def test_a_watcher_receives_all_that_it_lacks_in_one_turn(world: World) -> None:
     clients = group(world)
     world.put(b"k")
     world.hub.fan_out(1)
@@ -78,8 +78,8 @@ def test_a_watcher_receives_all_that_it_lacks_in_one_response(world: World) -> N
     world.put(b"k")
     world.hub.fan_out(EVERYTHING)
     assert world.hub.count().unsynced == 0
-    world.settle()
-    assert [revisions(client) for client in (clients[0], clients[1], late)] == [[[2], [3, 4]], [[2, 3, 4]], [[4]]]
+    assert all(client.take() for client in (*clients, late))
+    assert [revisions(client) for client in (*clients, late)] == [[[2], [3], [4]]] * len(clients) + [[[4]]]
     assert world.hub.memory.queued_bytes == 0
 
 
@@ -118,11 +118,12 @@ def test_a_backlog_is_bounded_and_counts_as_queued(world: World) -> None:
     assert world.hub.memory.queued_bytes == 0
 
 
-def test_merged_events_fit_into_a_fragment(tmp_path: Path) -> None:
+def test_the_responses_of_a_backlog_are_fragmented(tmp_path: Path) -> None:
     with closing(World(tmp_path / "small", fragment_bytes=1000)) as world:
         first, *_ = group(world, fragment=True)
-        for _ in range(5):
-            world.put(b"k", bytes(300))
+        for _ in range(2):
+            world.put_all({b"k%d" % number: bytes(300) for number in range(5)})
+        assert world.hub.can_fan_out
         world.settle()
         assert max(response.ByteSize() for response in first.responses) <= 1000
 

@@ -10,7 +10,6 @@ from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
 from raftkv.store.watch.stream import TOO_MANY, WATCHER_BYTES
-from tests.support.store_steps import apply_put
 from tests.unit.store.watch.world import World, flat, overflow, revisions, watching
 
 NOPUT, NODELETE = pb.WatchCreateRequest.NOPUT, pb.WatchCreateRequest.NODELETE
@@ -95,16 +94,13 @@ def test_no_events_before_the_start_revision(world: World) -> None:
 
 
 def test_no_events_before_the_start_revision_within_a_batch(world: World) -> None:
-    """Revisions that are applied together share a response, and a watcher may start in the middle of it."""
+    """Revisions that are applied together share a batch, and a watcher may start in the middle of it."""
     clients = [world.client() for _ in range(2)]
     for client, start in zip(clients, (0, 3), strict=True):
         client.create(watching(b"k", start=start))
-    for number in range(3):
-        apply_put(world.store, pb.PutRequest(key=b"k", value=b"%d" % number))
-        world.history.put(world.store.revision, b"k", b"%d" % number)
-    world.notify()
+    world.put_together([b"k"] * 3)
     world.settle()
-    assert [revisions(client) for client in clients] == [[[2, 3, 4]], [[3, 4]]]
+    assert [revisions(client) for client in clients] == [[[2], [3], [4]], [[3], [4]]]
 
 
 # Creation and cancellation

@@ -19,6 +19,7 @@ from raftkv.store.watch import event as watch_event
 from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
+from raftkv.store.watch.lag import PATIENCE_SECONDS
 from raftkv.store.watch.stream import WATCHER_BYTES, WatchStream
 from raftkv.system.resources import UNLIMITED
 from tests.unit.store.watch.world import World
@@ -83,6 +84,14 @@ class Watching(RuleBasedStateMachine):
         for number in range(count):
             self.world.put(key, b"%d" % number)
 
+    @rule(keys=st.lists(keys, min_size=2, max_size=12), value=values)
+    def put_together(self, keys: list[bytes], value: bytes) -> None:
+        self.world.put_together(keys, value)
+
+    @rule()
+    def wait(self) -> None:
+        self.world.wait(PATIENCE_SECONDS)
+
     @rule(back=st.integers(0, 6), steps=st.integers(0, 4))
     def compact(self, back: int, steps: int) -> None:
         revision = self.world.store.revision - back
@@ -121,7 +130,7 @@ class Watching(RuleBasedStateMachine):
         start=st.integers(-25, 4),
         flags=st.integers(0, 7),
         filters=st.lists(st.integers(0, 1), max_size=2),
-        watch_id=st.sampled_from([0, 0, 0, 1, 5]),
+        watch_id=st.sampled_from([0, 0, 0, 1, 5, 300]),
     )
     def create(
         self, number: int, span: tuple[bytes, bytes], start: int, flags: int, filters: list[int], watch_id: int
@@ -188,6 +197,8 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_queue, "SEND_BYTES", 100)
     monkeypatch.setattr(watch_queue, "SHARED_BYTES", 40)
     monkeypatch.setattr(watch_event, "MERGE_BYTES", 150)
+    monkeypatch.setattr(watch_event, "SERIES_BYTES", 150)
+    monkeypatch.setattr(watch_event, "COPIED_BYTES", 30)
     monkeypatch.setattr(watch_history, "BATCH_BYTES", 200)
     monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 6)
     monkeypatch.setattr(watch_history, "LOOKUP_SHARE", 2.0)
@@ -197,7 +208,7 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 2)
     monkeypatch.setattr(watch_hub, "SMALL_CHORE_COST", 0)
     monkeypatch.setattr(watch_hub, "SMALL_GROUP", 1)
-    monkeypatch.setattr(watch_hub, "BACKLOG_BYTES", 150)
+    monkeypatch.setattr(watch_hub, "BACKLOG_BYTES", 300)
 
 
 Watching.TestCase.settings = settings(

@@ -137,6 +137,7 @@ def test_clients_and_snapshots_between_steps_lose_nothing(
     monkeypatch.setattr(watch_queue, "QUEUE_BYTES", 600)
     monkeypatch.setattr(watch_queue, "RESUME_BYTES", 300)
     monkeypatch.setattr(watch_event, "MERGE_BYTES", 150)
+    monkeypatch.setattr(watch_event, "SERIES_BYTES", 150)
     monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 3)
     monkeypatch.setattr(watch_hub, "SMALL_GROUP", seed % 2)
     monkeypatch.setattr(watch_history, "LOOKUP_SHARE", seed % 3 * 2.0)

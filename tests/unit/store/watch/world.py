@@ -2,7 +2,7 @@
 
 import itertools
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -83,6 +83,7 @@ class ClientWatcher:
         self.first = first
         self.received: list[ModelEvent] = []
         self.created = False
+        self.history_end = 0
         self.canceled = False
         self.compact_revision = 0
         self.unfinished: list[kv_pb2.Event] = []
@@ -100,6 +101,8 @@ class Client:
         self.responses: list[pb.WatchResponse] = []
         self._creating: list[ClientWatcher] = []
         self._bytes = b""
+        self.kept_waiting = False
+        """Whether time has passed while it had unsynced watchers. Otherwise only history may be merged."""
 
     def create(self, request: pb.WatchCreateRequest) -> ClientWatcher:
         watcher = ClientWatcher(request, request.start_revision or self.world.store.revision + 1)
@@ -141,6 +144,7 @@ class Client:
                 return
             assert response.watch_id not in self.watchers or self.watchers[response.watch_id].canceled
             self.watchers[response.watch_id] = watcher
+            watcher.history_end = response.header.revision
             assert response.header.revision > 0
             return
         if not response.events and not response.canceled:
@@ -180,6 +184,8 @@ class Client:
         received = [ModelEvent(event.kv.mod_revision, event) for event in watcher.unfinished]
         watcher.unfinished = []
         assert response.header.revision >= received[-1].revision
+        if received[-1].revision > watcher.history_end and not self.kept_waiting:
+            assert received[0].revision == response.header.revision, "revisions were merged"
         due = self.world.history.wanted(watcher.request, watcher.first)[len(watcher.received) :]
         assert received == due[: len(received)]
         rest = due[len(received) :]
@@ -226,6 +232,15 @@ class World:
         self._seconds += self.seconds_per_reading
         return self._seconds
 
+    def wait(self, seconds: float, ticks: int = 0) -> None:
+        """Let time pass, by default with two ticks a second."""
+        ticks = ticks or int(2 * seconds)
+        for _ in range(ticks):
+            self._seconds += seconds / ticks
+            self.hub.tick()
+        for client in self.clients:
+            client.kept_waiting |= bool(client.stream.unsynced)
+
     def _unsynced(self) -> None:
         self.catching_up = True
 
@@ -245,8 +260,13 @@ class World:
 
     def put(self, key: bytes, value: bytes = b"") -> None:
         """Put one key."""
-        apply_put(self.store, pb.PutRequest(key=key, value=value))
-        self.history.put(self.store.revision, key, value)
+        self.put_together([key], value)
+
+    def put_together(self, keys: Iterable[bytes], value: bytes = b"") -> None:
+        """Put keys at a revision each, and notify the hub once, as for entries that are applied together."""
+        for key in keys:
+            apply_put(self.store, pb.PutRequest(key=key, value=value))
+            self.history.put(self.store.revision, key, value)
         self.notify()
 
     def delete(self, key: bytes, range_end: bytes = b"") -> None:

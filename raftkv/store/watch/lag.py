@@ -1,0 +1,45 @@
+"""Tells a client that keeps up from one that does not, after its queue has filled (docs/decisions/0004).
+
+A full queue proves nothing: a member that catches up after a pause produces events faster than any client reads. Only
+the time that the member waits for the client counts against it.
+"""
+
+from raftkv.system.resources import UNLIMITED
+
+PATIENCE_SECONDS = 5.0
+"""Time that a member waits for a client before it judges it. gRPC clients read up to several MiB between two updates of
+their flow-control window."""
+
+
+class Lag:
+    """The waits of a stream with unsynced watchers. All times are in seconds, and of one clock."""
+
+    __slots__ = ("_revisions", "_waited", "_waits_since", "slow")
+
+    def __init__(self) -> None:
+        self.slow = False
+        """Whether the client has stopped reading or has lost ground, so that its responses are merged."""
+        self._waits_since = -1.0
+        """Start of the current wait; negative if there is none."""
+        self._waited = 0.0
+        """Duration of all waits since the last `compare`."""
+        self._revisions = UNLIMITED
+        """Distance from the store at the last `compare`."""
+
+    def begin_wait(self, now: float) -> None:
+        """Record that the watchers wait for the client, unless they already do."""
+        if self._waits_since < 0:
+            self._waits_since = now
+
+    def end_wait(self, now: float) -> bool:
+        """Record that the client has read something. Return whether `compare` is due."""
+        if self._waits_since >= 0:
+            waited, self._waits_since = now - self._waits_since, -1.0
+            self._waited += waited
+            self.slow = self.slow or waited >= PATIENCE_SECONDS
+        return self._waited >= PATIENCE_SECONDS
+
+    def compare(self, revisions: int) -> None:
+        """Record by how many revisions the client is behind. It is slow unless that is less than the last time."""
+        self.slow = self.slow or revisions >= self._revisions
+        self._revisions, self._waited = revisions, 0.0
