@@ -24,7 +24,7 @@ PAGE = """\
 ## Fault types
 
 Each seed draws each type with the chance in the table, and adds the types that those need. Seeds up to {no_backup:,}
-draw no backup and no watch backlog. `raftkv sim --faults crash,partition` selects types instead.
+draw no backup, watch backlog or short watch queue. `raftkv sim --faults crash,partition` selects types instead.
 
 | fault type | chance | what happens |
 |---|---|---|

@@ -14,13 +14,15 @@ from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2, v3lock_pb2
 from raftkv.protocol.status import Code, StatusError
+from raftkv.store.watch.lag import PATIENCE_SECONDS
 from raftkv.testing.checkers.history import ClientOperation, History, WatchRecord, WatchSegment, marked
 from raftkv.testing.checkers.linearizability import FOREVER, Access
 from raftkv.testing.checkers.responses import LOGGED
-from raftkv.tools.simulation.calls import Exchange
+from raftkv.tools.simulation.calls import WINDOW_BYTES, Exchange
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.members import Operator
 from raftkv.tools.simulation.options import MEMBER_CHANGES
+from raftkv.transport.grpc.framing import PREFIX_BYTES
 
 _KV = "/etcdserverpb.KV/"
 _AUTH = "/etcdserverpb.Auth/"
@@ -540,6 +542,11 @@ class RandomWatcher(_Client):
         self.damage_met = 0
         """Number of times that the watch was canceled because a member's store was damaged."""
         self._ended = self.cluster.client_loop.create_future()
+        self._history_end = 0
+        """The member's revision when it created the current watcher."""
+        self._opened_at = 0.0
+        self._received_bytes = 0
+        """Size of the messages of the current stream."""
 
     async def run(self) -> None:
         """Watch until the last revision of the run has been received."""
@@ -555,6 +562,7 @@ class RandomWatcher(_Client):
         """Watch over one stream until it fails, or until a random time has passed."""
         rng, loop = self.rng, self.cluster.client_loop
         self._ended = loop.create_future()
+        self._opened_at, self._received_bytes = loop.time(), 0
         self._request.start_revision = max(self._segment.reached + 1, self._segment.start)
         exchange = Exchange(self.caller, self.member, WATCH, self._receive, self._stream_ended)
         exchange.send(rpc_pb2.WatchRequest(create_request=self._request).SerializeToString())
@@ -595,20 +603,37 @@ class RandomWatcher(_Client):
         segment = self._segment
         response = rpc_pb2.WatchResponse.FromString(message)
         self.cluster.scheduler.note(self.number, len(message))
+        self._received_bytes += PREFIX_BYTES + len(message)
         if response.canceled:
             self._canceled(response)
         elif response.events:
             first = response.events[0].kv.mod_revision
             if (segment.responses and first <= segment.reached) or first < self._request.start_revision:
                 self.problem = f"received revision {first} after {segment.reached}"
+            self._check_revisions(response)
             segment.responses.append(response.events)
             segment.reached = max(segment.reached, response.events[-1].kv.mod_revision)
-        elif not response.created:
+        elif response.created:
+            self._history_end = response.header.revision
+        else:
             # Progress: all events up to this revision have been sent.
             segment.reached = max(segment.reached, response.header.revision)
         self.clients.note_revision(segment.reached)
         if self.clients.stopping and self.caught_up():
             self._stream_ended(None, "the end")
+
+    def _check_revisions(self, response: rpc_pb2.WatchResponse) -> None:
+        """Check that a revision after the watcher's creation has its own response, with that revision in the header."""
+        first, last = response.events[0].kv.mod_revision, response.events[-1].kv.mod_revision
+        if last <= self._history_end or first == last == response.header.revision:
+            return
+        # A member waits for a client only once its window is full. Half the patience allows for a clock that is fast.
+        seconds = self.cluster.client_loop.time() - self._opened_at
+        if self._received_bytes < WINDOW_BYTES or seconds < PATIENCE_SECONDS / 2:
+            self.problem = (
+                f"keeps up, but received revisions {first} to {last} in one response, "
+                f"with {response.header.revision} in its header"
+            )
 
     def _canceled(self, response: rpc_pb2.WatchResponse) -> None:
         if response.compact_revision > self._request.start_revision:

@@ -9,8 +9,8 @@ from raftkv.replica.persistence import flush
 from raftkv.replica.requests import shared_ranges
 from raftkv.store.engine import compression, grouping, history, reclaim, segment_file
 from raftkv.store.mvcc import index
+from raftkv.store.watch import event, hub, queue
 from raftkv.store.watch import history as watch_history
-from raftkv.store.watch import hub
 
 LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "PAGE_KEYS": (index, (2, 5)),
@@ -27,6 +27,8 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "ITERATION_BYTES": (shared_ranges, (1,)),
     "SMALL_GROUP": (hub, (0,)),
     "BACKLOG_BYTES": (hub, (2000,)),
+    "DEEP_QUEUE_BYTES": (queue, (200,)),
+    "SERIES_BYTES": (event, (1, 100)),
     "LOOKUP_SHARE": (watch_history, (100.0,)),
     "SMALL_CHORE_COST": (hub, (0,)),
     "COST_PER_SECOND": (fan_out, (100,)),

@@ -55,7 +55,7 @@ the unit, Compose or `raftkv.embed`. Its members may crash or lose power wheneve
 SCENARIO_PREFIX = f"{DEPLOYMENT}/"
 """Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
-"""Highest seed that never draws a backup, memory pressure, a watch backlog or a compressed index.
+"""Highest seed that never draws a backup, memory pressure, a watch backlog, a short watch queue or a compressed index.
 
 They add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
 """
@@ -268,8 +268,8 @@ def draw(
         if (value := choose(label, (*small, None))) is not None:
             options.limits[name] = value
     if seed <= RECORDED_SEEDS:
-        options.limits.pop("SMALL_GROUP", None)
-        options.limits.pop("LONG_RECORDS", None)
+        for name in ("SMALL_GROUP", "DEEP_QUEUE_BYTES", "SERIES_BYTES", "LONG_RECORDS"):
+            options.limits.pop(name, None)
     if rate is not None:
         options.rate = rate
     if CLOCK_SKEW in faults:

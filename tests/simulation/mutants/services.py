@@ -7,8 +7,9 @@ from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.server.api.lock_queue import QueuePlace
 from raftkv.store.lease import Lessor
-from raftkv.store.watch import WatchHub
+from raftkv.store.watch import WatchHub, hub
 from raftkv.store.watch.history import HistoryBatch
+from raftkv.system.resources import UNLIMITED
 from tests.simulation.mutants.registry import replaces, searched
 
 # Watches
@@ -61,6 +62,13 @@ def compaction_drops_deletions(original: Any) -> Any:
         original(self, store, first, *arguments)
 
     return init
+
+
+@searched("I14", seeds=40, faults="crash", first=3)
+@replaces(hub, "next_batch")
+def watch_responses_merge_revisions(original: Any) -> Any:
+    """Revisions that are applied together share a response, of which some programs read only the first event."""
+    return lambda *arguments: original(*arguments, UNLIMITED)
 
 
 # Leases and locks
