@@ -11,12 +11,13 @@ from raftctl.client_errors import text
 from raftctl.session import session
 from raftkv import errors
 from raftkv.client import ClientError, NotConnected, Unavailable
+from raftkv.protocol.drain import DRAIN_MESSAGE
 
 T = TypeVar("T")
 
 
 def when_ready(operation: Callable[[], T]) -> T:
-    """Run an operation. Unless --command-timeout is set, retry while there is no reachable member or no leader."""
+    """Run an operation. Unless --command-timeout is set, retry while no member is reachable and ready to serve."""
     wait = _Wait(() if session().is_set("command-timeout") else (NotConnected, errors.NoLeader))
     while True:
         try:
@@ -54,7 +55,9 @@ class _Wait:
 
     def after(self, error: ClientError) -> None:
         """Handle a failed attempt: raise its error if it must not be retried, or else warn once about each cause."""
-        if not isinstance(error, self._passing) or (isinstance(error, NotConnected) and session().login_seconds):
+        # A member that has a leader, but has not caught up yet, asks for another member. It has not processed the call.
+        passes = isinstance(error, self._passing) or (self._passing and error.message.startswith(DRAIN_MESSAGE))
+        if not passes or (isinstance(error, NotConnected) and session().login_seconds):
             raise error
         if isinstance(error, errors.NotSupportedForLearner) and len(session().endpoints) == 1:
             raise error

@@ -156,6 +156,10 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
             advice = advise(Remedy.RECONNECT, urls=",".join(one.member.peer_urls))
             summary = f"{name} is cut off from the other members."
             yield Finding("warning", "isolated", [name], summary, evidence, advice, ["raftctl member list -w table"])
+        elif seen.catching_up:
+            summary = f"{name} has restarted, and serves no data until it has caught up."
+            check = f"raftctl endpoint health --endpoints {seen.endpoint}"
+            yield Finding("warning", "starting", [name], summary, failure, advise(Remedy.WAIT_FOR_RETURN), [check])
         else:
             evidence = [*failure, *(f"/readyz: {reason}." for reason in seen.unready)]
             advice = advise(Remedy.RESTART)

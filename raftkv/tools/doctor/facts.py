@@ -105,6 +105,11 @@ class Observation:
         return bool(self.after.total("raftkv_member_state", state="joining"))
 
     @property
+    def catching_up(self) -> bool:
+        """Whether a member of raftkv has its data, but serves none because it has not caught up since its start."""
+        return bool(self.after.total("raftkv_member_state", state="catching-up"))
+
+    @property
     def rejoining(self) -> bool:
         """Whether the member has lost its data, and needs a new ID."""
         return bool(self.after.total("raftkv_member_state", state="rejoining"))
