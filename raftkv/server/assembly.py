@@ -232,8 +232,6 @@ async def publish(config: Config, replica: Replica, version: str = "") -> None:
             logger.warning("could not publish this member's name yet: %s", error.message)
             await asyncio.sleep(PUBLISH_RETRY_SECONDS)
         else:
-            # Scripts and test containers wait for this phrase of etcd.
-            logger.info("ready to serve client requests")
             return
 
 

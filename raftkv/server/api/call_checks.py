@@ -1,10 +1,10 @@
 """The interceptor that checks every call before its handler runs.
 
-It refuses a call if it is drained, if the member serves no data, if the member is a learner and learners do not support
-the call, if the caller requires a leader and there is none, or if the access rule forbids the call.
+It refuses a call if it is drained, if the member is a learner and learners do not support the call, if the caller
+requires a leader and there is none, or if the access rule forbids the call.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from functools import partial
 from typing import Any, Final
 
@@ -12,33 +12,11 @@ from google.protobuf.message import DecodeError
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
-from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
-from raftkv.server.api.drain import KEEP_ALIVE, WATCH, ClientDrain, awaits_quorum, requires_leader, with_quorum
+from raftkv.server.api.drain import ClientDrain, awaits_quorum, requires_leader, with_quorum
 from raftkv.server.api.local_calls import RELAY, STATUS
 from raftkv.transport.grpc import Context, FramedMessages, Kind, Method, Response, respond_after
-
-
-def unavailable(absence: str) -> StatusError:
-    """Return the error of a member that serves no data. etcd's clients try another member after UNAVAILABLE."""
-    return StatusError(Code.UNAVAILABLE, f"raftkv: {absence}")
-
-
-def refusing_methods(absence: Callable[[], str], drain: ClientDrain) -> dict[str, Method]:
-    """Return the methods of a member without a replica, by path. All end with UNAVAILABLE."""
-
-    async def refuse(path: str, request: Any, context: Context) -> bytes:
-        if refusal := drain.refusal(path, request, context):
-            await refusal()
-        raise unavailable(absence())
-
-    def method(path: str) -> Method:
-        # The drain tells calls apart by their messages, but a stream of requests may never end.
-        streams = path in (WATCH, KEEP_ALIVE) or path.startswith("/grpc.reflection.")
-        return Method.client_stream(partial(refuse, path)) if streams else Method.unary(partial(refuse, path))
-
-    return {path: method(path) for path in RULES}
 
 
 def end_without_leader(replica: ReplicaApi, context: Context) -> None:
@@ -64,16 +42,13 @@ def check_learner_support(path: str, request: bytes = b"") -> None:
         raise errors.NotSupportedForLearner
 
 
-def with_call_checks(
-    replica: ReplicaApi, path: str, method: Method, absence: Callable[[], str] = str, drain: ClientDrain | None = None
-) -> Method:
+def with_call_checks(replica: ReplicaApi, path: str, method: Method, drain: ClientDrain | None = None) -> Method:
     """Return the method with an interceptor that runs the checks common to all calls.
 
     Args:
         replica: provides the member's status, users and roles.
         path: the gRPC path, which selects the access rule.
         method: the method to wrap.
-        absence: returns why the member serves no data, or an empty string. Without data, only Status is answered.
         drain: selects the calls that are sent to other members; None: no call is.
 
     Raises:
@@ -81,7 +56,7 @@ def with_call_checks(
     """
     handler = method.handler
     status, auth, leadership = replica.status, replica.state.auth, replica.leadership
-    rule, needs_data = RULES[path], path != STATUS
+    rule = RULES[path]
     # The handlers of methods with the rule EACH_REQUEST check every request themselves.
     restricted = rule not in (Rule.ANYONE, Rule.EACH_REQUEST)
 
@@ -89,8 +64,6 @@ def with_call_checks(
         # This is a plain function, because a coroutine would add a frame to every call.
         if drain is not None and drain.reason and (refusal := drain.refusal(path, request, context)):
             return refusal()
-        if needs_data and (reason := absence()):
-            raise unavailable(reason)
         if status.learner:
             check_learner_support(path, request)
         if not status.leader or leadership.in_doubt:
@@ -106,8 +79,6 @@ def with_call_checks(
     def stream(request: Any, context: Context) -> AsyncIterator[bytes | FramedMessages]:
         if drain is not None and (refusal := drain.refusal(path, request, context)):
             return respond_after(refusal, partial(stream, request, context))
-        if reason := absence():
-            raise unavailable(reason)
         if status.learner:
             check_learner_support(path)
         if method.kind is Kind.BIDI:

@@ -85,18 +85,33 @@ class ClientDrain:
 
     def refusal(self, path: str, request: bytes | AsyncIterator[bytes], context: Context) -> Refusal | None:
         """Return the refusal of a call whose handler has not started; None if the call is not drained."""
-        message = request if isinstance(request, bytes) else b""
-        if self._serves(path, message):
+        if self._serves(path, request if isinstance(request, bytes) else b""):
             return None
-        if _is_own_client(context):
-            return partial(self._refuse, errors.NoLeader.TEXT if self._outage is Outage.CUT_OFF else self._advice, 0)
-        if _is_go_client(context) and path not in _NOT_REPEATED_BY_GO:
-            return self._go_refusal(path, message, context)
-        return None
+        return self.redirect(path, request, context, self.reason)
 
-    @property
-    def _advice(self) -> str:
-        return f"{DRAIN_MESSAGE}, because {self.reason}"
+    def redirect(
+        self,
+        path: str,
+        request: bytes | AsyncIterator[bytes],
+        context: Context,
+        reason: str,
+        *,
+        leaderless: bool = False,
+    ) -> Refusal | None:
+        """Return the refusal of a call that this member cannot serve now; None if its client would not repeat it.
+
+        Args:
+            path, request, context: the call, whose handler has not started.
+            reason: why it cannot be served.
+            leaderless: whether the lack of a leader is the cause.
+        """
+        message, advice = request if isinstance(request, bytes) else b"", f"{DRAIN_MESSAGE}, because {reason}"
+        if _is_own_client(context):
+            no_leader = (leaderless or self._outage is Outage.CUT_OFF) and not is_local(path, message)
+            return partial(self._refuse, errors.NoLeader.TEXT if no_leader else advice, 0)
+        if _is_go_client(context) and path not in _NOT_REPEATED_BY_GO:
+            return self._go_refusal(path, message, context, advice)
+        return None
 
     def _serves(self, path: str, message: bytes) -> bool:
         if not self.reason:
@@ -112,7 +127,7 @@ class ClientDrain:
             return True
         return is_local(path, message)
 
-    def _go_refusal(self, path: str, message: bytes, context: Context) -> Refusal | None:
+    def _go_refusal(self, path: str, message: bytes, context: Context, advice: str) -> Refusal | None:
         # The attempts of a call share its deadline, unlike most other calls with the same message.
         returns = next(self._returns(hash((context.peer, path, message, int(context.deadline or 0)))))
         if path in _RESUMED:
@@ -123,7 +138,7 @@ class ClientDrain:
         elif returns >= MAX_RETURNS and self._outage is Outage.CUT_OFF and requires_leader(context):
             return partial(self._refuse, errors.NoLeader.TEXT, 0)
         # The client repeats these after any UNAVAILABLE, so their error can give the reason.
-        text = self._advice if path in (RANGE, *_RESUMED) else GO_RETRY_MESSAGE
+        text = advice if path in (RANGE, *_RESUMED) else GO_RETRY_MESSAGE
         return partial(self._refuse, text, self._pause_seconds(returns, context) if returns else 0)
 
     def _pause_seconds(self, returns: int, context: Context) -> float:

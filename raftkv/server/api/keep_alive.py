@@ -49,7 +49,18 @@ class _Renewal:
 class KeepAliveStream:
     """The renewals of one call. A lone renewal is started and answered inline, without waking the call's task."""
 
-    def __init__(self, replica: ReplicaApi, requests: Requests, context: Context) -> None:
+    def __init__(
+        self, replica: ReplicaApi, requests: Requests, context: Context, caught_up: asyncio.Event | None = None
+    ) -> None:
+        """Prepare a call, which `responses` serves.
+
+        Args:
+            replica: passes renewals to the leader.
+            requests, context: the call.
+            caught_up: set once the replica has caught up since its start; None: it has.
+        """
+        self._caught_up = caught_up
+        self._authenticated = False
         self._replica = replica
         self._requests = requests
         self._context = context
@@ -126,25 +137,37 @@ class KeepAliveStream:
             self._error, self._ended, self._inline = error, True, False
 
     async def _authorize(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> None:
-        state = self._replica.state
-        try:
-            check = partial(state.authorizer.check_renewal, await self._caller(), wanted.ID)
-            if len(state.leases.keys_of(wanted.ID)) <= BATCH_ITEMS:
-                finish(check())
-            else:
-                await self._replica.scheduler.run_check(check)
-        except errors.EtcdError as error:
-            self._context.report_request(wanted, error.code)
-            raise
+        """Check the caller's permission. Until this member has caught up, its rules can admit a renewal but not refuse
+        one, because they may lack a new user or permission."""
+        state, caught_up = self._replica.state, self._caught_up
+        while state.auth.enabled:
+            is_current = caught_up is None or caught_up.is_set()
+            try:
+                check = partial(state.authorizer.check_renewal, await self._caller(is_current), wanted.ID)
+                if len(state.leases.keys_of(wanted.ID)) <= BATCH_ITEMS:
+                    finish(check())
+                else:
+                    await self._replica.scheduler.run_check(check)
+                return
+            except errors.EtcdError as error:
+                if caught_up is None or is_current:
+                    self._context.report_request(wanted, error.code)
+                    raise
+            await caught_up.wait()
 
-    async def _caller(self) -> Caller:
-        """Authenticate the first renewal. The stream then outlives its token, but not its user or the permissions."""
-        if user := caller(self._context).user:
+    async def _caller(self, is_current: bool) -> Caller:
+        """Authenticate the first renewal. The stream then outlives its token, but not its user or the permissions.
+
+        Renewals before this member `is_current` do not count as the first, because their token may have been revoked.
+        """
+        if self._authenticated:
             # Renewals count as uses of a simple token, so it stays valid for the client's other calls.
             self._replica.authenticator.token_user(self._context.metadata)
-            return Caller(user, self._replica.state.auth.revision)
+            return Caller(caller(self._context).user, self._replica.state.auth.revision)
         first = await authenticate(self._replica, self._context)
-        end_with_user(self._replica, self._context)
+        if is_current and first.user:
+            self._authenticated = True
+            end_with_user(self._replica, self._context)
         return first
 
     def _start(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> _Renewal:

@@ -1,5 +1,6 @@
 """etcdserverpb.Lease: granting, renewing, revoking and inspecting leases."""
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from typing import Final
@@ -24,8 +25,10 @@ _STATUS_ID: Final = field_tag(rpc_pb2.LeaseStatus, "ID")
 class LeaseService:
     """LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases."""
 
-    def __init__(self, replica: ReplicaApi) -> None:
+    def __init__(self, replica: ReplicaApi, caught_up: asyncio.Event | None = None) -> None:
+        """`caught_up` is set once the replica has caught up since its start; None: it has."""
         self._replica = replica
+        self._caught_up = caught_up
         self._leases = replica.leases
         self._auth = replica.state.auth
 
@@ -51,7 +54,7 @@ class LeaseService:
 
     def lease_keep_alive(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Renew leases. After NoLeader, Timeout or Stopped, it is not known whether a lease was renewed."""
-        return KeepAliveStream(self._replica, requests, context).responses()
+        return KeepAliveStream(self._replica, requests, context, self._caught_up).responses()
 
     async def lease_time_to_live(self, request: bytes, context: Context) -> list[bytes]:
         """Return the remaining time of a lease and, on request, its keys. The caller must be allowed to read them."""

@@ -1,8 +1,9 @@
 """The methods served on the client port."""
 
+import asyncio
 import inspect
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 
 from raftkv.pb.descriptors import POOL
@@ -24,8 +25,26 @@ from raftkv.server.api.members import MembersService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.server.api.watch import WatchService
 from raftkv.server.config import Config
-from raftkv.transport.grpc import Method, health, reflection
-from raftkv.transport.grpc.timing import with_timing
+from raftkv.transport.grpc import Kind, Method, health, reflection
+
+_SERVICES: dict[str, type] = {
+    "etcdserverpb.KV": KVService,
+    "etcdserverpb.Watch": WatchService,
+    "etcdserverpb.Lease": LeaseService,
+    "v3lockpb.Lock": LockService,
+    "v3electionpb.Election": ElectionService,
+    "etcdserverpb.Cluster": ClusterService,
+    "etcdserverpb.Maintenance": MaintenanceService,
+    "etcdserverpb.Auth": AuthService,
+    "raftkvpb.Backup": BackupService,
+    "raftkvpb.Members": MembersService,
+}
+
+
+def method_kinds() -> dict[str, Kind]:
+    """Return the kind of each method of `client_methods`, by path. This needs no replica."""
+    public = {**health.KINDS, **{path: method.kind for path, method in reflection.methods(()).items()}}
+    return {path: kind for path, kind, _, _ in _rpcs()} | public
 
 
 def client_methods(
@@ -33,15 +52,17 @@ def client_methods(
     replica: ReplicaApi,
     *,
     absence: Callable[[], str] = str,
+    caught_up: asyncio.Event | None = None,
     drain: ClientDrain | None = None,
     audit: AuditLog | None = None,
 ) -> dict[str, Method]:
-    """Return the methods by path, with all interceptors that the settings ask for.
+    """Return the methods by path, with their checks and the audit log.
 
     Args:
         config: the member's settings.
         replica: the replica that the handlers call.
-        absence: returns why the member serves no data, or an empty string. By default, it always serves its data.
+        absence: returns why the member serves no data, or an empty string, for health checks.
+        caught_up: set once the replica has caught up since its start; None: it has.
         drain: selects the calls that are sent to other members; None: no call is.
         audit: the audit log; None: calls are not recorded.
 
@@ -49,25 +70,24 @@ def client_methods(
         RuntimeError: a method cannot be served safely, for example because it has no access rule.
     """
     limits = RequestLimits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
-    services = {
-        "etcdserverpb.KV": KVService(replica, limits),
-        "etcdserverpb.Watch": WatchService(
-            replica, progress_seconds=config.watch_progress_notify_interval_seconds, drain=drain
-        ),
-        "etcdserverpb.Lease": LeaseService(replica),
-        "v3lockpb.Lock": LockService(replica, limits),
-        "v3electionpb.Election": ElectionService(replica, limits),
-        "etcdserverpb.Cluster": ClusterService(replica),
-        "etcdserverpb.Maintenance": MaintenanceService(replica),
-        "etcdserverpb.Auth": AuthService(replica, limits),
-        "raftkvpb.Backup": BackupService(replica),
-        "raftkvpb.Members": MembersService(replica),
-    }
-    methods = {path: one for name, service in services.items() for path, one in _methods(name, service).items()}
+    services = (
+        KVService(replica, limits),
+        WatchService(replica, progress_seconds=config.watch_progress_notify_interval_seconds, drain=drain),
+        LeaseService(replica, caught_up),
+        LockService(replica, limits),
+        ElectionService(replica, limits),
+        ClusterService(replica),
+        MaintenanceService(replica),
+        AuthService(replica, limits),
+        BackupService(replica),
+        MembersService(replica),
+    )
+    by_class = {type(service): service for service in services}
+    methods = {path: Method(kind, getattr(by_class[owner], handler)) for path, kind, owner, handler in _rpcs()}
     public = health.methods(lambda: not replica.status.failed and not absence(), partial(replica.until, lazy=True))
     public |= reflection.methods({path.split("/")[1] for path in (*methods, *public)})
     check_access_rules((*methods, *public))
-    methods = {path: with_call_checks(replica, path, method, absence, drain) for path, method in methods.items()}
+    methods = {path: with_call_checks(replica, path, method, drain) for path, method in methods.items()}
     methods |= public
     if audit is not None:
         methods = {
@@ -76,25 +96,22 @@ def client_methods(
             )
             for path, method in methods.items()
         }
-    if config.metrics == "extensive":
-        methods = {path: with_timing(method) for path, method in methods.items()}
     return methods
 
 
-def _methods(name: str, service: object) -> dict[str, Method]:
-    """Return the methods of a service by path. The handler of an RPC has its name, in snake case.
+def _rpcs() -> Iterator[tuple[str, Kind, type, str]]:
+    """Yield the path and kind of each RPC, and the class and name of its handler: the RPC's name in snake case.
 
     Handlers that are asynchronous generators are served as streams, even if they yield only one response, because
     streams are cancelled when the client disconnects or the server stops. Lock and Campaign may wait indefinitely.
     """
-    methods = {}
-    for rpc in POOL.FindServiceByName(name).methods:
-        handler = getattr(service, re.sub("(?<=[a-z])(?=[A-Z])", "_", rpc.name).lower())
-        if rpc.client_streaming:
-            method = Method.bidi(handler)
-        elif rpc.server_streaming or inspect.isasyncgenfunction(handler):
-            method = Method.server_stream(handler)
-        else:
-            method = Method.unary(handler)
-        methods[f"/{name}/{rpc.name}"] = method
-    return methods
+    for name, owner in _SERVICES.items():
+        for rpc in POOL.FindServiceByName(name).methods:
+            handler = re.sub("(?<=[a-z])(?=[A-Z])", "_", rpc.name).lower()
+            if rpc.client_streaming:
+                kind = Kind.BIDI
+            elif rpc.server_streaming or inspect.isasyncgenfunction(getattr(owner, handler)):
+                kind = Kind.SERVER_STREAM
+            else:
+                kind = Kind.UNARY
+            yield f"/{name}/{rpc.name}", kind, owner, handler

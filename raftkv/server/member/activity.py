@@ -30,7 +30,7 @@ def describe(state: State, replica: Replica, *, ready: bool) -> str:
         return "; ".join(parts)
     if outage := components.availability.outage:
         return f"draining clients, because {outage.value}"
-    if state is State.JOINING or not ready:
+    if state in (State.JOINING, State.CATCHING_UP) or not ready:
         return f"catching up with the leader {name(node.leader)}"
     if node.leader == node.id:
         return "serving as the leader"

@@ -9,10 +9,9 @@ from raftkv import errors
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
 from raftkv.server.api.audit_log import AuditLog
-from raftkv.server.api.call_checks import AUTHENTICATE, refusing_methods, unavailable
+from raftkv.server.api.call_checks import AUTHENTICATE
 from raftkv.server.api.drain import ClientDrain
 from raftkv.server.api.relay import Receiver
-from raftkv.server.api.services import client_methods
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
 from raftkv.server.config.shared_ca import SHARED_CA_WARNING, clients_pass_as_members
@@ -29,6 +28,7 @@ from raftkv.server.gateway.backup_metrics import without_archive_url
 from raftkv.server.gateway.certificate_metrics import CertificateMetrics
 from raftkv.server.gateway.metrics import Metrics, counter, gauge, starting_metrics
 from raftkv.server.member.backup import Backup
+from raftkv.server.member.gate import ClientGate, unavailable
 from raftkv.server.member.listeners import Listeners
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
@@ -39,7 +39,7 @@ from raftkv.system.histogram import Histogram
 from raftkv.transport.grpc import App, ClientVersionCounter, Context, Multiplexer
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.account import Role
-from raftkv.transport.http.asgi import ASGIApp, Scope
+from raftkv.transport.http.asgi import Scope
 from raftkv.transport.peer import PeerTransport
 
 logger = logging.getLogger(__name__)
@@ -60,6 +60,7 @@ LASTING = (
 )
 """Small calls that may never end. If they filled the reserve, even the Unlock that they wait for would be refused."""
 PROBES = ("/health", "/livez", "/readyz")
+VARIABLES = "/debug/vars"
 
 
 class ClientPort:
@@ -99,30 +100,49 @@ class ClientPort:
         self._audit = audit
         self._certificates = CertificateMetrics(config)
         self._drain = ClientDrain()
-        self._serving: tuple[Replica, App] | None = None
-        self._relayed: Receiver | None = None
-        self._refusing: asyncio.Task[None] | None = None
-        """The task that starts the server that answers without a replica."""
+        self._replica: Replica | None = None
+        self._accepting: asyncio.Task[None] | None = None
+        """The task that starts the servers."""
         self._waiting: asyncio.TimerHandle | None = None
-        """The timer after which a starting member refuses calls, instead of letting connections wait."""
+        """The timer after which a starting member accepts connections."""
         self._replica_metrics: Callable[[], bytes] = starting_metrics
         self._checks = HealthChecks(self._replica_with_data, self._absence)
+        self._load = ServerLoad(
+            memory,
+            has_credentials=self._has_credentials,
+            paced_paths=frozenset({AUTHENTICATE}),
+            urgent_paths=frozenset(URGENT),
+        )
+        self._versions = ClientVersionCounter(b"client-api-version")
+        self._max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
+        self._gate = ClientGate(
+            config,
+            current,
+            self._drain,
+            self._load,
+            max_receive_bytes=self._max_receive_bytes,
+            client_versions=self._versions,
+            urgent={*ESSENTIAL, *gateway_paths(ESSENTIAL), *PROBES},
+            lasting={*LASTING, *gateway_paths(LASTING)},
+        )
+        self._pages = client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
+        self._relayed = Receiver(self._gate.methods, metrics_pages(self._checks, self._render_metrics))
         current.subscribe(self._follow_state)
 
     async def start(self, monitors: Listeners) -> None:
-        """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop_refusing`."""
-        self._waiting = asyncio.get_running_loop().call_later(START_WAIT_SECONDS, self._begin_refusing)
+        """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop`."""
+        self._waiting = asyncio.get_running_loop().call_later(START_WAIT_SECONDS, self._begin_accepting)
         load = ServerLoad(self._memory, Role.STRANGER)
         pages = Router(metrics_pages(self._checks, lambda: without_archive_url(self._render_metrics())))
         await monitors.serve(partial(App({}, load=load).pass_on, pages), load)
 
     def _replica_with_data(self) -> ReplicaApi | None:
-        return None if self._serving is None or self._current.absence else self._serving[0].api
+        return None if self._replica is None or self._current.absence else self._replica.api
 
     def _absence(self) -> str:
         """Return why the member is not ready. Include any disk problem, because waiting will not solve that."""
         absence = self._current.absence or "this member is not listening"
-        problem = "" if self._serving is None else self._serving[0].api.status.disk_problem
+        problem = "" if self._replica is None else self._replica.api.status.disk_problem
         return f"{absence}: {problem}" if problem else absence
 
     def _follow_state(self) -> None:
@@ -133,35 +153,25 @@ class ClientPort:
             # Do not log the drain in the states that every new member passes through.
             quietly = state in (State.STARTING, State.RESTORING, State.JOINING)
             self._drain.begin(self._current.absence, quietly=quietly)
-        elif state is State.SERVING:
+        elif self._replica is not None and (outage := self._replica.components.availability.outage):
+            self._drain.begin(outage)
+            # etcd's client resumes a watch elsewhere after this error, but gives it up after `no leader`.
+            self._gate.app.end_streams(self._drain.ends_stream, errors.LeaderChanged)
+        else:
             self._drain.end()
-        elif self._serving is not None:
-            replica, app = self._serving
-            if outage := replica.components.availability.outage:
-                self._drain.begin(outage)
-                # etcd's client resumes a watch elsewhere after this error, but gives it up after `no leader`.
-                app.end_streams(self._drain.ends_stream, errors.LeaderChanged)
-
-    def _new_load(self) -> ServerLoad:
-        return ServerLoad(
-            self._memory,
-            has_credentials=self._has_credentials,
-            paced_paths=frozenset({AUTHENTICATE}),
-            urgent_paths=frozenset(URGENT),
-        )
 
     def _has_credentials(self, scope: Scope) -> bool:
         """Return whether a request has a valid token, or needs none. Without a replica, that is not known."""
-        if self._serving is None:
+        if self._replica is None:
             return False
-        api = self._serving[0].api
+        api = self._replica.api
         if not api.state.auth.enabled:
             return True
         headers = [(name.removeprefix(b"grpc-metadata-"), value) for name, value in scope["headers"]]
         return api.authenticator.token_user(Context(headers, None, None).metadata) is not None
 
     def _users_pass_as_members(self) -> bool:
-        has_users = self._serving is not None and self._serving[0].state.auth.enabled
+        has_users = self._replica is not None and self._replica.state.auth.enabled
         return has_users and clients_pass_as_members(self._config)
 
     def _warn_of_shared_ca(self, users: Collection[str] | None = None) -> None:
@@ -180,27 +190,51 @@ class ClientPort:
         shared = gauge("raftkv_shared_ca", "1 if the peer port trusts the CA of users.", self._users_pass_as_members())
         return self._replica_metrics() + b"".join(part.render() for part in parts) + (drain + shared).encode()
 
-    def _router(self, grpc: ASGIApp, load: ServerLoad, replica: Replica | None) -> Router:
-        """Return the pages, and the JSON gateway to a gRPC application."""
-        config = self._config
-        max_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
-        pages = client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
-        if replica is not None:
-            pages["/debug/vars"] = partial(variables_page, replica.api)
-        gateway = Gateway(grpc, max_receive_bytes=max_bytes, load=load)
-        return Router(
-            pages,
-            gateway=gateway if config.enable_grpc_gateway else None,
-            origins=config.cors,
-            auth_enabled=lambda: replica is not None and replica.state.auth.enabled,
-        )
+    def _requires_login(self) -> bool:
+        """Return whether authentication is known to be enabled."""
+        is_current = self._replica_with_data() is not None and self._current.state is not State.CATCHING_UP
+        return is_current and self._replica is not None and self._replica.state.auth.enabled
+
+    # The servers, which outlast a replica so that calls can wait for the next one
+
+    async def accept(self) -> None:
+        """Accept connections until `stop`. Safe to call twice."""
+        await asyncio.shield(self._begin_accepting())
+
+    def _begin_accepting(self) -> "asyncio.Task[None]":
+        if self._accepting is None:
+            config, app, load = self._config, self._gate.app, self._load
+            gateway = Gateway(app, max_receive_bytes=self._max_receive_bytes, load=load)
+            router = Router(
+                self._pages,
+                gateway=gateway if config.enable_grpc_gateway else None,
+                origins=config.cors,
+                auth_enabled=self._requires_login,
+            )
+            self._follow_state()
+            self._accepting = asyncio.ensure_future(
+                self._listeners.serve(
+                    Multiplexer(app, router), load, ping_seconds=config.grpc_keepalive_min_time_seconds
+                )
+            )
+        return self._accepting
+
+    async def stop(self) -> None:
+        """Refuse the calls that wait, let the others finish, and close all connections."""
+        if self._waiting is not None:
+            self._waiting.cancel()
+        self._gate.close()
+        if self._accepting is not None:
+            await completed(self._stop_after(self._accepting))
+
+    async def _stop_after(self, starting: "asyncio.Task[None]") -> None:
+        await asyncio.wait([starting])
+        await self._listeners.stop()
 
     # With a replica
 
-    async def serve(
-        self, replica: Replica, transport: PeerTransport, log_times: DiskTimes, flush_seconds: Histogram
-    ) -> None:
-        """Serve a replica's clients until the end of the resource scope.
+    def serve(self, replica: Replica, transport: PeerTransport, log_times: DiskTimes, flush_seconds: Histogram) -> None:
+        """Pass calls to a replica until the end of the resource scope.
 
         Args:
             replica: the running replica.
@@ -208,77 +242,33 @@ class ClientPort:
             log_times: the durations of the log's writes and syncs, for metrics.
             flush_seconds: the durations of the store's flushes, for metrics.
         """
-        config, current, checks, load = self._config, self._current, self._checks, self._new_load()
-        methods = client_methods(
-            config, replica.api, absence=lambda: current.absence, drain=self._drain, audit=self._audit
-        )
-        versions = ClientVersionCounter(b"client-api-version")
         metrics = Metrics(
-            config,
+            self._config,
             replica.components,
             transport,
-            checks,
-            methods,
-            versions,
+            self._checks,
+            self._gate.methods,
+            self._versions,
             log_times,
             flush_seconds,
-            load,
+            self._load,
             self._listeners.budget,
         )
-        max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
-        app = App(
-            methods,
-            max_receive_bytes=max_receive_bytes,
-            client_versions=versions,
-            load=load,
-            urgent={*ESSENTIAL, *gateway_paths(ESSENTIAL), *PROBES},
-            lasting={*LASTING, *gateway_paths(LASTING)},
-        )
-        self._serving, self._replica_metrics = (replica, app), metrics.render
-        self._relayed = Receiver(methods, metrics_pages(checks, self._render_metrics))
+        self._replica, self._replica_metrics = replica, metrics.render
+        self._pages[VARIABLES] = partial(variables_page, replica.api)
+        self._scope.closing.push_async_callback(self._forget_replica)
         self._warn_of_shared_ca()
         replica.state.auth.subscribe(self._warn_of_shared_ca)
-        # Apply the current state before serving: the member may have begun to drain while connections waited.
+        self._gate.attach(replica.api, self._audit)
         self._follow_state()
-        self._scope.closing.push_async_callback(self._listeners.stop)
-        self._scope.closing.callback(self._forget_replica)
-        both = Multiplexer(app, self._router(app, load, replica))
-        await self._listeners.serve(both, load, ping_seconds=config.grpc_keepalive_min_time_seconds)
 
     async def answer_relayed(self, request: bytes, context: Context) -> bytes:
         """Answer a call that another member has passed on. Raise StatusError if no replica serves clients."""
-        if self._relayed is None:
+        if self._replica is None:
             raise unavailable(self._absence())
         return await self._relayed.answer(request, context)
 
-    def _forget_replica(self) -> None:
-        self._relayed = None
-        self._serving, self._replica_metrics = None, starting_metrics
-
-    # Without a replica
-
-    async def refuse(self) -> None:
-        """Answer probes, and refuse all calls with UNAVAILABLE, until `stop_refusing`. Safe to call twice."""
-        await asyncio.shield(self._begin_refusing())
-
-    def _begin_refusing(self) -> "asyncio.Task[None]":
-        if self._refusing is None:
-            load = self._new_load()
-            methods = refusing_methods(lambda: self._current.absence, self._drain)
-            grpc = App(methods, max_receive_bytes=self._config.max_request_bytes + REQUEST_OVERHEAD_BYTES, load=load)
-            app = Multiplexer(grpc, self._router(grpc, load, None))
-            self._follow_state()
-            self._refusing = asyncio.ensure_future(self._listeners.serve(app, load))
-        return self._refusing
-
-    async def stop_refusing(self) -> None:
-        """End `refuse`, and cancel the timer that would begin it. New connections then wait for `serve`."""
-        if self._waiting is not None:
-            self._waiting.cancel()
-        refusing, self._refusing = self._refusing, None
-        if refusing is not None:
-            await completed(self._stop_after(refusing))
-
-    async def _stop_after(self, starting: "asyncio.Task[None]") -> None:
-        await asyncio.wait([starting])
-        await self._listeners.stop()
+    async def _forget_replica(self) -> None:
+        self._replica, self._replica_metrics = None, starting_metrics
+        del self._pages[VARIABLES]
+        await self._gate.detach()

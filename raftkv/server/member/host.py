@@ -135,17 +135,14 @@ class Host(Storage, Protocol):
             membership: the members recorded in `store`.
         """
 
-    async def serve_clients(self, replica: Replica) -> None:
+    def serve_clients(self, replica: Replica) -> None:
         """Let the replica answer on the client port, as far as the member's state allows."""
 
     async def answer_relayed(self, request: bytes, context: Context) -> bytes:
         """Answer a call that another member has passed on, as the client port would."""
 
-    async def refuse_clients(self) -> None:
-        """Answer on the client port without a replica, until `stop_refusing`. Safe to call twice."""
-
-    async def stop_refusing(self) -> None:
-        """Let new connections to the client port wait for `serve_clients`."""
+    async def accept_clients(self) -> None:
+        """Accept the connections that wait at the client port, and all later ones. Safe to call twice."""
 
     def collect_garbage(self) -> None:
         """Free the memory of a replica or a repair that has ended."""

@@ -5,12 +5,14 @@ its data or its removal, the member begins again like a new process (`raftkv.ser
 """
 
 import asyncio
+import contextlib
 import logging
 import os
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from raftkv import errors
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.raft import ConflictingHistories, LostEntries
 from raftkv.replica.persistence.compaction import AutoCompactor
@@ -44,14 +46,16 @@ PROMPT_REPAIRS = 3
 MAX_REPAIR_PAUSE_SECONDS = 600.0
 SAVE_SECONDS = 1.0
 """Maximum time by which saving the timers delays the transfer of leadership at a stop."""
+_REMOVED = "this member has been removed from its cluster"
 
 
 class MemberLifecycle:
     """Takes one member through its states.
 
     Invariants:
-    1. `replica` is set while the member is joining, serving or draining, and not while it repairs itself or rejoins.
+    1. `replica` is set while the member is joining, catching up, serving or draining, and in no other state.
     2. A problem that the next start could not find again is marked on disk before the state changes.
+    3. The member is serving or draining only once `replica` has applied a read index that it has requested itself.
     """
 
     def __init__(
@@ -85,12 +89,14 @@ class MemberLifecycle:
         """Number of replicas in a row that have stopped before they counted as healthy."""
         self._wait_until = 0.0
         """Time until which connections to the client port may wait, on the event loop's clock."""
+        self._joined = asyncio.Event()
         self._caught_up = asyncio.Event()
+        """Set once the current replica has applied its first read index."""
         self.replica: Replica | None = None
         self.started = asyncio.Event()
         """Set once the first replica runs."""
         self.ready = asyncio.Event()
-        """Set once the member has published its name, and has thus applied all that was committed before its start."""
+        """Set once the member has caught up since its start, and has published its name."""
         self.removed = asyncio.Event()
         """Set once the member has been removed from its cluster. The caller should stop it then."""
 
@@ -136,7 +142,6 @@ class MemberLifecycle:
     async def _start(self, failure: BaseException | None) -> Replica:
         data = await self._starter.start(failure)
         self._identity = data.identity
-        await self._host.stop_refusing()
         return await launch(data, self._host, self._scope, self._peer_port)
 
     def _after_failure(self, replica: Replica) -> State:
@@ -148,56 +153,63 @@ class MemberLifecycle:
             return State.REJOINING
         return State.WAITING if isinstance(error, Removed) else State.STOPPED
 
-    # Joining, serving and draining
+    # Joining, catching up, serving and draining
 
     async def _serve(self, replica: Replica) -> tuple[State, BaseException]:
         """Serve with a replica until it fails. Return the next state, and the failure."""
         clock = asyncio.get_running_loop().time
         began, self.replica = clock(), replica
+        self._joined.clear()
         self._caught_up.clear()
         self._repairs.returned()
-        self._current.enter(State.JOINING if lacks_data(replica) else State.SERVING)
+        self._current.enter(State.JOINING if lacks_data(replica) else State.CATCHING_UP)
         replica.components.availability.subscribe(lambda _: self._follow(replica))
         replica.fail_stop.subscribe(partial(self._drain_before_leaving, replica))
         stay_seconds = min(2.0 ** min(max(0, self._relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
         self._start_tasks(replica, stay_seconds)
         await self._start_timers(replica)
+        self._host.serve_clients(replica)
         if self._current.state is State.JOINING:
             await self._let_clients_wait(replica)
         if self._current.state is State.JOINING:
             logger.info("this member serves no data until it has caught up with its cluster")
-        await self._host.serve_clients(replica)
+        await self._host.accept_clients()
         self.started.set()
 
         error = await asyncio.shield(replica.fail_stop.failed)
         if markers.needs_marker(error):
-            # Refuse calls explicitly, because a failed replica would still answer serializable reads.
+            # Hold calls back explicitly, because a failed replica would still answer serializable reads.
             self._current.withhold_data("this member has found that its data is wrong")
             await self._starter.write_marker(error)
         self._relapses = self._relapses + 1 if clock() - began < HEALTHY_SECONDS + stay_seconds else 0
         return self._after_failure(replica), error
 
     async def _let_clients_wait(self, replica: Replica) -> None:
-        """Delay serving until the member has caught up, but at most until `START_WAIT_SECONDS` after its start."""
+        """Let connections wait until the member has joined, but at most until `START_WAIT_SECONDS` after its start."""
         seconds = self._wait_until - asyncio.get_running_loop().time()
         if seconds > 0:
-            caught_up = self._scope.task(self._caught_up.wait())
-            ends: list[asyncio.Future[Any]] = [caught_up, replica.fail_stop.failed]
+            joined = self._scope.task(self._joined.wait())
+            ends: list[asyncio.Future[Any]] = [joined, replica.fail_stop.failed]
             await asyncio.wait(ends, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
 
     def _follow(self, replica: Replica) -> None:
         """Enter the state that the replica is in now."""
-        if replica is self.replica and self._current.state is not State.STOPPED:
-            if self._current.state is State.JOINING and lacks_data(replica):
-                return
-            self._current.enter(State.SERVING if replica.components.availability.outage is None else State.DRAINING)
-            self._caught_up.set()
+        current = self._current
+        # Another state would end `withhold_data`.
+        is_leaving = current.refuses_all or (current.absence and replica.fail_stop.failed.done())
+        if replica is not self.replica or is_leaving or (current.state is State.JOINING and lacks_data(replica)):
+            return
+        if not self._caught_up.is_set():
+            current.enter(State.CATCHING_UP)
+        else:
+            current.enter(State.SERVING if replica.components.availability.outage is None else State.DRAINING)
+        self._joined.set()
 
     def _drain_before_leaving(self, replica: Replica) -> None:
         """Drain clients from a replica that has just failed, unless the process exits at once."""
         following = self._after_failure(replica)
         if following is State.WAITING:
-            self._current.withhold_data("this member has been removed from its cluster")
+            self._current.withhold_data(_REMOVED, refuse_all=True)
         elif following is not State.STOPPED or markers.needs_marker(replica.fail_stop.failed.result()):
             replica.components.availability.damaged()
 
@@ -207,6 +219,7 @@ class MemberLifecycle:
         During the first `stay_seconds`, the replica stops for a repair only if it cannot serve with the damage.
         """
         config, api, task = self._config, replica.api, self._scope.task
+        task(self._catch_up(replica))
         task(self._publish(replica))
         task(self._finish_joining(replica))
         task(self._end_if_removed(replica))
@@ -228,9 +241,26 @@ class MemberLifecycle:
             self._scope.task(timers.run())
         self._scope.task(compactor.run())
 
+    async def _catch_up(self, replica: Replica) -> None:
+        """Apply all that was committed before this replica started (dissertation section 6.4).
+
+        A read index that takes longer than a request to apply is requested again, because it has become old itself.
+        """
+        while not self._caught_up.is_set():
+            await replica.api.leadership.wait()
+            # Renewals can be passed on now.
+            self._follow(replica)
+            with contextlib.suppress(errors.Timeout):
+                await replica.api.consensus.linearizable()
+                self._caught_up.set()
+        self._follow(replica)
+
     async def _publish(self, replica: Replica) -> None:
         await publish(self._config, replica, self._host.version)
+        await self._caught_up.wait()
         self._follow(replica)
+        # Scripts and test containers wait for this phrase of etcd.
+        logger.info("ready to serve client requests")
         self.ready.set()
         await confirm_cluster_versions(replica)
 
@@ -243,6 +273,7 @@ class MemberLifecycle:
         if self._config.auto_rejoin:
             replica.fail_stop.fail(Removed())
         else:
+            self._current.withhold_data(_REMOVED, refuse_all=True)
             self.removed.set()
 
     async def _notice_removal(self, replica: Replica) -> None:

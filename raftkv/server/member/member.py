@@ -120,7 +120,7 @@ class MemberServer:
 
     @property
     def replica(self) -> Replica:
-        """The replica, while the member is joining, serving or draining."""
+        """The replica, while the member is joining, catching up, serving or draining."""
         assert self._lifecycle.replica is not None, f"this member is {self.state.value}"
         return self._lifecycle.replica
 
@@ -178,7 +178,7 @@ class MemberServer:
         audit = self._open_audit_log()
         client_port = ClientPort(config, clients, scope, current, repairs, backup, memory=self.memory, audit=audit)
         self._exit.push_async_callback(scope.end)
-        self._exit.push_async_callback(client_port.stop_refusing)
+        self._exit.push_async_callback(client_port.stop)
         self._exit.push_async_callback(monitors.stop)
         for listeners in (clients, peers, monitors):
             # Registered last and thus run first, so that connections are refused while the member stops.
@@ -228,12 +228,12 @@ class MemberServer:
         await self._exit.aclose()
 
     async def wait_ready(self) -> None:
-        """Wait until this member has published its name, and so has applied all entries committed before its start."""
+        """Wait until this member has applied all entries committed before its start, and has published its name."""
         await self._lifecycle.ready.wait()
 
     async def wait_dispensable(self) -> None:
         """Wait until the cluster can spare this member, and no other one restarts. It must be stopped then."""
-        if self.state is State.SERVING:
+        if self.state in (State.CATCHING_UP, State.SERVING) and self.replica.components.availability.outage is None:
             waiting = asyncio.ensure_future(self.replica.components.rolling_restart.wait_until_dispensable())
             ends: list[asyncio.Future[Any]] = [waiting, self.replica.fail_stop.failed]
             try:

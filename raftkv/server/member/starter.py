@@ -122,7 +122,7 @@ class Starter:
                 await self._scope.end()
             if self._current.state not in (State.STARTING, State.RESTORING):
                 host.collect_garbage()
-                await host.refuse_clients()
+                await host.accept_clients()
             files = Files()
             self._scope.closing.callback(files.close)
             await host.blocking(partial(self._repairs.count, Quarantine(host.disk, self._data_dir.path)))
@@ -222,7 +222,7 @@ class Starter:
             directory.took_part = True
         if (state := _state_in(case, directory)) and state is not self._current.state:
             self._current.enter(state, None if state is State.RESTORING else lost)
-            await self._host.refuse_clients()
+            await self._host.accept_clients()
 
     async def write_marker(self, error: BaseException) -> None:
         """Write the marker file for an error, retrying until that succeeds.
@@ -311,7 +311,7 @@ class Starter:
         host, data_dir, damage = self._host, self._data_dir, directory.damage
         if damage is not self._current.cause:
             self._current.enter(State.REPAIRING, damage)
-            await host.refuse_clients()
+            await host.accept_clients()
         if not isinstance(damage, StoreDamaged):
             # The store differs from the majority's. The next look finds it missing, which begins an ordinary repair.
             await host.blocking(files.close)

@@ -21,8 +21,8 @@ LOG_SECONDS = 10.0
 START_WAIT_SECONDS = 3.0
 """Time for which connections wait for a new process that is starting or joining.
 
-That is usually enough, so a script may start a member and call it at once. After this time, the member tells its
-clients to try another one.
+That is usually enough, so a script may start a member and ask for its status at once. After this time, the member
+answers probes, and sends the clients that repeat their calls to another member.
 """
 
 
@@ -35,6 +35,8 @@ class State(Enum):
     """It has no data but --restore-from, and waits for the other members or rebuilds the store."""
     JOINING = "joining"
     """Its replica runs, but has never caught up with the cluster, so its store may be empty."""
+    CATCHING_UP = "catching-up"
+    """Its replica runs, but has not applied a read index since its start, so its data may be outdated."""
     SERVING = "serving"
     """Its replica runs, and it answers all calls."""
     DRAINING = "draining"
@@ -50,11 +52,12 @@ class State(Enum):
 
 
 _AFTER_A_PROBLEM = frozenset({State.REPAIRING, State.REJOINING, State.WAITING, State.STOPPED})
-_WITHOUT_REPLICA = _AFTER_A_PROBLEM | {State.RESTORING, State.JOINING, State.SERVING}
+_WITHOUT_REPLICA = _AFTER_A_PROBLEM | {State.RESTORING, State.JOINING, State.CATCHING_UP}
 TRANSITIONS = {
     State.STARTING: _WITHOUT_REPLICA,
     State.RESTORING: _WITHOUT_REPLICA,
-    State.JOINING: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING},
+    State.JOINING: _AFTER_A_PROBLEM | {State.CATCHING_UP, State.SERVING, State.DRAINING},
+    State.CATCHING_UP: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING},
     State.SERVING: _AFTER_A_PROBLEM | {State.DRAINING},
     State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING},
     State.REPAIRING: _WITHOUT_REPLICA,
@@ -81,7 +84,9 @@ class CurrentState:
     def __init__(self) -> None:
         self.state = State.STARTING
         self.absence = _ABSENCES[State.STARTING]
-        """Why the member serves no data, for errors and probes. Empty while it serves its data."""
+        """Why the member serves no data, for errors and probes. Empty while it has its data."""
+        self.refuses_all = False
+        """Whether calls are refused instead of waiting, because only an operator can end the `absence`."""
         self.cause: BaseException | None = None
         """The problem that has led to this state, if one has."""
         self.waiting = ""
@@ -107,6 +112,7 @@ class CurrentState:
             # Within one state, clients keep seeing the first problem, because later ones follow from it.
             problem = cause.problem if isinstance(cause, StoreDamaged | DataLost) else str(cause or "")
             self.absence = ": ".join(filter(None, (_ABSENCES.get(state), "" if state is State.STOPPED else problem)))
+            self.refuses_all = state in (State.WAITING, State.STOPPED)
             if state is State.REJOINING:
                 logger.warning("%s; this member will rejoin its cluster with a new ID", problem)
         self.state, self.cause, self.waiting = state, cause, ""
@@ -119,9 +125,9 @@ class CurrentState:
         if self._log.allows(self.waiting):
             logger.warning("%s", self.waiting)
 
-    def withhold_data(self, reason: str) -> None:
-        """Serve no data until the next change of state. `reason` is shown to clients."""
-        self.absence = reason
+    def withhold_data(self, reason: str, *, refuse_all: bool = False) -> None:
+        """Serve no data until the next change of state. Calls wait, unless `refuse_all`. Errors show `reason`."""
+        self.absence, self.refuses_all = reason, refuse_all
         self._notify()
 
     def _notify(self) -> None:

@@ -85,7 +85,7 @@ class SystemHost:
             config: the member's settings.
             scope: closes the threads and connections that the host opens.
             peer_port: the bound sockets of --listen-peer-urls.
-            client_port: serves or refuses the clients.
+            client_port: serves the clients.
             backup: attached to each new replica.
             memory: the member's budget.
             audit: the audit log, if any.
@@ -174,18 +174,15 @@ class SystemHost:
         self._backup.attach(replica, self._thread)
         return replica, network
 
-    async def serve_clients(self, replica: Replica) -> None:
+    def serve_clients(self, replica: Replica) -> None:
         assert self._network is not None, "assemble() has made the replica"
-        await self._client_port.serve(replica, self._network.transport, self._log_disk.times, self._flush_seconds)
+        self._client_port.serve(replica, self._network.transport, self._log_disk.times, self._flush_seconds)
 
     async def answer_relayed(self, request: bytes, context: Context) -> bytes:
         return await self._client_port.answer_relayed(request, context)
 
-    async def refuse_clients(self) -> None:
-        await self._client_port.refuse()
-
-    async def stop_refusing(self) -> None:
-        await self._client_port.stop_refusing()
+    async def accept_clients(self) -> None:
+        await self._client_port.accept()
 
     def collect_garbage(self) -> None:
         self._collect_garbage()

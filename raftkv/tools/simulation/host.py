@@ -8,8 +8,9 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.server.api.audit_log import AuditLog
-from raftkv.server.api.services import client_methods
+from raftkv.server.api.drain import ClientDrain
 from raftkv.server.config import Config
+from raftkv.server.member.gate import ClientGate
 from raftkv.server.member.host import Listening
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
@@ -20,8 +21,8 @@ from raftkv.tools.simulation.calls import Port, Server
 from raftkv.tools.simulation.hardware import Hardware
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop
 from raftkv.tools.simulation.threads import THREADS, SimulatedThread
-from raftkv.transport.grpc import App, Context
-from raftkv.transport.http.asgi import Receive, Scope, Send
+from raftkv.transport.grpc import Context
+from raftkv.transport.http import ServerLoad
 
 
 class SimulatedHost:
@@ -42,7 +43,8 @@ class SimulatedHost:
         self.server = Server(loop)
         self._threads = [SimulatedThread(hardware, self.loop, name, on_job) for name in THREADS]
         self.loop.executor = partial(in_thread, self._threads[-1].run)
-        self._client_port = Port(self.server, "client")
+        self._gate = ClientGate(config, self._current, ClientDrain(), ServerLoad())
+        self.server.apps["client"] = self._gate.app
         self._serving = asyncio.Event()
 
         self.disk: Disk = hardware.disk
@@ -92,24 +94,15 @@ class SimulatedHost:
     async def look_up(self, name: str) -> list[str]:
         return [name]
 
-    async def serve_clients(self, replica: Replica) -> None:
-        methods = client_methods(self._config, replica.api, absence=lambda: self._current.absence)
-        self._scope.closing.push_async_callback(self._client_port.stop)
-        await self._client_port.serve(App(methods))
+    def serve_clients(self, replica: Replica) -> None:
+        self._scope.closing.push_async_callback(self._gate.detach)
+        self._gate.attach(replica.api)
         self._serving.set()
-
-    async def _wait_for_replica(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve a call that has arrived during the start."""
-        await self._serving.wait()
-        await self.server.apps["client"](scope, receive, send)
 
     async def answer_relayed(self, request: bytes, context: Context) -> bytes:
         raise NotImplementedError("simulated clients reach every member directly")
 
-    async def refuse_clients(self) -> None:
-        await self._client_port.stop()
-
-    async def stop_refusing(self) -> None:
+    async def accept_clients(self) -> None:
         pass
 
     def collect_garbage(self) -> None:

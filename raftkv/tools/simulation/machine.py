@@ -349,7 +349,6 @@ class Process(SimulatedHost):
 
     def start(self) -> None:
         """Run the lifecycle until it has a replica, or has to wait."""
-        self.server.apps["client"] = self._wait_for_replica
         self._tasks = [self.loop.create_task(work) for work in (self._live(), self._stop_when_removed())]
         for task in self._tasks:
             task.add_done_callback(lambda done: done.result())

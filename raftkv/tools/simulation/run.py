@@ -16,6 +16,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
 from raftkv.raft import Message
 from raftkv.replica.replica import Replica
+from raftkv.server.member.states import State
 from raftkv.store.engine import MANIFEST, StoreDamaged
 from raftkv.store.mvcc.hashing import hash_history
 from raftkv.testing.checkers import guarantees, linearizability, responses
@@ -299,6 +300,8 @@ class Simulation:
             for heir in membership.lineages.values():
                 if heir.promote:
                     yield f"member {process.number} waits for the promotion of {heir.member:x}"
+            if process.state is State.CATCHING_UP:
+                yield f"member {process.number} has not caught up since its start"
             if replica.node.recovering:
                 yield f"member {process.number} is recovering"
             if outage := replica.components.availability.outage:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from raftkv.protocol.status import Code, StatusError
-from raftkv.transport.grpc.cancellation import Deadlines, Disconnected, TaskCancelScope, deadline_of
+from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected, TaskCancelScope, deadline_of
 from raftkv.transport.grpc.counters import ClientVersionCounter
 from raftkv.transport.grpc.framing import (
     Deframer,
@@ -96,7 +96,15 @@ class App:
         self._deadlines = Deadlines()
         self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
         """The streaming calls, each with its path if it came directly from an HTTP/2 connection, and its context."""
+        self._unary_tasks: dict[CancelScope, None] = {}
         self._stopping = False
+
+    def running_calls(self) -> list[tuple[CancelScope, Context]]:
+        """Return the calls whose handlers run in a task. Any other call waits for a future that its handler owns."""
+        calls: list[tuple[CancelScope, Context]] = [(scope, context) for scope, (_, context) in self._streams.items()]
+        unary = [call for call in self._unary_tasks if isinstance(call, UnaryCall)]
+        calls += [(call, call.context) for call in unary if call.context is not None]
+        return calls
 
     def stop_streams(self) -> None:
         """End all streaming calls with UNAVAILABLE and refuse new ones; unary calls continue. Safe to call twice.
@@ -164,7 +172,7 @@ class App:
         except StatusError:
             return False
         self._count_start(method, headers)
-        call = UnaryCall(method, request, self._max_send_bytes, self._load, request.account)
+        call = UnaryCall(method, request, self._max_send_bytes, self._load, request.account, self._unary_tasks)
         call.start(message, context, self._deadlines)
         return True
 
@@ -269,7 +277,7 @@ class App:
                 # From here on, `UnaryCall` counts the status.
                 code = None
                 overhead.set_lasting(False)
-                call = UnaryCall(method, direct, self._max_send_bytes, load, messages.account)
+                call = UnaryCall(method, direct, self._max_send_bytes, load, messages.account, self._unary_tasks)
                 await call.serve(message, context, self._deadlines, send)
             else:
                 code = Code.OK

@@ -5,9 +5,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from raftkv.pb import health_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import decode
-from raftkv.transport.grpc.method import Context, Method
+from raftkv.transport.grpc.method import Context, Kind, Method
 
 _Response = health_pb2.HealthCheckResponse
+_PREFIX = "/grpc.health.v1.Health/"
+KINDS = {_PREFIX + "Check": Kind.UNARY, _PREFIX + "List": Kind.UNARY, _PREFIX + "Watch": Kind.SERVER_STREAM}
+"""The kind of each method, by path."""
 
 
 def methods(serving: Callable[[], bool], until: Callable[[Callable[[], bool]], Awaitable[object]]) -> dict[str, Method]:
@@ -38,9 +41,5 @@ def methods(serving: Callable[[], bool], until: Callable[[Callable[[], bool]], A
             yield _Response(status=sent).SerializeToString()
             await until(has_changed)
 
-    prefix = "/grpc.health.v1.Health/"
-    return {
-        prefix + "Check": Method.unary(check),
-        prefix + "List": Method.unary(list_all),
-        prefix + "Watch": Method.server_stream(watch),
-    }
+    handlers: dict[str, Callable[..., object]] = {"Check": check, "List": list_all, "Watch": watch}
+    return {path: Method(kind, handlers[path.removeprefix(_PREFIX)]) for path, kind in KINDS.items()}

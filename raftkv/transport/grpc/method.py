@@ -76,6 +76,8 @@ class Context:
         """The authenticated caller; set by an interceptor."""
         self.writes = False
         """Whether the call changes data; set by its handler. No limit on bytes in flight refuses its response."""
+        self.waits = False
+        """Whether an interceptor holds the call back from its handler; set by that interceptor."""
         self._on_request: Callable[[Any, Code], None] | None = None
         self.push = push
         """Sends responses of a streaming call immediately, if the server supports it."""

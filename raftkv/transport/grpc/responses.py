@@ -123,7 +123,8 @@ async def close_stream(responses: AsyncIterator[bytes | FramedMessages]) -> None
     An interceptor that iterates over another handler's responses must also close them.
     """
     aclose = getattr(responses, "aclose", None)
-    if aclose is not None:
+    # A generator is still running only if the garbage collector closes an abandoned call.
+    if aclose is not None and not getattr(responses, "ag_running", False):
         await aclose()
 
 

@@ -61,7 +61,6 @@ class UnaryCall(CancelScope):
 
     __slots__ = (
         "_account",
-        "_context",
         "_create",
         "_deadline",
         "_deadlines",
@@ -71,11 +70,19 @@ class UnaryCall(CancelScope):
         "_request_bytes",
         "_reserved",
         "_stream",
+        "_tasks",
         "_unsent",
+        "context",
     )
 
     def __init__(
-        self, method: Method, stream: Stream | None, max_send_bytes: int, load: ServerLoad, account: Account
+        self,
+        method: Method,
+        stream: Stream | None,
+        max_send_bytes: int,
+        load: ServerLoad,
+        account: Account,
+        tasks: dict[CancelScope, None],
     ) -> None:
         """Prepare a call, which `start` or `serve` then runs.
 
@@ -85,11 +92,14 @@ class UnaryCall(CancelScope):
             max_send_bytes: the maximum size of the response message.
             load: counts the memory of the response.
             account: counts the memory of the request.
+            tasks: the group that the call joins if its handler needs a task.
         """
         super().__init__()
         self._load = load
         self._account = account
-        self._context: Context | None = None
+        self._tasks = tasks
+        self.context: Context | None = None
+        """The context of a call that has started."""
         self._request_bytes = 0
         self._deadline: float | None = None
         self._deadlines: Deadlines | None = None
@@ -108,15 +118,17 @@ class UnaryCall(CancelScope):
         calls.received += 1
         calls.received_bytes += size
         self._request_bytes, self._deadline, self._deadlines = size, context.deadline, deadlines
-        self._context = context
+        self.context = context
         try:
             result = self._method.handler(message, context)
             if type(result) is Deferred:
                 self._create = result.create
                 future = result.future
+            elif isinstance(result, asyncio.Future):
+                future = result
             else:
-                # Creates a task if the handler is a coroutine.
-                future = result if isinstance(result, asyncio.Future) else asyncio.ensure_future(result)
+                future = asyncio.ensure_future(result)
+                self.join(self._tasks)
         except Exception as error:
             self._fail(error)
             return
@@ -172,7 +184,7 @@ class UnaryCall(CancelScope):
                         return
                     result = result.result()
             # A write has taken effect by now, so its response is sent even above the limit.
-            load = None if self._context is not None and self._context.writes else self._load
+            load = None if self.context is not None and self.context.writes else self._load
             response = self._method.encode_response(result, self._max_send_bytes, load)
         except Exception as error:
             self._fail(error)

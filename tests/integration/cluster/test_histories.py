@@ -79,7 +79,7 @@ def test_an_old_member_does_not_disturb_a_new_cluster(tmp_path: Path, origin: st
         raise_term(running, 8 if higher_term == "old" else 0)
         put(old, "old", 60)
         flush(old)
-        old_term = term(old)
+        old_term, old_revision = term(old), old.status().revision
         # Kill it first, or the leader's death could raise its term.
         old.kill()
         running.kill()
@@ -99,8 +99,8 @@ def test_an_old_member_does_not_disturb_a_new_cluster(tmp_path: Path, origin: st
             put(member, "new")
             assert (term(member) < old_term) == (higher_term == "old")
         assert term(old) == old_term
-        with old.client() as client:
-            assert client.get("side", serializable=True).value == b"old"
+        # Without a quorum since its start, it serves no keys.
+        assert old.status().revision == old_revision
         running.kill()
         (after,) = set(map(logged_history, new))
         assert after.startswith(origin)

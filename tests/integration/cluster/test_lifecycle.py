@@ -29,36 +29,43 @@ from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Proces
 
 PAGE = ROOT / "docs/explanations/lifecycle.md"
 SMALL_LOG = ("--snapshot-count", "5", "--snapshot-catchup-entries", "1")
+WAITS = "waits"
+WAIT_SECONDS = 1.0
+"""Deadline of a call that is expected to wait."""
 
 
-def call(path: str, request: bytes, member: Process) -> str:
+def call(path: str, request: bytes, member: Process, seconds: float) -> str:
     """Return the status of a gRPC call, as grpcio sees it on a new connection, or the answer to a health check."""
     with grpc.insecure_channel(member.endpoint, [("grpc.use_local_subchannel_pool", 1)]) as channel:
         try:
-            responses = list(channel.unary_stream(path)(request, timeout=CALL_SECONDS))
+            responses = list(channel.unary_stream(path)(request, timeout=seconds))
         except grpc.RpcError as error:
-            return str(error.code().name)
+            return WAITS if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED else str(error.code().name)
     if path.startswith("/grpc.health"):
         return HealthCheckResponse.ServingStatus.Name(HealthCheckResponse.FromString(responses[0]).status)
     return "OK"
 
 
-def request(path: str, body: dict[str, object] | None, member: Process) -> str:
+def request(path: str, body: dict[str, object] | None, member: Process, seconds: float) -> str:
     """Return the status of an HTTP request."""
     with contextlib.closing(http.client.HTTPConnection(member.endpoint, timeout=CALL_SECONDS)) as connection:
         try:
-            connection.request("GET" if body is None else "POST", path, body and json.dumps(body))
+            headers = {"grpc-timeout": f"{seconds:.0f}S"}
+            connection.request("GET" if body is None else "POST", path, body and json.dumps(body), headers)
         except ConnectionRefusedError:
             return "refused"
         response = connection.getresponse()
         text = response.read()
+    if response.status == http.HTTPStatus.GATEWAY_TIMEOUT:
+        return WAITS
     if body is not None and response.status != 200:
         assert json.loads(text)["code"] == grpc.StatusCode.UNAVAILABLE.value[0]
     return str(response.status)
 
 
-PROBES: dict[str, Callable[[Process], str]] = {
+PROBES: dict[str, Callable[[Process, float], str]] = {
     "Status": partial(call, "/etcdserverpb.Maintenance/Status", b""),
+    "MemberList": partial(call, "/etcdserverpb.Cluster/MemberList", b""),
     "serializable Range": partial(
         call, "/etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"a", serializable=True).SerializeToString()
     ),
@@ -92,10 +99,16 @@ def wait_for(member: Process, state: State) -> None:
     until(entered, f"{member} is {state.value}")
 
 
-def answers(member: Process) -> dict[str, str]:
+def answers(member: Process, state: State) -> dict[str, str]:
+    """Return what a member answers. `state` only selects the calls that get a short deadline."""
+    expected = documented()[state]
+
+    def ask(name: str) -> str:
+        return PROBES[name](member, WAIT_SECONDS if expected[name] == WAITS else CALL_SECONDS)
+
     # At the same time, because some of them wait for a timeout.
     with ThreadPoolExecutor(len(PROBES)) as threads:
-        return dict(zip(PROBES, threads.map(lambda probe: probe(member), PROBES.values()), strict=True))
+        return dict(zip(PROBES, threads.map(ask, PROBES), strict=True))
 
 
 @contextlib.contextmanager
@@ -116,7 +129,7 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
 
     def observe(state: State) -> None:
         wait_for(member, state)
-        found[state] = answers(member)
+        found[state] = answers(member, state)
         wait_for(member, state)
 
     with Cluster(tmp_path, 3, "--auto-rejoin", *SMALL_LOG) as three:
@@ -132,7 +145,11 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
         with paused(others):
             observe(State.DRAINING)
             member.kill()
-            found[State.STOPPED] = answers(member)
+            found[State.STOPPED] = answers(member, State.STOPPED)
+
+            member.start()
+            observe(State.CATCHING_UP)
+            member.kill()
 
             data = member.data
             member.set_flag("--data-dir", str(tmp_path / "empty"))
@@ -195,7 +212,7 @@ def test_an_initial_member_that_starts_late_serves_no_empty_store(tmp_path: Path
             wait_log(member, "compacted the log")
         late.start()
         wait_for(late, State.JOINING)
-        assert answers(late) == documented()[State.JOINING]
+        assert answers(late, State.JOINING) == documented()[State.JOINING]
 
 
 def test_an_initial_member_that_loses_its_cluster_before_the_first_election_serves_no_empty_store(
@@ -208,7 +225,7 @@ def test_an_initial_member_that_loses_its_cluster_before_the_first_election_serv
         member.start()
         other.start()
         wait_for(member, State.JOINING)
-        assert PROBES["serializable Range"](member) == PROBES["Snapshot"](member) == "UNAVAILABLE"
+        assert answers(member, State.JOINING) == documented()[State.JOINING]
 
 
 def roll_back(three: Cluster, copy: Path) -> tuple[Process, Process, Process]:
@@ -297,7 +314,7 @@ def test_a_member_that_cannot_write_its_mark_serves_nothing_and_stays(tmp_path: 
         points.set("wal-create=eio")
         member.start()
         wait_log(member, "cannot mark the data")
-        assert answers(member) == documented()[State.JOINING]
+        assert answers(member, State.JOINING) == documented()[State.JOINING]
         member.signal(signal.SIGTERM)
         wait_log(member, "SIGTERM")
         points.set("")

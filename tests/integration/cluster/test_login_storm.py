@@ -43,9 +43,8 @@ def test_without_a_quorum_neither_a_login_nor_a_new_watcher_fails_for_good(tmp_p
         member = running.members[0]
         # After this login, the member has certainly applied the setup.
         assert call(member.endpoint, AUTHENTICATE, "", LOGIN)[0] is grpc.StatusCode.OK
-        running.kill()
-        member.start()
-        member.wait_started()
+        for other in running.serving_members(member):
+            other.kill()
         requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         requests.put(pb.WatchRequest(create_request={"key": b"/ann/a"}).SerializeToString())
         with grpc.insecure_channel(member.endpoint) as channel, client_of(member, "ann") as ann:

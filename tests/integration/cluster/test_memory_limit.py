@@ -4,6 +4,7 @@ import base64
 import contextlib
 import json
 import re
+import signal
 import socket
 import threading
 import time
@@ -361,14 +362,14 @@ def test_a_follower_catches_up_at_256_mib(tmp_path: Path, by_snapshot: bool) -> 
         follower = next(member for member in running.members if member is not leader)
         fill(leader, 100_000, 400)
         assert listed(follower) == 100_000
-        follower.stop()
+        follower.pause()
         fill(leader, 250, 1_000_000, b"large/")
-        # The receiver serves its old store meanwhile, so it has two indexes and a response in memory.
+        # Unlike a restarted follower, it serves its old store meanwhile, and so holds two indexes and a response.
         lists = [partial(listed, leader, limit=100_000 + number) for number in range(3)]
         with repeatedly(*lists, partial(fill, leader, 10, 1000, b"small/")):
-            follower.start()
-            follower.wait_listening()
+            index = leader.status().raft_index
+            follower.signal(signal.SIGCONT)
             with repeatedly(*[partial(listed, follower, serializable=True, limit=100_000 + n) for n in range(3)]):
-                until(lambda: follower.log().count("ready to serve client requests") > 1, "it has caught up", SECONDS)
+                until(lambda: follower.status().raft_applied_index >= index, "it has caught up", SECONDS)
         assert ("continues from a snapshot" in follower.log()) == by_snapshot
         assert listed(follower) == 100_000

@@ -116,7 +116,7 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
     assert [path.name for path in (small.data / "member/quarantine/0001-lost").iterdir()] == ["reason.txt"]
 
 
-def test_a_member_without_room_gives_no_backup_and_refuses_writes_as_unavailable(
+def test_a_member_without_room_gives_no_backup_and_lets_writes_wait(
     three: Cluster, disk: Path, tmp_path: Path
 ) -> None:
     """With less than its reserve, it would answer a put with "database space exceeded", which clients take as final."""
@@ -125,8 +125,10 @@ def test_a_member_without_room_gives_no_backup_and_refuses_writes_as_unavailable
     small.start()
     wait_log(small, "because this member's disk has no room")
     for path in ("/v3/kv/put", "/v3/lease/grant"):
-        status, text = post(small, path, {"TTL": 60} if "lease" in path else {"key": "YQ=="})
-        assert (status, json.loads(text)["code"], "no room" in text) == (503, 14, True), text
+        with pytest.raises(TimeoutError):
+            post(small, path, {"TTL": 60} if "lease" in path else {"key": "YQ=="}, seconds=1.0)
+    with small.client() as client, pytest.raises(ClientError, match="use another member"):
+        client.put("k", "", timeout=2.0)
     with small.client() as client, pytest.raises(ClientError, match="save the snapshot from another member"):
         client.admin.save_snapshot(tmp_path / "backup.db")
     assert not (tmp_path / "backup.db").exists()

@@ -14,7 +14,7 @@ from raftkv.client import Client, ClientError, Event, Put, codecs
 from raftkv.client._core.scope import Scope
 from raftkv.pb import kv_pb2, v3election_pb2
 from tests.integration.cluster.store_files import flush
-from tests.support.processes import Cluster, Process, cluster
+from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.watching import SECONDS, Stream
 
 WATCHERS = 24
@@ -207,26 +207,19 @@ def test_streams_that_require_a_leader_end_when_there_is_none(three: Cluster) ->
 
 
 def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one(three: Cluster) -> None:
-    """Until then they wait, or end with an error after which clients resume them. etcd's client would not resume them
-    after "no leader"."""
+    """Until then they wait. etcd's client would not resume them after "no leader"."""
     first, *others = three.members
     # Before its first flush, it could be joining after the restart.
     flush(first)
     three.kill()
     first.start()
     first.wait_listening()
-    timed_out = (grpc.StatusCode.UNAVAILABLE, "etcdserver: request timed out")
-    with watching(first) as alone:
-        assert error_of(alone) == timed_out
-    for member in others:
-        member.start()
-    while True:
-        with watching(first) as stream:
-            try:
-                assert stream.next().created
-                return
-            except grpc.RpcError as error:
-                assert (error.code(), error.details()) == timed_out
+    with watching(first) as stream:
+        # By then, a member that serves would have ended the stream.
+        wait_log(first, "because this member is cut off")
+        for member in others:
+            member.start()
+        assert stream.next().created
 
 
 def watching(member: Process) -> Stream:

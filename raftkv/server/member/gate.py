@@ -1,0 +1,218 @@
+"""Decides by the member's state whether a call is served, waits or is refused.
+
+A waiting call has not reached a replica, so it outlasts the start, a repair and a rejoin, and no request timeout runs.
+Only its own deadline ends the wait. docs/explanations/lifecycle.md has the table of states.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any
+
+from raftkv.protocol.overload import Overloaded
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.api import ReplicaApi
+from raftkv.server.api.audit_log import AuditLog
+from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal
+from raftkv.server.api.local_calls import RELAY, STATUS
+from raftkv.server.api.services import client_methods, method_kinds
+from raftkv.server.config import Config
+from raftkv.server.member.states import CurrentState, State
+from raftkv.system.slices import end_in_slices
+from raftkv.transport.grpc import App, Context, Kind, Method, Response, respond_after
+from raftkv.transport.grpc.timing import with_timing
+from raftkv.transport.http import ServerLoad
+
+NEVER_WAIT = (STATUS, "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Maintenance/Snapshot", RELAY, "/grpc.health.")
+"""Beginnings of the paths that operators and probes need while there is no quorum."""
+NEED_NO_DATA = (STATUS, "/grpc.")
+"""Beginnings of the paths that any replica answers: Status, health checks and reflection."""
+GRACE_SECONDS = 3.0
+"""Time for which the calls of a failed replica may finish, before they are cancelled."""
+
+Handler = Callable[[Any, Context], Any]
+
+
+def unavailable(reason: str) -> StatusError:
+    """Return the error of a member that serves no data. etcd's clients try another member after UNAVAILABLE."""
+    return StatusError(Code.UNAVAILABLE, f"raftkv: {reason}")
+
+
+class ClientGate:
+    """The gRPC application of the client port. It lasts as long as the member, and passes calls to its replicas.
+
+    Invariants:
+    1. `_routes` is `_handlers` while the member serves all calls, and `_checks` otherwise.
+    2. `Context.waits` is set from the arrival of a call that has to wait, until the call reaches a replica.
+    """
+
+    def __init__(
+        self, config: Config, current: CurrentState, drain: ClientDrain, load: ServerLoad, **app_options: Any
+    ) -> None:
+        """Create the gate of a member that has no replica yet.
+
+        Args:
+            config: the member's settings.
+            current: the member's state.
+            drain: refuses the clients that repeat their calls on other members.
+            load: has the memory budget, and counts refusals.
+            app_options: further arguments of `App`.
+        """
+        self._config = config
+        self._current = current
+        self._drain = drain
+        self._load = load
+        self._replica: ReplicaApi | None = None
+        self._caught_up = asyncio.Event()
+        self._closed = False
+        self._waiters: dict[asyncio.Future[None], None] = {}
+        kinds = method_kinds()
+        self._handlers: Mapping[str, Handler] = {}
+        self._checks: Mapping[str, Handler] = {path: partial(self._check, path, kind) for path, kind in kinds.items()}
+        self._routes: Mapping[str, Handler] = self._checks
+        self.methods = {path: self._method(path, kind) for path, kind in kinds.items()}
+        """The methods by path."""
+        self.app = App(self.methods, load=load, **app_options)
+        current.subscribe(self._follow_state)
+
+    def _method(self, path: str, kind: Kind) -> Method:
+        def handler(request: Any, context: Context) -> Any:
+            return self._routes[path](request, context)
+
+        # The log names the handler of a call that fails because of a bug.
+        handler.__qualname__ = path
+        method = Method(kind, handler)
+        return with_timing(method) if self._config.metrics == "extensive" else method
+
+    @property
+    def reason(self) -> str:
+        """Why a call is not served now."""
+        if self._closed:
+            return "this member is stopping"
+        if self._current.state is State.CATCHING_UP and not self._current.absence:
+            return "this member has not caught up with its cluster since its start"
+        return self._current.absence or "this member is not listening"
+
+    def attach(self, replica: ReplicaApi, audit: AuditLog | None = None) -> None:
+        """Pass calls to a replica, as far as the member's state allows, until `detach`."""
+        self._replica, self._caught_up = replica, asyncio.Event()
+        methods = client_methods(
+            self._config,
+            replica,
+            absence=lambda: self._current.absence,
+            caught_up=self._caught_up,
+            drain=self._drain,
+            audit=audit,
+        )
+        self._handlers = {path: method.handler for path, method in methods.items()}
+        self._follow_state()
+
+    async def detach(self) -> None:
+        """End the calls that have reached the replica: streams at once, and others after `GRACE_SECONDS`."""
+        self._replica, self._handlers = None, {}
+        self._follow_state()
+        error = partial(unavailable, self.reason)
+        calls = {context: scope for scope, context in self.app.running_calls() if not context.waits}
+        self.app.end_streams(lambda _, context: context in calls, error)
+        if tasks := [scope.future for scope in calls.values() if scope.future is not None]:
+            await asyncio.wait(tasks, timeout=GRACE_SECONDS)
+            for scope in calls.values():
+                scope(error())
+
+    def close(self) -> None:
+        """Refuse the calls that wait, and those that would have to. Safe to call twice."""
+        self._closed = True
+        self._follow_state()
+
+    def _follow_state(self) -> None:
+        current = self._current
+        if self._replica is not None and not current.absence and current.state is not State.CATCHING_UP:
+            self._routes = self._handlers
+            self._caught_up.set()
+        else:
+            self._routes = self._checks
+        end_in_slices(list(self._waiters), _wake)
+
+    # Calls at a member that does not serve all of them
+
+    def _is_served(self, path: str) -> bool:
+        replica = self._replica
+        if replica is None:
+            return False
+        if self._routes is self._handlers or path.startswith(NEED_NO_DATA if self._current.absence else NEVER_WAIT):
+            return True
+        if self._current.absence:
+            return False
+        if path == KEEP_ALIVE:
+            # Until the first leader is known, a renewal could only time out. A learner may have been promoted since.
+            return bool(replica.status.leader or replica.leadership.changes) and not replica.status.learner
+        return path.startswith(NEED_NO_DATA)
+
+    def _check(self, path: str, kind: Kind, request: Any, context: Context) -> Any:
+        """Serve, drain or refuse a call that has just arrived, or let it wait."""
+        if self._is_served(path):
+            return self._handlers[path](request, context)
+        before: Callable[[], Awaitable[None]] | None = self._refusal(path, request, context)
+        if before is None:
+            self._check_may_wait(path)
+            self._check_memory(context)
+            before = partial(self._wait, path, context)
+        context.waits = True
+        if kind is Kind.UNARY:
+            return self._unary_after(before, path, request, context)
+        return respond_after(before, lambda: self._handlers[path](request, context))
+
+    async def _unary_after(
+        self, before: Callable[[], Awaitable[None]], path: str, request: bytes, context: Context
+    ) -> Response:
+        await before()
+        response: Response = await self._handlers[path](request, context)
+        return response
+
+    def _refusal(self, path: str, request: Any, context: Context) -> Refusal | None:
+        """Return the refusal of a call whose client will repeat it on another member."""
+        replica = self._replica
+        if path == STATUS:
+            # Status asks about this particular member, so its caller should get this member's answer.
+            return None
+        if replica is None or self._current.absence:
+            return self._drain.redirect(path, request, context, self.reason)
+        if replica.state.membership.conf_state.voters == (replica.status.id,):
+            # No other member can serve before this one does.
+            return None
+        return self._drain.redirect(path, request, context, self.reason, leaderless=not replica.status.leader)
+
+    def _check_may_wait(self, path: str) -> None:
+        if self._closed or self._current.refuses_all or path.startswith(NEVER_WAIT):
+            raise unavailable(self.reason)
+
+    def _check_memory(self, context: Context) -> None:
+        """Raise Overloaded unless the call, which is counted already, can stay for as long as its client likes.
+
+        Half of the budget stays free for the index, which may not be loaded yet, and the reserve for calls that never
+        wait. One connection may take half of the rest.
+        """
+        memory, held_bytes = self._load.memory, 0 if context.account is None else context.account.total_bytes
+        if memory.client_bytes > memory.max_bytes // 2 or held_bytes > memory.max_bytes // 4 or not memory.has_room():
+            self._load.refused_calls += 1
+            raise Overloaded(f"calls are waiting, because {self.reason}")
+
+    async def _wait(self, path: str, context: Context) -> None:
+        """Wait until the replica serves a call. Raise StatusError if the member is removed or stops before that."""
+        while not self._is_served(path):
+            self._check_may_wait(path)
+            waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiters[waiter] = None
+            try:
+                await waiter
+            finally:
+                del self._waiters[waiter]
+        context.waits = False
+        if self._replica is not None and not self._replica.state.auth.enabled:
+            # Without a replica, it was not known whether this connection needs credentials.
+            context.trust_connection()
+
+
+def _wake(waiter: "asyncio.Future[None]") -> None:
+    if not waiter.done():
+        waiter.set_result(None)

@@ -1,0 +1,302 @@
+"""After a start or a repair, a member serves nothing from its old state, and calls wait for as long as it takes."""
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from google.protobuf.message import Message
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
+from raftkv.protocol.status import Code, StatusError
+from raftkv.server.api.access import RULES
+from raftkv.server.api.drain import KEEP_ALIVE, WATCH
+from raftkv.server.member.states import State
+from raftkv.store.engine import MANIFEST
+from raftkv.tools.simulation.calls import Exchange, Metadata
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.machine import Machine
+from raftkv.tools.simulation.options import REPAIRS, Options
+from tests.simulation.calls import PUT, RANGE, call, put, wait_serving
+
+pytestmark = pytest.mark.slow
+
+LONG_SECONDS = 20.0
+"""More than two request timeouts."""
+OLD_READ = pb.RangeRequest(key=b"key", serializable=True)
+NEW_WATCH = pb.WatchRequest(create_request={"key": b"key"})
+GO = (("user-agent", "grpc-go/1.83.2"), ("client-api-version", "3.7"))
+OWN = (("user-agent", USER_AGENT),)
+FOR_OPERATORS = ("/Status", "/MemberList", "/Snapshot", "/Relay", "Health/Check", "Health/List", "Health/Watch")
+
+
+class Call:
+    """A call to member 0 without a deadline."""
+
+    def __init__(self, cluster: SimulatedCluster, path: str, request: Message | None, metadata: Metadata = ()) -> None:
+        self.responses: list[bytes] = []
+        self.status: tuple[int | None, str] | None = None
+        self._cluster, self._streams = cluster, path in (WATCH, KEEP_ALIVE)
+        self._exchange = Exchange(cluster.caller(-1), 0, path, self.responses.append, self._end, metadata=metadata)
+        self.send(request)
+
+    def send(self, request: Message | None) -> None:
+        self._exchange.send(b"" if request is None else request.SerializeToString(), last=not self._streams)
+
+    def _end(self, code: int | None, details: str) -> None:
+        self.status = code, details
+
+    @property
+    def waits(self) -> bool:
+        return not self.responses and self.status is None
+
+    def result(self, kind: Any) -> Any:
+        """Wait for the next response."""
+        assert self._cluster.run_until(lambda: not self.waits, 90.0)
+        if not self.responses and self.status is not None:
+            raise StatusError(Code(self.status[0]), self.status[1])
+        return kind.FromString(self.responses.pop(0))
+
+
+@contextlib.contextmanager
+def started(nodes: int = 3, **settings: Any) -> Iterator[SimulatedCluster]:
+    options = Options(seed=7, nodes=nodes, heartbeat_ms=500, election_ticks=4, faults=REPAIRS)
+    with contextlib.closing(SimulatedCluster(options)) as cluster:
+        for machine in cluster.machines:
+            machine.config = replace(machine.config, **settings)
+            machine.start()
+        wait_serving(cluster)
+        put(cluster, 0, b"key", b"old")
+        cluster.run_for(3.0)
+        yield cluster
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with started(bcrypt_cost=4) as three:
+        yield three
+
+
+def kill(cluster: SimulatedCluster) -> None:
+    """Kill member 0, and wait until the others have a leader."""
+    cluster.kill(0, power=False)
+    assert cluster.run_until(lambda: cluster.leader() is not None, 20.0)
+
+
+def stop(cluster: SimulatedCluster) -> int:
+    """Kill member 0, and return the revision of a write that it misses."""
+    kill(cluster)
+    return put(cluster, cluster.leader().number, b"key", b"new")
+
+
+def cut_off(cluster: SimulatedCluster) -> None:
+    cluster.network.cuts.update(pair for other in (1, 2) for pair in ((0, other), (other, 0)))
+
+
+def damage_manifest(machine: Machine) -> None:
+    machine.disk.damage(f"{machine.data_dir.store}/{MANIFEST}", b"damaged")
+    machine.needs_repair = True
+
+
+def start_without_applying(cluster: SimulatedCluster) -> Any:
+    """Start member 0, which follows the leader and gets read indexes. Return its suspended applier."""
+    cluster.start(0)
+    applier = cluster.process(0).replica.components.applier
+    applier.suspend()
+    assert cluster.run_until(lambda: bool(cluster.process(0).replica.node.leader), 20.0)
+    return applier
+
+
+def change(cluster: SimulatedCluster, method: str, request: Message, metadata: Metadata = ()) -> None:
+    """Call a method of Auth at the leader."""
+    path, tasks = f"/etcdserverpb.Auth/{method}", []
+    work = cluster.caller(-2).call(cluster.leader().number, path, [request.SerializeToString()], 9, metadata=metadata)
+    cluster.client_loop.run_in(lambda: tasks.append(asyncio.ensure_future(work)))
+    assert cluster.run_until(tasks[0].done, 10.0)
+    tasks[0].result()
+
+
+def enable_auth(cluster: SimulatedCluster) -> None:
+    change(cluster, "UserAdd", pb.AuthUserAddRequest(name="root", password="secret"))
+    change(cluster, "UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
+    change(cluster, "AuthEnable", pb.AuthEnableRequest())
+
+
+def log_in(cluster: SimulatedCluster) -> Metadata:
+    request = pb.AuthenticateRequest(name="root", password="secret").SerializeToString()
+    answer = call(cluster, cluster.leader().number, "/etcdserverpb.Auth/Authenticate", request)
+    return (("token", pb.AuthenticateResponse.FromString(answer).token),)
+
+
+def grant(cluster: SimulatedCluster) -> pb.LeaseKeepAliveRequest:
+    call(cluster, 0, "/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantRequest(ID=1, TTL=600).SerializeToString())
+    return pb.LeaseKeepAliveRequest(ID=1)
+
+
+def test_without_a_quorum_only_the_calls_of_operators_are_answered(cluster: SimulatedCluster) -> None:
+    stop(cluster)
+    cut_off(cluster)
+    cluster.start(0)
+    paths = [path for path in RULES if not path.startswith("/grpc.reflection.")]
+    calls = {(path, more): Call(cluster, path, None, more) for path in paths for more in ((), (("hasleader", "true"),))}
+    cluster.run_for(LONG_SECONDS)
+    assert {path for (path, _), one in calls.items() if not one.waits} == {
+        path for path in paths if path.endswith(FOR_OPERATORS)
+    }
+    assert all(calls[path, ()].responses for path in paths if path.endswith(FOR_OPERATORS))
+
+
+@pytest.mark.parametrize("obstacle", ["no leader", "nothing is applied", "a repair", "a repair in between"])
+def test_calls_wait_for_the_present(cluster: SimulatedCluster, obstacle: str) -> None:
+    revision, machine = stop(cluster), cluster.machines[0]
+    if obstacle == "nothing is applied":
+        proceed = start_without_applying(cluster).resume
+    else:
+        if obstacle == "a repair":
+            damage_manifest(machine)
+        cut_off(cluster)
+        cluster.start(0)
+        proceed = cluster.network.cuts.clear
+    read, watch = Call(cluster, RANGE, OLD_READ), Call(cluster, WATCH, NEW_WATCH)
+    write = Call(cluster, PUT, pb.PutRequest(key=b"other"))
+    cluster.run_for(1.0)
+    if obstacle == "a repair in between":
+        replica = cluster.process(0).replica
+        (segment,) = replica.state.store.backend.durable[1]
+        machine.disk.damaged.add(segment.file.path)
+        damage_manifest(machine)
+        machine.running.loop.run_in(replica.fail_stop.fail, segment.file.damaged("fails a checksum"))
+    cluster.run_for(LONG_SECONDS)
+    assert [read.waits, watch.waits, write.waits] == [True] * 3
+    machine.running.loop.run_in(proceed)
+    assert read.result(pb.RangeResponse).kvs[0].value == b"new"
+    assert watch.result(pb.WatchResponse).header.revision >= revision
+    assert write.result(pb.PutResponse).header.revision == revision + 1
+    put(cluster, 0, b"key", b"newest")
+    assert [event.kv.value for event in watch.result(pb.WatchResponse).events] == [b"newest"]
+    assert cluster.repair_checks.repairs == ("repair" in obstacle)
+
+
+def test_old_access_rules_admit_no_call(cluster: SimulatedCluster) -> None:
+    stop(cluster)
+    enable_auth(cluster)
+    applier = start_without_applying(cluster)
+    read, watch = Call(cluster, RANGE, OLD_READ), Call(cluster, WATCH, NEW_WATCH)
+    users = Call(cluster, "/etcdserverpb.Auth/UserList", None)
+    cluster.run_for(1.0)
+    cluster.process(0).loop.run_in(applier.resume)
+    for one in (read, users):
+        with pytest.raises(StatusError, match=errors.UserEmpty.TEXT):
+            one.result(pb.RangeResponse)
+    assert watch.result(pb.WatchResponse).canceled
+
+
+@pytest.mark.parametrize("client", [(), GO, OWN], ids=["another", "Go's", "ours"])
+def test_renewals_reach_the_leader_meanwhile(cluster: SimulatedCluster, client: Metadata) -> None:
+    renewal = grant(cluster)
+    stop(cluster)
+    start_without_applying(cluster)
+    assert Call(cluster, KEEP_ALIVE, renewal, client).result(pb.LeaseKeepAliveResponse).TTL == 600
+    assert cluster.process(0).state is State.CATCHING_UP
+
+
+def test_a_renewal_waits_for_the_first_leader_but_not_for_the_log(cluster: SimulatedCluster) -> None:
+    renewal = grant(cluster)
+    stop(cluster)
+    cut_off(cluster)
+    cluster.start(0)
+    cluster.process(0).replica.components.applier.suspend()
+    stream = Call(cluster, KEEP_ALIVE, renewal)
+    cluster.run_for(LONG_SECONDS)
+    assert stream.waits
+    cluster.network.cuts.clear()
+    assert stream.result(pb.LeaseKeepAliveResponse).TTL == 600
+    assert cluster.process(0).state is State.CATCHING_UP
+
+
+def test_old_access_rules_refuse_no_renewal(cluster: SimulatedCluster) -> None:
+    renewal = grant(cluster)
+    enable_auth(cluster)
+    root = log_in(cluster)
+    cluster.run_for(3.0)
+    kill(cluster)
+    change(cluster, "AuthDisable", pb.AuthDisableRequest(), root)
+    applier = start_without_applying(cluster)
+    stream = Call(cluster, KEEP_ALIVE, renewal)
+    cluster.run_for(LONG_SECONDS)
+    assert stream.waits
+    cluster.process(0).loop.run_in(applier.resume)
+    assert stream.result(pb.LeaseKeepAliveResponse).TTL == 600
+
+
+def test_a_revoked_token_renews_nothing_once_the_member_has_caught_up(cluster: SimulatedCluster) -> None:
+    renewal = grant(cluster)
+    enable_auth(cluster)
+    cluster.run_for(3.0)
+    # After its restart, the member knows only the tokens in the entries that it applies again.
+    cluster.process(0).hold_flushes(LONG_SECONDS)
+    root = log_in(cluster)
+    change(cluster, "RoleAdd", pb.AuthRoleAddRequest(name="makes the commit index durable"), root)
+    cluster.run_for(0.5)
+    kill(cluster)
+    cut_off(cluster)
+    cluster.start(0)
+    cluster.run_for(1.0)
+    change(cluster, "UserChangePassword", pb.AuthUserChangePasswordRequest(name="root", password="other"), root)
+    applier = cluster.process(0).replica.components.applier
+    applier.suspend()
+    cluster.network.cuts.clear()
+    stream = Call(cluster, KEEP_ALIVE, renewal, root)
+    assert stream.result(pb.LeaseKeepAliveResponse).TTL == 600
+    cluster.process(0).loop.run_in(applier.resume)
+    wait_serving(cluster)
+    stream.send(renewal)
+    with pytest.raises(StatusError, match=errors.InvalidAuthToken.TEXT):
+        stream.result(pb.LeaseKeepAliveResponse)
+
+
+def test_the_clients_that_try_another_member_are_refused(cluster: SimulatedCluster) -> None:
+    stop(cluster)
+    start_without_applying(cluster)
+    for client, path, request, text in [
+        (GO, PUT, pb.PutRequest(key=b"key"), GO_RETRY_MESSAGE),
+        (GO, RANGE, OLD_READ, DRAIN_MESSAGE),
+        (GO, WATCH, NEW_WATCH, DRAIN_MESSAGE),
+        (OWN, PUT, pb.PutRequest(key=b"key"), DRAIN_MESSAGE),
+        (OWN, RANGE, OLD_READ, "has not caught up"),
+    ]:
+        with pytest.raises(StatusError, match=text):
+            Call(cluster, path, request, client).result(pb.RangeResponse)
+    for client in (GO, OWN):
+        assert Call(cluster, "/etcdserverpb.Cluster/MemberList", None, client).result(pb.MemberListResponse).members
+
+
+def test_a_sole_voter_refuses_no_client() -> None:
+    with started(1) as cluster:
+        cluster.kill(0, power=False)
+        cluster.start(0)
+        cluster.process(0).hold_log(5.0)
+        reads = [Call(cluster, RANGE, OLD_READ, client) for client in ((), GO, OWN)]
+        cluster.run_for(1.0)
+        assert all(read.waits for read in reads)
+        assert [read.result(pb.RangeResponse).kvs[0].value for read in reads] == [b"old"] * 3
+
+
+def test_a_member_that_learns_of_its_removal_refuses_the_calls_that_wait() -> None:
+    with started(auto_rejoin=True) as cluster:
+        request = pb.MemberRemoveRequest(ID=cluster.process(0).identity.member_id).SerializeToString()
+        stop(cluster)
+        call(cluster, cluster.leader().number, "/etcdserverpb.Cluster/MemberRemove", request)
+        cut_off(cluster)
+        cluster.start(0)
+        calls = [Call(cluster, RANGE, OLD_READ), Call(cluster, WATCH, NEW_WATCH)]
+        cluster.run_for(1.0)
+        assert all(one.waits for one in calls)
+        cluster.network.cuts.clear()
+        for one in calls:
+            with pytest.raises(StatusError, match=r"removed|waiting to be added"):
+                one.result(pb.RangeResponse)
