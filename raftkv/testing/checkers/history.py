@@ -87,6 +87,17 @@ class WatchSegment:
 
 
 @dataclass(slots=True)
+class FirstAnswer:
+    """The revision at which a member served a call that it received right after a start or a repair."""
+
+    member: int
+    kind: str
+    committed_index: int
+    """Index of the last entry that was committed before that start."""
+    revision: int
+
+
+@dataclass(slots=True)
 class History:
     """Everything that clients did in a run."""
 
@@ -94,6 +105,7 @@ class History:
     watches: list[WatchRecord] = field(default_factory=list)
     renewals: list[tuple[int, int, int]] = field(default_factory=list)
     """Lease ID, time of the request (ns) and granted time to live (s)."""
+    first_answers: list[FirstAnswer] = field(default_factory=list)
 
     def acknowledged(self) -> int:
         """Number of operations that succeeded."""

@@ -39,6 +39,7 @@ def check(history: History, model: Model, committed_at: Sequence[int]) -> None:
             _check_response(op, model, committed_at)
     _check_order(history, model)
     _check_old_reads(history, model, committed_at)
+    _check_first_answers(history, model)
 
 
 def _check_error(op: ClientOperation, outcome: ProposalOutcome | None) -> None:
@@ -121,6 +122,17 @@ def _check_order(history: History, model: Model) -> None:
             raise Violation(
                 f"I11 strict serializability: {_named(op)} was answered at revision {_revision(op)}, after "
                 f"{_named(newest)} had been answered at revision {_revision(newest)}"
+            )
+
+
+def _check_first_answers(history: History, model: Model) -> None:
+    """Check that no member serves a revision that was already outdated when it started (I56)."""
+    for one in history.first_answers:
+        least = max(revision for revision, index in model.index_of.items() if index <= one.committed_index)
+        if one.revision < least:
+            raise Violation(
+                f"I56: member {one.member} served a {one.kind} at revision {one.revision}, although revision {least} "
+                "was committed before its start"
             )
 
 

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from raftkv.pb import rpc_pb2, v3lock_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.store.watch.lag import PATIENCE_SECONDS
-from raftkv.testing.checkers.history import ClientOperation, History, WatchRecord, WatchSegment, marked
+from raftkv.testing.checkers.history import ClientOperation, FirstAnswer, History, WatchRecord, WatchSegment, marked
 from raftkv.testing.checkers.linearizability import FOREVER, Access
 from raftkv.testing.checkers.responses import LOGGED
 from raftkv.tools.simulation.calls import WINDOW_BYTES, Exchange
@@ -90,6 +90,7 @@ class Clients:
     def start(self) -> None:
         """Start all clients. Call it in their event loop."""
         options = self.cluster.options
+        self.cluster.on_replica.arm(self._reconnect)
         for number in range(options.clients):
             self.run(RandomClient(self, number).run())
         for number in range(options.watchers):
@@ -107,6 +108,16 @@ class Clients:
         if MEMBER_CHANGES in options.faults:
             self.operator = Operator(self.cluster)
             self.run(self.operator.run())
+
+    def _reconnect(self, member: int) -> None:
+        cluster, committed_index = self.cluster, len(self.cluster.invariants.committed)
+
+        def start() -> None:
+            if not self.stopping:
+                self.run(Reconnector(self, CROWD_NUMBER + len(self.tasks)).run(member, committed_index))
+
+        # Use a separate event, because the caller is in the middle of an iteration of the member's loop.
+        cluster.scheduler.after(0.0, cluster.client_loop.run_in, start)
 
     def crowd(self, rng: random.Random, seconds: float) -> None:
         """Start many concurrent operations, at random times within `seconds`. Call it in the event loop."""
@@ -495,6 +506,34 @@ class Agent(_Client):
                 await asyncio.sleep(self.PERIOD_SECONDS - phase + 0.001 + 0.1 * self.rng.random())
         finally:
             stream.close()
+
+
+class Reconnector(_Client):
+    """Reads and watches at a member as soon as that has opened its data, in ways that need no quorum."""
+
+    TIMEOUT_SECONDS = 10.0
+
+    async def run(self, member: int, committed_index: int) -> None:
+        """Make both calls at once, and record their revisions. `committed_index` is that at the member's start."""
+        watching = asyncio.Event()
+
+        def record(kind: str, header: rpc_pb2.ResponseHeader) -> None:
+            self.clients.history.first_answers.append(FirstAnswer(member, kind, committed_index, header.revision))
+
+        def on_message(message: bytes) -> None:
+            record("watch", rpc_pb2.WatchResponse.FromString(message).header)
+            watching.set()
+
+        stream = Exchange(self.caller, member, WATCH, on_message, lambda code, details: watching.set())
+        stream.send(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"none")).SerializeToString())
+        timer = asyncio.get_running_loop().call_later(self.TIMEOUT_SECONDS, watching.set)
+        request = rpc_pb2.RangeRequest(key=b"none", serializable=True).SerializeToString()
+        answer = await self.caller.try_call(member, RPCS["range"][0], request, self.TIMEOUT_SECONDS)
+        if answer is not None:
+            record("serializable range", rpc_pb2.RangeResponse.FromString(answer).header)
+        await watching.wait()
+        timer.cancel()
+        stream.close()
 
 
 class RoleClient(_Client):

@@ -53,6 +53,8 @@ class SimulatedCluster:
         """Fires for every Raft message."""
         self.on_vote: Trigger[int] = Trigger()
         """Fires with the number of a member that sends its vote or requests one."""
+        self.on_replica: Trigger[int] = Trigger()
+        """Fires with the number of a member that has opened its data, after a start or a repair."""
         self.on_paused_entry: Trigger[Process] = Trigger()
         """Fires when an event loop iteration ends in the middle of an entry."""
         self.on_lost_change: Trigger[list[Process]] = Trigger()
@@ -291,6 +293,7 @@ class SimulatedCluster:
             process.replica.state.subscribe(partial(self._entry_applied, process))
         if self.archivers is not None:
             self.archivers.attach(process)
+        self.on_replica.fire(process.number)
 
     def _entry_applied(self, process: Process, changes: EntryChanges) -> None:
         try:

@@ -22,12 +22,29 @@ from raftkv.replica.state import changes
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import Quarantine
+from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.server.recovery.repair import StoreRepair
 from raftkv.store.engine.files import SegmentFile
 from raftkv.store.wal import WalContents
 from tests.simulation.mutants.registry import replaces, searched, staged
+
+# Starting
+
+
+@searched("I56", seeds=10, faults="crash")
+@replaces(MemberLifecycle, "_catch_up")
+def serves_once_it_has_a_leader(original: Any) -> Any:
+    """A restarted member serves as soon as it knows a leader, before it has applied what it has missed."""
+
+    async def catch_up(self: MemberLifecycle, replica: Any) -> None:
+        await replica.api.leadership.wait()
+        self._caught_up.set()
+        self._follow(replica)
+
+    return catch_up
+
 
 # Rejoining
 
