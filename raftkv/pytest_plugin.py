@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from raftkv.testing import Cluster, InProcessMember
+    from raftkv.testing import Cluster, HostedMember
 
 _CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
+_MEMBER: "pytest.StashKey[HostedMember]" = pytest.StashKey()
 _LOG_LINES = 20
 
 
@@ -48,12 +49,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.fixture
-def raftkv(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[InProcessMember]":
-    """An empty etcd v3 server in this process. Use `.client()`, `.endpoints` or $ETCD_ENDPOINTS."""
-    from raftkv.testing import InProcessMember
+def raftkv(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[HostedMember]":
+    """An empty etcd v3 server in a child process. Use `.client()`, `.endpoints` or $ETCD_ENDPOINTS."""
+    from raftkv.testing import HostedMember
 
-    with _start(InProcessMember, request, monkeypatch) as member:
+    with _start(HostedMember, request, monkeypatch) as member:
+        request.node.stash[_MEMBER] = member
         yield member
+        del request.node.stash[_MEMBER]
 
 
 @pytest.fixture
@@ -86,10 +89,17 @@ def _start(kind: type, request: pytest.FixtureRequest, monkeypatch: pytest.Monke
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item, call: "pytest.CallInfo[None]") -> None:
     """Add the faults and the end of each member's log to the report of a failed test."""
-    cluster = item.stash.get(_CLUSTER, None)
-    if cluster is None or call.excinfo is None:
+    if call.excinfo is None:
+        return
+    if hosted := item.stash.get(_MEMBER, None):
+        item.add_report_section(call.when, "raftkv", _end_of(hosted.log()))
+    if (cluster := item.stash.get(_CLUSTER, None)) is None:
         return
     events = (f"{(time - cluster.history[0][0]) / 1e9:7.3f} s  {event}" for time, event in cluster.history)
     item.add_report_section(call.when, "raftkv faults", "\n".join(events))
     for member in cluster.members:
-        item.add_report_section(call.when, f"raftkv {member}", "\n".join(member.log().splitlines()[-_LOG_LINES:]))
+        item.add_report_section(call.when, f"raftkv {member}", _end_of(member.log()))
+
+
+def _end_of(log: str) -> str:
+    return "\n".join(log.splitlines()[-_LOG_LINES:])

@@ -9,11 +9,14 @@
 
 In reading order:
 
-    endpoints, in_process        the base class that creates clients, and a member inside the test process
+    endpoints, in_process        the base class that creates clients, and a member inside this process
+    hosted                       that member in the host process
+    host, host_main, remote      the child process that runs members and proxies, its program, and calls to it
     addresses, process           one member as a process: where it listens, and how to control it
     group                        several processes that form a cluster
     cluster, faults, damage      a group with faults, the handle of a fault, and damage to files
     links, namespaces, proxies   the interface of a network with faults, and its two implementations
+    proxy_server                 the proxies in the host process
     pipe, tap, messages          how a proxy applies faults to bytes and to single Raft messages
     workload, checkers           clients that record their operations, and checks of what they recorded
     command, layout              the command "raftkv cluster"
@@ -26,6 +29,7 @@ from raftkv.testing.cluster import Cluster
 from raftkv.testing.damage import Damage, copy_files, damage_file
 from raftkv.testing.faults import ActiveFault
 from raftkv.testing.group import MemberGroup
+from raftkv.testing.hosted import HostedMember
 from raftkv.testing.in_process import InProcessMember
 from raftkv.testing.links import CLIENTS, Loopback
 from raftkv.testing.messages import Envelope
@@ -38,6 +42,7 @@ __all__ = [
     "Cluster",
     "Damage",
     "Envelope",
+    "HostedMember",
     "InProcessMember",
     "Loopback",
     "MemberExited",

@@ -1,7 +1,7 @@
 """The addresses of members, and the flags that follow from them."""
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -27,6 +27,8 @@ class Address:
     """Ports of the proxies on the same host that the member advertises instead of its own."""
     prefix: tuple[str, ...] = ()
     """Command that executes the member where `host` exists, such as `ip netns exec NAME`."""
+    on_start: Callable[[int], None] | None = None
+    """Receives the ID of each new process of the member, by which proxies recognise its connections."""
 
     @property
     def advertised(self) -> Ports:

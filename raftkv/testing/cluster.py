@@ -290,32 +290,35 @@ class Cluster(MemberGroup):
             raise ValueError("namespaces can neither delay data nor read messages: use Cluster(network='proxies')")
         return self._links
 
-    # Raft messages. Observers and `where` run in the thread of the proxies: they must not block or call the cluster.
+    # Raft messages. Observers and `where` run in a thread of their own: they must not block or call the cluster.
 
     def lose_messages(self, probability: float = 1.0, *, where: Selector = any_message) -> ActiveFault:
         """Drop Raft messages for which `where` is true, each with this probability."""
-        return self._add_rule("lose_messages", MessageRule("lost", probability, where))
+        return self._add_rule("lose_messages", MessageRule("lost", probability), where)
 
     def duplicate_messages(
         self, probability: float = 1.0, *, where: Selector = any_message, proposals: bool = False
     ) -> ActiveFault:
         """Deliver Raft messages twice. Forwarded `proposals` are exempt by default: the leader relies on TCP to deliver
         them at most once, and a duplicate would repeat a write."""
-        rule = MessageRule("duplicated", probability, lambda one: (proposals or one.kind != "propose") and where(one))
-        return self._add_rule("duplicate_messages", rule)
+        rule = MessageRule("duplicated", probability, exempt=() if proposals else ("propose",))
+        return self._add_rule("duplicate_messages", rule, where)
 
     def reorder_messages(
         self, probability: float = 0.5, *, seconds: float = 0.1, where: Selector = any_message
     ) -> ActiveFault:
         """Delay single Raft messages by a random time of up to `seconds`, so that later ones overtake them."""
-        return self._add_rule("reorder_messages", MessageRule("late", probability, where, _duration(seconds)))
+        return self._add_rule("reorder_messages", MessageRule("late", probability, _duration(seconds)), where)
 
     def hold_messages(self, *, where: Selector = any_message) -> ActiveFault:
         """Hold Raft messages back. Undoing this delivers them in order, unless their connection has ended."""
-        return self._add_rule("hold_messages", MessageRule("held", 1.0, where))
+        return self._add_rule("hold_messages", MessageRule("held", 1.0), where)
 
     def observe(self, observer: Callable[[Envelope], object]) -> contextlib.ExitStack:
-        """Call `observer` with every Raft message until the result is closed or its `with` block ends."""
+        """Call `observer` with every Raft message until the result is closed or its `with` block ends.
+
+        Messages do not wait for it. It has seen all earlier ones when a fault of links or messages begins or ends.
+        """
         observing = contextlib.ExitStack()
         observing.callback(self._proxies.observe(observer))
         return observing
@@ -325,8 +328,8 @@ class Cluster(MemberGroup):
         """Number of messages that faults have affected, by `Envelope.fate` (or `overtaken`) and `Envelope.kind`."""
         return self._proxies.message_counts()
 
-    def _add_rule(self, kind: str, rule: MessageRule) -> ActiveFault:
-        return self._begin(kind, f"{_probability(rule.probability):.0%}", self._proxies.add_rule(rule))
+    def _add_rule(self, kind: str, rule: MessageRule, where: Selector) -> ActiveFault:
+        return self._begin(kind, f"{_probability(rule.probability):.0%}", self._proxies.add_rule(rule, where))
 
     # Disks
 

@@ -1,21 +1,27 @@
-"""A member inside the test process."""
+"""A member inside this process."""
 
 import asyncio
 import os
 import tempfile
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from raftkv.server.config.flags import parse
-from raftkv.server.member import MemberServer
 from raftkv.system import clocks, platforms
 from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.loop_thread import LoopThread
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
 
+if TYPE_CHECKING:
+    from raftkv.server.member import MemberServer
+
 
 class InProcessMember(Endpoints):
-    """An empty cluster of one member. It has its own thread, so it serves synchronous and asynchronous tests alike."""
+    """An empty cluster of one member, in a thread of this process, where a debugger and mocks reach it.
+
+    It cannot serve a client that keeps the interpreter lock while it waits. `HostedMember` can.
+    """
 
     host = LOOPBACK
 
@@ -27,6 +33,9 @@ class InProcessMember(Endpoints):
             OSError: the system is Windows.
         """
         platforms.require_unix("a member")
+        # Most processes that import this package run no member themselves.
+        from raftkv.server.member import MemberServer
+
         super().__init__()
         try:
             data = self._exit.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))
@@ -46,7 +55,7 @@ class InProcessMember(Endpoints):
         return f"{self.host}:{self.port}"
 
 
-async def _start(member: MemberServer) -> None:
+async def _start(member: "MemberServer") -> None:
     async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
         await member.start()
         # Wait until the member has published its client URLs, because some clients take their endpoints from the member

@@ -1,4 +1,4 @@
-"""The event loop of an in-process member, or of the proxies of a cluster."""
+"""The event loop of a member in a thread, or of the proxies of a cluster."""
 
 import asyncio
 import threading

@@ -1,16 +1,21 @@
-"""Faults of single Raft messages. TCP delivers everything once and in order, so only a proxy can cause them."""
+"""Faults of single Raft messages. TCP delivers everything once and in order, so only a proxy can cause them.
+
+The proxies run in the host process. `Callbacks` stays in the test process, with the test's observers and selectors.
+"""
 
 import asyncio
 import random
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import Message
 from raftkv.testing.process import MemberProcess
+from raftkv.testing.remote import Connection
 from raftkv.transport.peer import codec
 
 Fate = Literal["delivered", "cut", "lost", "held", "duplicated", "late"]
@@ -50,17 +55,84 @@ def any_message(envelope: Envelope) -> bool:
     return True
 
 
+class Captured(NamedTuple):
+    """A Raft message as the proxies see it, between two members with these names."""
+
+    sender: str
+    receiver: str
+    wire: peer_pb2.Message
+    serial: int
+    """A number that no other message has, and that grows from one message to the next."""
+
+    @property
+    def kind(self) -> str:
+        """The type of the message, as in `Envelope`."""
+        return self.wire.WhichOneof("kind") or ""
+
+    def pack(self) -> "_Packed":
+        """Return the message in a form that can be pickled."""
+        return self.sender, self.receiver, self.wire.SerializeToString(), self.serial
+
+
+_Packed = tuple[str, str, bytes, int]
+"""The fields of `Captured`, with the message as bytes."""
+
+
+class Callbacks:
+    """The observers and selectors of a test, which the proxies call by their numbers."""
+
+    def __init__(self) -> None:
+        self.members: dict[str, MemberProcess] = {}
+        self.functions: dict[int, Selector] = {}
+        self.error: BaseException | None = None
+        """The first exception of a function."""
+        self._held: dict[int, peer_pb2.Message] = {}
+        """The messages that are held, so that observers get the same object again when one is released."""
+
+    def selects(self, number: int, packed: _Packed) -> bool:
+        """Return whether a selector is true of a message."""
+        return self._call(number, self._unpack(packed, "delivered"))
+
+    def report(self, numbers: list[int], packed: _Packed, fate: Fate) -> None:
+        """Pass a message to these observers."""
+        envelope = self._unpack(packed, fate)
+        if fate == "held":
+            self._held[packed[-1]] = envelope.wire
+        else:
+            self._held.pop(packed[-1], None)
+        for number in numbers:
+            self._call(number, envelope)
+
+    def catch_up(self) -> None:
+        """Do nothing. The caller learns that its earlier reports have been handled."""
+
+    def _unpack(self, packed: _Packed, fate: Fate) -> Envelope:
+        sender, receiver, data, serial = packed
+        wire = self._held.get(serial) or peer_pb2.Message.FromString(data)
+        return Envelope(self.members[sender], self.members[receiver], wire, fate)
+
+    def _call(self, number: int, envelope: Envelope) -> bool:
+        try:
+            return bool(self.functions[number](envelope))
+        except BaseException as error:
+            # Keep the error until the cluster closes. Raised here, a mistake in a test would break the connection, and
+            # look like a fault of the network.
+            self.error = self.error or error
+            return False
+
+
 @dataclass(eq=False)
 class MessageRule:
-    """A fault that gives each message selected by `where` this `fate`, with this `probability`.
-
-    `seconds` is the maximum delay of a late message.
-    """
+    """A fault that gives messages this `fate`, each with this `probability`."""
 
     fate: Fate
     probability: float
-    where: Selector
     seconds: float = 0.0
+    """Maximum delay of a late message."""
+    exempt: tuple[str, ...] = ()
+    """Kinds of messages to which the rule does not apply."""
+    selector: int | None = None
+    """Number of the function in `Callbacks` that selects the messages. None: all are selected."""
     held: list[Callable[[], None]] = field(default_factory=list)
     """For each held message, a function that releases it."""
 
@@ -68,54 +140,64 @@ class MessageRule:
 class MessageRouter:
     """Applies rules to the messages of all streams and reports them. Belongs to the event loop of the proxies."""
 
-    def __init__(self, rng: random.Random, is_cut: Callable[[str, str], bool]) -> None:
+    def __init__(self, rng: random.Random, is_cut: Callable[[str, str], bool], callbacks: Connection) -> None:
         self.rules: list[MessageRule] = []
-        self.observers: list[Selector] = []
+        self.observers: list[int] = []
+        """Numbers of functions in `Callbacks`."""
         self.counts: Counter[tuple[str, str]] = Counter()
-        self.error: Exception | None = None
-        """The first exception of an observer or a selector."""
         self._rng = rng
         self._is_cut = is_cut
+        self._callbacks = callbacks
+        self._sender = ThreadPoolExecutor(1)
+        """Queues the calls of `Callbacks`, so that messages pass while the test process reads no reports."""
 
-    def route(self, envelope: Envelope, deliver: Callable[[], None]) -> None:
+    def route(self, message: Captured, deliver: Callable[[], None]) -> None:
         """Apply cuts and rules to a message, and report it. `deliver` is called for each copy, when it is to arrive."""
         fate: Fate = "delivered"
-        if self._is_cut(envelope.sender.name, envelope.receiver.name):
+        if self._is_cut(message.sender, message.receiver):
             fate = "cut"
-            self.counts[fate, envelope.kind] += 1
-        elif self._match("lost", envelope):
+            self.counts[fate, message.kind] += 1
+        elif self._match("lost", message):
             fate = "lost"
-        elif holding := self._match("held", envelope):
+        elif holding := self._match("held", message):
             fate = "held"
-            holding.held.append(partial(self.route, envelope, deliver))
+            holding.held.append(partial(self.route, message, deliver))
         else:
-            twice = self._match("duplicated", envelope)
+            twice = self._match("duplicated", message)
             for _ in range(2 if twice else 1):
-                if late := self._match("late", envelope):
+                if late := self._match("late", message):
                     fate = "late"
                     asyncio.get_running_loop().call_later(self._rng.uniform(0, late.seconds), deliver)
                 else:
                     deliver()
             fate = "duplicated" if twice else fate
-        self.report(envelope, fate)
+        self.report(message, fate)
 
-    def report(self, envelope: Envelope, fate: Fate) -> None:
-        """Pass a message to all observers."""
-        for observer in self.observers:
-            self._call(observer, Envelope(envelope.sender, envelope.receiver, envelope.wire, fate))
+    def report(self, message: Captured, fate: Fate) -> None:
+        """Pass a message to all observers, without waiting for them."""
+        if self.observers:
+            self._sender.submit(self._callbacks.notify, Callbacks.report, self.observers[:], message.pack(), fate)
 
-    def _match(self, fate: Fate, envelope: Envelope) -> MessageRule | None:
+    def wait_for_observers(self) -> None:
+        """Wait until the observers have seen all messages so far. Any thread may call this."""
+        self._sender.submit(self._callbacks.call, Callbacks.catch_up).exception()
+
+    def close(self) -> None:
+        """Wait for the observers, and end the thread that calls them. Call it after the last `route`."""
+        self.wait_for_observers()
+        self._sender.shutdown()
+
+    def _match(self, fate: Fate, message: Captured) -> MessageRule | None:
         for rule in self.rules:
-            if rule.fate == fate and self._call(rule.where, envelope) and self._rng.random() < rule.probability:
-                self.counts[fate, envelope.kind] += 1
+            if rule.fate == fate and self._selects(rule, message) and self._rng.random() < rule.probability:
+                self.counts[fate, message.kind] += 1
                 return rule
         return None
 
-    def _call(self, function: Selector, envelope: Envelope) -> object:
-        try:
-            return function(envelope)
-        except Exception as error:
-            # Keep the error until the cluster closes. Raised here, a mistake in a test would break the connection, and
-            # look like a fault of the network.
-            self.error = self.error or error
-            return None
+    def _selects(self, rule: MessageRule, message: Captured) -> bool:
+        if message.kind in rule.exempt:
+            return False
+        if rule.selector is None:
+            return True
+        answer = self._sender.submit(self._callbacks.call, Callbacks.selects, rule.selector, message.pack())
+        return bool(answer.result())

@@ -118,6 +118,11 @@ class MemberProcess(ServerProcess):
         with self.client(direct=True, **{"dial_timeout": 2.0} | options) as client:
             return client.admin.status()
 
+    def start(self, program: Program | None = None) -> None:
+        super().start(program)
+        if self._address.on_start is not None:
+            self._address.on_start(self.pid)
+
     def join(self, member_id: int) -> None:
         """Start the process as the member with this ID, which has been added to a running cluster."""
         self.id = member_id

@@ -1,168 +1,78 @@
-"""TCP proxies on loopback in front of each member's ports. They need no privileges.
+"""A network of TCP proxies, which needs no privileges. `proxy_server` is the part that runs in the host process."""
 
-All connections come from loopback, so a proxy finds the calling member by the process that owns the other socket.
-"""
-
-import asyncio
-import contextlib
-import random
-import weakref
+import itertools
 from collections import Counter
-from collections.abc import Callable, Collection
-from typing import TypeVar
+from collections.abc import Collection
+from dataclasses import replace
+from functools import partial
 
-from raftkv.system import sockets
-from raftkv.testing.addresses import Address, Ports, reserved_ports
-from raftkv.testing.links import CLIENTS, Link, MemberFactory, Undo
-from raftkv.testing.loop_thread import LoopThread
-from raftkv.testing.messages import MessageRouter, MessageRule, Selector
-from raftkv.testing.pipe import LinkFaults, Pipe
+from raftkv.testing.addresses import Address
+from raftkv.testing.host import Guest
+from raftkv.testing.links import Link, MemberFactory, Undo
+from raftkv.testing.messages import Callbacks, MessageRule, Selector, any_message
 from raftkv.testing.process import MemberProcess
-from raftkv.testing.tap import MessageTap
-
-T = TypeVar("T")
+from raftkv.testing.proxy_server import ProxyServer
 
 
 class Proxies:
-    """`Links` made of proxies for both ports of each member. All their state belongs to a thread of their own."""
+    """`Links` made of proxies for both ports of each member. Only selectors make data wait for this process."""
 
     def __init__(self, seed: int, *, taps: bool = True) -> None:
-        """Start the thread of the proxies. `seed` determines their random decisions.
+        """Start the proxies. `seed` determines their random decisions.
 
         Without `taps`, data passes unread: faults of messages have no effect, and the members may be etcd's.
         """
-        self._taps = taps
-        rng = random.Random(seed)
-        self._faults = LinkFaults(rng)
-        self._router = MessageRouter(rng, self._faults.is_cut)
-        self._members: dict[str, MemberProcess] = {}
-        self._pipes: set[Pipe] = set()
-        self._transports = weakref.WeakSet[asyncio.WriteTransport]()
-        self._changed = asyncio.Event()
-        self._sockets = contextlib.ExitStack()
-        self._listeners: list[int] = []
-        self._thread = LoopThread()
-        self._closed = False
+        self._callbacks = Callbacks()
+        self._numbers = itertools.count()
+        self._final_counts: Counter[tuple[str, str]] = Counter()
+        self._server = Guest(partial(ProxyServer, seed, taps), self._callbacks)
 
     def attach(self, name: str, create: MemberFactory) -> MemberProcess:
-        return self._thread.run(self._attach(name, create))
-
-    async def _attach(self, name: str, create: MemberFactory) -> MemberProcess:
-        own = self._sockets.enter_context(reserved_ports())
-        proxies = Ports(
-            await self._listen(name, own.client, peers=False), await self._listen(name, own.peer, peers=True)
-        )
-        member = self._members[name] = create(Address(own, proxies=proxies))
+        own, proxies = self._server.call(ProxyServer.attach, name)
+        address = Address(own, proxies=proxies, on_start=partial(self._set_process, name))
+        member = self._callbacks.members[name] = create(address)
         return member
 
-    async def _listen(self, name: str, inner: int, *, peers: bool) -> int:
-        """Start a proxy for a port of a member, and return the port of the proxy."""
-
-        async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
-                caller = await self._owner(*_ports(writer)) if peers else None
-                # Drop a peer connection without a known owner. It may be from a member that has already closed it, and
-                # its data must not bypass that member's faults.
-                if caller or not peers:
-                    await self._serve(caller, self._members[name], inner, reader, writer)
-
-        server = await asyncio.start_server(accepted, "127.0.0.1", 0)
-        self._sockets.callback(server.close)
-        self._listeners.append(server.sockets[0].fileno())
-        return int(server.sockets[0].getsockname()[1])
-
-    async def _serve(
-        self,
-        caller: MemberProcess | None,
-        member: MemberProcess,
-        inner: int,
-        from_caller: asyncio.StreamReader,
-        to_caller: asyncio.StreamWriter,
-    ) -> None:
-        source = caller.name if caller else CLIENTS
-        while self._faults.is_cut(source, member.name):
-            await self._changed.wait()
-        from_member, to_member = await asyncio.open_connection("127.0.0.1", inner)
-        self._transports |= {to_caller.transport, to_member.transport}
-        forth = Pipe((source, member.name), self._faults, to_member)
-        back = Pipe((member.name, source), self._faults, to_caller)
-        tap = MessageTap(caller, member, self._router, forth, back) if caller and self._taps else None
-        self._pipes |= {forth, back}
-        pumps = [
-            asyncio.create_task(forth.pump(from_caller, tap.from_sender if tap else forth.send)),
-            asyncio.create_task(back.pump(from_member, tap.from_receiver if tap else back.send)),
-        ]
-        try:
-            await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            self._pipes -= {forth, back}
-            to_member.close()
-            for pump in pumps:
-                pump.cancel()
-
-    async def _owner(self, port: int, target: int) -> MemberProcess | None:
-        """Return the member that owns the connection between these two ports."""
-        started = {member.pid: member for member in self._members.values() if member.pid}
-        return started.get(await sockets.connection_owner(started, port, target) or 0)
+    def _set_process(self, name: str, pid: int) -> None:
+        if not self._server.closed:
+            self._server.call(ProxyServer.set_process, name, pid)
 
     def cut(self, links: Collection[Link]) -> Undo:
-        return self._add(self._faults.cuts, links)
+        return self._undoing(self._server.call(ProxyServer.cut, links))
 
     def lose_packets(self, probability: float) -> Undo:
-        return self._add(self._faults.losses, probability)
+        return self._undoing(self._server.call(ProxyServer.lose_packets, probability))
 
     def delay(self, links: Collection[Link], seconds: float, jitter: float) -> Undo:
         """Delay each chunk of data by `seconds` and a random part of `jitter` seconds."""
-        return self._add(self._faults.delays, (links, seconds, jitter))
+        return self._undoing(self._server.call(ProxyServer.delay, links, seconds, jitter))
 
     def observe(self, observer: Selector) -> Undo:
         """Report all Raft messages."""
-        return self._add(self._router.observers, observer)
+        return self._undoing(self._server.call(ProxyServer.observe, self._register(observer)))
 
-    def add_rule(self, rule: MessageRule) -> Undo:
-        """Apply a rule to all Raft messages."""
-        return self._add(self._router.rules, rule, rule.held)
+    def add_rule(self, rule: MessageRule, where: Selector) -> Undo:
+        """Apply a rule to the Raft messages for which `where` is true."""
+        if where is not any_message:
+            rule = replace(rule, selector=self._register(where))
+        return self._undoing(self._server.call(ProxyServer.add_rule, rule))
 
     def message_counts(self) -> Counter[tuple[str, str]]:
         """Return the number of affected messages by fate and kind."""
-        return self._router.counts.copy()
+        return self._final_counts.copy() if self._server.closed else self._server.call(ProxyServer.message_counts)
 
-    def _add(self, items: list[T], item: T, afterwards: Collection[Callable[[], None]] = ()) -> Undo:
-        """Add an item to a list. Return a function that removes it, calls `afterwards` and lets waiting data pass."""
+    def _register(self, function: Selector) -> int:
+        number = next(self._numbers)
+        self._callbacks.functions[number] = function
+        return number
 
-        async def add() -> None:
-            items.append(item)
-
-        async def remove() -> None:
-            items.remove(item)
-            for proceed in (*afterwards, *(pipe.flush for pipe in self._pipes)):
-                proceed()
-            self._changed.set()
-            self._changed.clear()
-
-        self._thread.run(add())
-        return lambda: None if self._closed else self._thread.run(remove())
+    def _undoing(self, number: int) -> Undo:
+        return lambda: None if self._server.closed else self._server.call(ProxyServer.undo, number)
 
     def close(self) -> None:
-        async def close_sockets() -> None:
-            for listener in self._listeners:
-                asyncio.get_running_loop().remove_reader(listener)
-            # Let accepted connections reach their handlers, which takes a few iterations: only a handler closes them.
-            for _ in range(10):
-                await asyncio.sleep(0)
-            self._sockets.close()
-            # Abort transports with unsent data. They would keep their sockets open as long as the client does not read.
-            for transport in self._transports:
-                if transport.get_write_buffer_size():
-                    transport.abort()
-
-        self._closed = True
-        self._thread.stop(close_sockets)
-        if self._router.error is not None:
-            raise self._router.error
-
-
-def _ports(writer: asyncio.StreamWriter) -> tuple[int, int]:
-    """Return the source port and the target port of a connection."""
-    connection = writer.get_extra_info("socket")
-    return connection.getpeername()[1], connection.getsockname()[1]
+        try:
+            self._final_counts = self.message_counts()
+        finally:
+            self._server.close()
+        if self._callbacks.error is not None:
+            raise self._callbacks.error

@@ -11,9 +11,8 @@ from collections.abc import Iterator
 from functools import partial
 
 from raftkv.pb import peer_pb2
-from raftkv.testing.messages import Envelope, MessageRouter
+from raftkv.testing.messages import Captured, MessageRouter
 from raftkv.testing.pipe import Pipe
-from raftkv.testing.process import MemberProcess
 from raftkv.transport.http import frames
 from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.http.requests import MAX_HEADER_BYTES
@@ -25,24 +24,23 @@ _HEADER_BYTES, _FRAME_BYTES, _WINDOW_BYTES = 9, 16_384, 65_535
 """HTTP/2's size of a frame header, and its defaults for the maximum payload and for flow-control windows."""
 _PREFIX = struct.Struct("!xI")
 """gRPC's prefix of a message."""
+_serials = itertools.count()
 
 
 class MessageTap:
     """Intercepts the Raft messages on one proxied connection between two members."""
 
-    def __init__(
-        self, sender: MemberProcess, receiver: MemberProcess, router: MessageRouter, forth: Pipe, back: Pipe
-    ) -> None:
+    def __init__(self, sender: str, receiver: str, router: MessageRouter, forth: Pipe, back: Pipe) -> None:
         """Tap a connection on which no data has passed yet.
 
         Args:
-            sender: the member that opened the connection.
-            receiver: the member that accepted it.
+            sender: the name of the member that opened the connection.
+            receiver: the name of the member that accepted it.
             router: decides what happens to each message.
             forth: the pipe to the receiver.
             back: the pipe to the sender.
         """
-        self._envelope = partial(Envelope, sender, receiver)
+        self._sender, self._receiver = sender, receiver
         self._router = router
         self._forth, self._back = forth, back
         self._preface_bytes = len(frames.PREFACE)
@@ -57,7 +55,6 @@ class MessageTap:
         self._initial_window = _WINDOW_BYTES
         self._credit = {0: _WINDOW_BYTES, _STREAM: 0}
         """The receiver's windows (bytes) by stream ID; 0 is the connection. The stream's excludes `_initial_window`."""
-        self._numbers = itertools.count()
         self._newest = 0
 
     def from_sender(self, data: bytes) -> None:
@@ -110,7 +107,7 @@ class MessageTap:
         """Report the start of a snapshot. Its parts belong to one file with one hash, so no rule applies to them."""
         if first := next(self._take_requests(payload), None):
             self._path = ""
-            self._router.report(self._envelope(peer_pb2.SnapshotPart.FromString(first).message), "delivered")
+            self._router.report(self._capture(peer_pb2.SnapshotPart.FromString(first).message), "delivered")
 
     def _read_messages(self, payload: bytes) -> None:
         self._owed_bytes += len(payload)
@@ -121,8 +118,8 @@ class MessageTap:
             self._owed_bytes = 0
         for batch in self._take_requests(payload):
             for wire in peer_pb2.MessageBatch.FromString(batch).messages:
-                envelope = self._envelope(wire)
-                self._router.route(envelope, partial(self._deliver, next(self._numbers), envelope))
+                message = self._capture(wire)
+                self._router.route(message, partial(self._deliver, message))
 
     def _take_requests(self, payload: bytes) -> Iterator[bytes]:
         received = self._received
@@ -133,13 +130,16 @@ class MessageTap:
             yield bytes(received[_PREFIX.size : end])
             del received[:end]
 
-    def _deliver(self, number: int, envelope: Envelope) -> None:
-        if number < self._newest:
-            self._router.counts["overtaken", envelope.kind] += 1
-        self._newest = max(self._newest, number)
+    def _capture(self, wire: peer_pb2.Message) -> Captured:
+        return Captured(self._sender, self._receiver, wire, next(_serials))
+
+    def _deliver(self, message: Captured) -> None:
+        if message.serial < self._newest:
+            self._router.counts["overtaken", message.kind] += 1
+        self._newest = max(self._newest, message.serial)
         if not self._due:
             asyncio.get_running_loop().call_soon(self._send_batch)
-        self._due.append(envelope.wire)
+        self._due.append(message.wire)
 
     def _send_batch(self) -> None:
         batch = peer_pb2.MessageBatch(messages=self._due).SerializeToString()

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, Key, Put, Refused, WatchCompacted
-from raftkv.testing import InProcessMember, MemberProcess
+from raftkv.testing import HostedMember, MemberProcess
 from tests.support import zygote
 from tests.support.etcd_programs import required, run, serving
 from tests.support.processes import CALL_SECONDS, Cluster
@@ -58,7 +58,7 @@ def check_history(client: Client) -> int:
     return client.admin.hash_keys().hash
 
 
-def test_both_servers_work_after_a_bump_to_the_time_in_microseconds(tmp_path: Path, raftkv: InProcessMember) -> None:
+def test_both_servers_work_after_a_bump_to_the_time_in_microseconds(tmp_path: Path, raftkv: HostedMember) -> None:
     file, bump = tmp_path / "saved.db", ("--bump-revision", str(REVISION - 2), "--mark-compacted")
     with raftkv.client(timeout=CALL_SECONDS) as client:
         assert client.put("old", "kept") == 2

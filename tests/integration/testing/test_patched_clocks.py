@@ -10,7 +10,7 @@ import pytest
 import time_machine
 
 from raftkv.client import ClientError
-from raftkv.testing import CLIENTS, Cluster, InProcessMember, until
+from raftkv.testing import CLIENTS, Cluster, HostedMember, InProcessMember, until
 
 
 @contextlib.contextmanager
@@ -33,7 +33,7 @@ def wait_under_the_patch() -> None:
 
 def test_leases_expire_after_the_clock_was_patched() -> None:
     with contextlib.ExitStack() as stack:
-        members = [stack.enter_context(InProcessMember())]
+        members = [stack.enter_context(InProcessMember()), stack.enter_context(HostedMember())]
         for patch in PATCHES.values():
             with patch():
                 members.append(stack.enter_context(InProcessMember()))
@@ -51,14 +51,14 @@ def test_the_proxies_delay_in_real_time() -> None:
 
 
 @pytest.mark.parametrize("name", ["freezegun", "time-machine"])
-def test_calls_of_grpcio_fail_under_a_past_date(raftkv: InProcessMember, name: str) -> None:
+def test_calls_of_grpcio_fail_under_a_past_date(raftkv: HostedMember, name: str) -> None:
     with grpc.insecure_channel(raftkv.endpoints) as channel, PATCHES[name](), pytest.raises(grpc.RpcError) as caught:
         channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=60)
     assert caught.value.code() == grpc.StatusCode.DEADLINE_EXCEEDED
 
 
 @pytest.mark.parametrize("name", ["freezegun", "time-machine"])
-def test_calls_of_the_client_end_under_a_past_date(raftkv: InProcessMember, name: str) -> None:
+def test_calls_of_the_client_end_under_a_past_date(raftkv: HostedMember, name: str) -> None:
     client = raftkv.client(timeout=60)
     client.put("key", "value")
     with PATCHES[name]():

@@ -3,16 +3,14 @@
 import os
 import re
 import shutil
-import statistics
 import subprocess
 import sys
 import threading
-import time
 from pathlib import Path
 
 import pytest
 
-from raftkv.testing import InProcessMember
+from raftkv.testing import HostedMember, InProcessMember, until
 from tests.support.paths import ROOT
 
 ASYNC_RUNNER = """
@@ -112,22 +110,40 @@ def test_a_failure_is_reported_with_faults_and_logs(tmp_path: Path) -> None:
 import pytest
 
 @pytest.mark.raftkv_cluster(members=1)
-def test_fails(raftkv_cluster):
+def test_fails(raftkv_cluster, raftkv):
     raftkv_cluster.kill_leader()
     assert False
 """
     output = run_pytest(tmp_path, code)
     assert "0.000 s  kill m0" in output
     assert "member m0 (" in output
+    assert "ready to serve client requests" in output.partition("Captured raftkv call")[2].partition("Captured")[0]
 
 
 @pytest.mark.parametrize("run", [1, 2])
-def test_each_test_has_an_empty_member_that_other_programs_find(raftkv: InProcessMember, run: int) -> None:
+def test_each_test_has_an_empty_member_that_other_programs_find(raftkv: HostedMember, run: int) -> None:
     client = raftkv.client(timeout=60)
     assert client.range("key").revision == 1
     subprocess.run([sys.executable, "-m", "raftctl", "--command-timeout=60s", "put", "key", "value"], check=True)
     assert client.get("key").value == b"value"
     assert client.admin.members()[0].client_urls == [os.environ["ETCD_ENDPOINTS"]]
+
+
+def test_each_worker_of_xdist_has_one_host_that_ends_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    code = """
+import pathlib, pytest
+from raftkv.testing import host
+
+@pytest.mark.parametrize("run", range(6))
+def test_put(raftkv, run):
+    assert raftkv.client(timeout=60).put("key", "value") == 2
+    pathlib.Path(f"host-{host._running_host().process.pid}").touch()
+"""
+    monkeypatch.setenv("PYTEST_ADDOPTS", f"{os.environ.get('PYTEST_ADDOPTS', '')} -n 2")
+    assert "\n6 passed" in run_pytest(tmp_path, code)
+    hosts = [path.name.removeprefix("host-") for path in tmp_path.glob("host-*")]
+    assert len(hosts) == 2
+    until(lambda: not any(Path(f"/proc/{host}/exe").exists() for host in hosts), "the hosts have ended")
 
 
 def test_an_in_process_member_leaves_no_thread_behind() -> None:
@@ -138,15 +154,3 @@ def test_an_in_process_member_leaves_no_thread_behind() -> None:
     for thread in started:
         thread.join(60)
         assert not thread.is_alive()
-
-
-@pytest.mark.soak
-def test_an_in_process_member_accepts_a_write_within_300_ms() -> None:
-    seconds = []
-    for _ in range(20):
-        began = time.perf_counter()
-        with InProcessMember() as member:
-            member.client().put("key", "value")
-            seconds.append(time.perf_counter() - began)
-    print(f"median {statistics.median(seconds):.3f} s, maximum {max(seconds):.3f} s")
-    assert max(seconds) < 0.3

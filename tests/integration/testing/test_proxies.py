@@ -3,24 +3,21 @@
 import contextlib
 import gc
 import socket
-from types import SimpleNamespace
-from typing import Any
 
-from raftkv.testing.addresses import Address
-from raftkv.testing.proxies import Proxies
+from raftkv.testing.proxy_server import ProxyServer
+from raftkv.testing.remote import Connection
 
 
 def test_closing_frees_a_connection_whose_client_does_not_read() -> None:
     """A socket that is left open fails the test with a `ResourceWarning`."""
 
-    def create(address: Address) -> Any:
-        return SimpleNamespace(name="m", address=address)
-
-    with socket.socket() as client:
-        with contextlib.closing(Proxies(0)) as proxies:
-            address = proxies.attach("m", create).address
-            with socket.create_server(("127.0.0.1", address.ports.client)) as listener:
-                client.connect(("127.0.0.1", address.proxies.client))
+    ours, theirs = socket.socketpair()
+    theirs.close()
+    with socket.socket() as client, contextlib.closing(Connection(ours)) as callbacks:
+        with contextlib.closing(ProxyServer(0, True, callbacks)) as proxies:
+            own, advertised = proxies.attach("m")
+            with socket.create_server(("127.0.0.1", own.client)) as listener:
+                client.connect(("127.0.0.1", advertised.client))
                 member, _ = listener.accept()
             member.settimeout(0.5)
             with member, contextlib.suppress(TimeoutError):

@@ -14,13 +14,13 @@ import pytest
 
 from raftctl.kubernetes.schema import message_class
 from raftkv.pb import health_pb2, kv_pb2, reflection_pb2, rpc_pb2
-from raftkv.testing import Cluster, InProcessMember
+from raftkv.testing import Cluster, HostedMember
 
 TIMEOUT_SECONDS = 60
 Put = Callable[[str, int], object]
 
 
-def check_both_clients(put: Put, server: InProcessMember | Cluster) -> None:
+def check_both_clients(put: Put, server: HostedMember | Cluster) -> None:
     host, port = server.endpoints.split(":")
     put(host, int(port))
     found = server.client(timeout=TIMEOUT_SECONDS).get("key")
@@ -33,7 +33,7 @@ def test_the_cluster(put: Put, raftkv_cluster: Cluster) -> None:
     check_both_clients(put, raftkv_cluster)
 
 
-def test_the_member_in_this_process(put: Put, raftkv: InProcessMember) -> None:
+def test_the_member(put: Put, raftkv: HostedMember) -> None:
     check_both_clients(put, raftkv)
 
     url = f"http://{raftkv.endpoints}/v3/kv/range"

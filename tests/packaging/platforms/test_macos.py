@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import ClientError
-from raftkv.testing import InProcessMember, Program, until
+from raftkv.testing import HostedMember, Program, until
 from tests.packaging.platforms.site import emulating, fetch, read_until, run_on, started_on
 from tests.support.processes import Cluster, consecutive_ports
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, raftctl, run
@@ -173,7 +173,7 @@ def test_the_lab_shows_an_election() -> None:
         assert lab.wait(BOUND_SECONDS) == 0
 
 
-def test_the_console_works(raftkv: InProcessMember) -> None:
+def test_the_console_works(raftkv: HostedMember) -> None:
     raftkv.client(timeout=BOUND_SECONDS).put("key", "value")
     arguments = ("-m", "raftctl", "--endpoints", raftkv.endpoints, *LONG_TIMEOUTS, "console", "--no-browser")
     with started_on("darwin", *arguments) as console:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.testing import InProcessMember, until
+from raftkv.testing import HostedMember, until
 from tests.packaging.platforms.site import fetch, read_until, run_on, started_on
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS
 
@@ -46,7 +46,7 @@ def test_cluster(raftkv_cluster): pass
 
 
 @pytest.fixture
-def flags(raftkv: InProcessMember) -> tuple[str, ...]:
+def flags(raftkv: HostedMember) -> tuple[str, ...]:
     """The arguments of Python that run raftctl against a member on Linux."""
     return ("-m", "raftctl", "--endpoints", raftkv.endpoints, *LONG_TIMEOUTS)
 
@@ -61,7 +61,7 @@ def test_every_module_can_be_imported() -> None:
     succeed("-c", ALL_MODULES)
 
 
-def test_both_clients_work(raftkv: InProcessMember) -> None:
+def test_both_clients_work(raftkv: HostedMember) -> None:
     assert succeed("-c", CLIENTS, raftkv.endpoints) == b"blocking\n"
 
 
@@ -115,14 +115,14 @@ main()
     assert run_on("win32", "-c", code, "version") == (141, b"", "")
 
 
-def test_raftctl_mirrors(flags: tuple[str, ...], raftkv: InProcessMember) -> None:
+def test_raftctl_mirrors(flags: tuple[str, ...], raftkv: HostedMember) -> None:
     client = raftkv.client(timeout=BOUND_SECONDS)
     client.put("from/key", "value")
     with started_on("win32", *flags, "make-mirror", "--prefix", "from/", "--dest-prefix", "to/", raftkv.endpoints):
         until(lambda: client.get("to/key"), "the key is copied")
 
 
-def test_the_console_works(flags: tuple[str, ...], raftkv: InProcessMember) -> None:
+def test_the_console_works(flags: tuple[str, ...], raftkv: HostedMember) -> None:
     raftkv.client(timeout=BOUND_SECONDS).put("key", "value")
     with started_on("win32", *flags, "console", "--no-browser") as console:
         url = read_until(console, r"^Open (\S+)")[1]

@@ -1,0 +1,42 @@
+"""The program of the host process: `python -m raftkv.testing.host_main PID_OF_THE_PARENT`.
+
+Its standard input is a Unix socket, on which the parent sends two sockets for each guest: one for the parent's calls,
+and one for those of the guest. Each guest has a thread.
+"""
+
+import contextlib
+import os
+import select
+import socket
+import sys
+import threading
+
+from raftkv.system import logs, processes, resources, sockets
+from raftkv.testing.remote import Connection
+
+_PARENT_POLL_SECONDS = 0.1
+
+
+def _serve(calls: Connection, events: Connection) -> None:
+    with contextlib.closing(calls), contextlib.closing(events), contextlib.closing(calls.receive()(events)) as guest:
+        calls.answer(guest)
+
+
+def _main(parent: int) -> None:
+    processes.reset_signals()
+    logs.set_up("info", "text")
+    resources.raise_file_limit()
+    control = socket.socket(fileno=0)
+    # The socket does not show the parent's end while a fork of the parent has it too. A parent-death signal would come
+    # too early, when the thread ends that has started this process.
+    while os.getppid() == parent:
+        if select.select([control], [], [], _PARENT_POLL_SECONDS)[0]:
+            if not (ends := sockets.receive_sockets(control, 2)):
+                return
+            threading.Thread(target=_serve, args=tuple(map(Connection, ends)), daemon=True).start()
+
+
+if __name__ == "__main__":
+    _main(int(sys.argv[1]))
+    # Do not wait for the threads of members.
+    os._exit(0)
