@@ -250,6 +250,8 @@ class LeaseManager:
             return 0
         if self._lessor.is_expiring(lease_id):
             return NEEDS_LOG
+        # Clients count the TTL from the response, and etcd-cpp-apiv3 renews only a second before its end.
+        self._lessor.renew(lease_id)
         self.renewed += 1
         return lease.ttl
 

@@ -5,9 +5,9 @@ that earlier leaders confirmed to a client. Times are seconds of the lease clock
 last reading in the log, so it never runs ahead of real time.
 
 A lease never expires early. A new primary gives every lease the time that is left according to the log, counted from
-now, plus an election timeout. A renewal counts from the moment it was requested, and is confirmed to the client only
-after leadership was confirmed later than that, so every later primary is elected after it. Expiries and checkpoints
-that a primary proposes are void in any other term.
+now, plus an election timeout. A renewal counts at least from the moment it was requested, and is confirmed to the
+client only after leadership was confirmed later than that, so every later primary is elected after it. Expiries and
+checkpoints that a primary proposes are void in any other term.
 
 A lease does not live forever either. In etcd, without checkpoints, each election restores the full time of every lease.
 Here the primary logs the deadline of a lease that has not been renewed for a while, and from then on only the clock.

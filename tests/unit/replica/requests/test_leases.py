@@ -227,16 +227,34 @@ async def test_a_lease_can_be_renewed_before_the_leader_has_applied_its_grant() 
     assert await group.members[2].leases.renew(7) == 10
 
 
-async def test_a_renewal_counts_from_the_time_of_its_request() -> None:
+async def test_a_renewal_counts_from_its_request_and_again_from_its_confirmation() -> None:
     group = Group()
     await group.grant(7, 10)
     await group.run(4)
     group.confirms = False
     renewal = group.members[1].leases.renew(7)
     await group.run(3)
+    assert group.remaining(7) == pytest.approx(7, abs=0.5)
     group.confirm(group.members[1])
     await renewal
-    assert group.remaining(7) == pytest.approx(7, abs=0.5)
+    assert group.remaining(7) == pytest.approx(10, abs=0.5)
+
+
+@pytest.mark.parametrize("member", [1, 2], ids=["leader", "follower"])
+async def test_a_slow_log_does_not_shorten_the_time_until_the_next_renewal(member: int) -> None:
+    """etcd-cpp-apiv3 renews TTL - 1 seconds after each response, so every renewal follows a checkpoint."""
+    group = Group()
+    await group.grant(7, 12)
+    await group.run(11)
+    group.commits = False
+    renewal = group.members[member].leases.renew(7)
+    await group.run(2.5)
+    assert not renewal.done()
+    group.commits = True
+    group.commit()
+    assert await renewal == 12
+    await group.run(11)
+    assert await group.members[member].leases.renew(7) == 12
 
 
 async def test_a_renewal_counts_from_its_real_time_within_a_long_iteration() -> None:
