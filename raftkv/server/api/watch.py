@@ -6,6 +6,7 @@ responses only delays itself: its queue is bounded, and further requests wait un
 
 import asyncio
 import contextlib
+from collections import Counter
 from collections.abc import AsyncIterator
 
 from raftkv import errors
@@ -28,6 +29,8 @@ from raftkv.transport.http.account import Account
 
 MEMORY_WAIT_SECONDS = 1.0
 """Shortest time between two attempts of a new watcher to get memory. Thousands may wait, and releases are frequent."""
+MAX_ABANDONED_STREAMS = 1000
+"""Maximum number of a connection's half-closed streams that stay open without a watcher."""
 
 
 class WatchService:
@@ -41,6 +44,8 @@ class WatchService:
         self._sender = WatchSender()
         self._access = WatchAccess(replica.state.auth, replica.hub)
         self._streams: dict[_Stream, None] = {}
+        self._abandoned: Counter[Account] = Counter()
+        """Number of streams in `_keep_open`, for each connection that has any."""
         self._evicting = False
 
     async def watch(self, requests: Requests, context: Context) -> AsyncIterator[FramedMessages]:
@@ -52,6 +57,8 @@ class WatchService:
         try:
             while (responses := await stream.responses()) is not None:
                 yield responses
+            if stream.uncanceled:
+                await self._keep_open(stream.account)
         except asyncio.CancelledError:
             if self._drain is not None and self._drain.ends_stream(WATCH, context):
                 stream.prepare_resumption()
@@ -61,6 +68,25 @@ class WatchService:
             if not self._streams:
                 self._replica.memory.evictors.remove(self._evict_soon)
             stream.close()
+
+    async def _keep_open(self, account: Account) -> None:
+        """Wait until the client ends a half-closed call on which the member has refused or canceled a watcher.
+
+        jetcd half-closes such a call, for example after its token has expired, and retries on a new one. If the first
+        call ends without an error, it reports the watcher as completed, which sends Apache Camel into an endless loop.
+
+        Raises:
+            Overloaded: the connection has `MAX_ABANDONED_STREAMS` such calls already.
+        """
+        if self._abandoned[account] >= MAX_ABANDONED_STREAMS:
+            raise Overloaded("half-closed watch streams without a watcher are open on this connection")
+        self._abandoned[account] += 1
+        try:
+            await asyncio.get_running_loop().create_future()
+        finally:
+            self._abandoned[account] -= 1
+            if not self._abandoned[account]:
+                del self._abandoned[account]
 
     def _evict_soon(self, size: int) -> None:
         memory = self._replica.memory
@@ -119,8 +145,10 @@ class _Stream:
         self._progress = progress
         self.outlet = Outlet(replica.hub, sender, context)
         self._watches = self.outlet.watches
-        self._account = context.account or Account()
-        self._watches.on_watcher_bytes = self._account.count_watchers
+        self.account = context.account or Account()
+        self._watches.on_watcher_bytes = self.account.count_watchers
+        self.uncanceled = 0
+        """Number of watchers that the client has requested, and has not canceled itself."""
         self._waited_in_vain = False
         """Whether a wait for memory has failed. Further waits would hold up the cancellations behind them."""
         self._reader: asyncio.Task[None] | None = asyncio.get_running_loop().create_task(self._read(requests))
@@ -132,8 +160,8 @@ class _Stream:
     async def responses(self) -> FramedMessages | None:
         """Wait for the next responses and return them, or None when there can be no more.
 
-        The call ends once the client has half-closed it and its last watcher has ended. etcd keeps such a call open,
-        but some clients (jetcd) never close it, and would use up the memory.
+        There can be no more once the client has half-closed the call and its last watcher has ended. etcd keeps such a
+        call open, but jetcd before 0.8.6 leaves one behind for each watcher that it closes.
 
         Raises:
             StatusError: the client has sent a malformed request.
@@ -186,6 +214,7 @@ class _Stream:
                 await self.outlet.space.wait()
             kind = request.WhichOneof("request_union")
             if kind == "create_request":
+                self.uncanceled += 1
                 refusal = await self._refusal(request.create_request)
                 if refusal is None and await self._wait_for_memory(request):
                     # Permissions may have changed during the wait, and `WatchAccess` sees only existing watchers.
@@ -193,7 +222,7 @@ class _Stream:
                 if refusal is None:
                     grant = self._access.grant(self._user, watched_interval(request.create_request))
                     code = self._watches.create(
-                        request.create_request, connection_bytes=self._account.watcher_bytes, grant=grant
+                        request.create_request, connection_bytes=self.account.watcher_bytes, grant=grant
                     )
                     if request.create_request.progress_notify:
                         self._progress.add(self._watches)
@@ -203,6 +232,8 @@ class _Stream:
                 self._record(request, code)
             elif kind == "cancel_request":
                 self._record(request, Code.OK)
+                if request.cancel_request.watch_id in self._watches.watchers:
+                    self.uncanceled -= 1
                 self._watches.cancel(request.cancel_request.watch_id)
             elif kind == "progress_request":
                 self._watches.request_progress()
@@ -222,7 +253,7 @@ class _Stream:
         if not hub.memory.watchers_full:
             self._waited_in_vain = False
             return False
-        if self._waited_in_vain or hub.memory.crowds_out(self._account.watcher_bytes):
+        if self._waited_in_vain or hub.memory.crowds_out(self.account.watcher_bytes):
             return False
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WAIT_SECONDS):

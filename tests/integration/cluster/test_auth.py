@@ -295,7 +295,7 @@ def test_a_watch_ends_when_its_user_is_deleted(one: Process) -> None:
                 next(shared)
 
 
-def test_a_half_closed_watch_ends_when_the_permission_of_its_last_watcher_is_revoked(one: Process) -> None:
+def test_the_watcher_of_a_half_closed_stream_is_canceled_when_its_permission_is_revoked(one: Process) -> None:
     create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"shared")).SerializeToString()
     token = (("token", token_of(one.endpoint, "ann")),)
     with client_of(one, "root") as root, grpc.insecure_channel(one.endpoint) as channel:
@@ -303,7 +303,7 @@ def test_a_half_closed_watch_ends_when_the_permission_of_its_last_watcher_is_rev
         answers = channel.stream_stream("/etcdserverpb.Watch/Watch")(iter([create]), timeout=60, metadata=token)
         assert pb.WatchResponse.FromString(next(answers)).created
         revoke(root, "r", b"shared")
-        assert [pb.WatchResponse.FromString(answer).canceled for answer in answers] == [True]
+        assert pb.WatchResponse.FromString(next(answers)).canceled
 
 
 def test_an_election_observer_receives_nothing_after_its_permission_is_revoked(one: Process) -> None:

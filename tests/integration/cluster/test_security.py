@@ -240,7 +240,10 @@ def test_strangers_flood_no_log_and_hide_no_user(member, root, tmp_path):
     for metadata in ((), as_user(member, "roleless")):
         codes(member.endpoint, "/etcdserverpb.Cluster/MemberAdd", wordy, times, metadata)
     codes(member.endpoint, "/etcdserverpb.Auth/Authenticate", pb.AuthenticateRequest(name="ann"), times)
-    codes(member.endpoint, "/etcdserverpb.Watch/Watch", pb.WatchRequest(create_request={"key": b"a"}), times)
+    create = pb.WatchRequest(create_request={"key": b"a"}).SerializeToString()
+    with grpc.insecure_channel(member.endpoint) as channel:
+        watch = channel.unary_stream("/etcdserverpb.Watch/Watch", None, pb.WatchResponse.FromString)
+        assert all(next(call).canceled for call in [watch(create, timeout=CALL_SECONDS) for _ in range(times)])
     for number in range(times):
         codes(peers, paths.CHANGE_MEMBERS, peer_pb2.MemberChange(add=wordy), 1, ((FROM, str(number)),))
         get(member, "/livez?exclude=" + "x" * 2000)

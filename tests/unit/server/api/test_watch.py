@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
 from typing import Any, cast
 
@@ -12,7 +12,7 @@ from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import USER_AGENT
 from raftkv.protocol.overload import Overloaded
-from raftkv.server.api.watch import MEMORY_WAIT_SECONDS, WatchService
+from raftkv.server.api.watch import MAX_ABANDONED_STREAMS, MEMORY_WAIT_SECONDS, WatchService
 from raftkv.store.watch.stream import TOO_MANY
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.framing import PREFIX_BYTES
@@ -108,3 +108,49 @@ async def test_a_watcher_that_the_server_cancels_no_longer_counts_against_its_co
             (stream,) = member.api.hub._streams
             stream.cancel(0, "revoked")
             assert account.watcher_bytes == 0
+
+
+async def refused_request() -> AsyncIterator[bytes]:
+    yield pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k", range_end=b"a")).SerializeToString()
+
+
+@pytest.mark.parametrize("refused", [True, False], ids=["refused", "canceled"])
+@pytest.mark.loop("virtual")
+async def test_a_half_closed_stream_stays_open_if_the_member_ended_its_watcher(tmp_path: Path, refused: bool) -> None:
+    """As in etcd. jetcd takes the end of the call for the end of a watcher that it is about to create again."""
+    async with follower(tmp_path) as member:
+        requests: Any = refused_request() if refused else create_request()
+        call: Any = WatchService(member.api, progress_seconds=60).watch(requests, Context([], None, None))
+        async with aclosing(call):
+            response = await anext(call)
+            if not refused:
+                (stream,) = member.api.hub._streams
+                stream.cancel(0, "revoked")
+                response = await anext(call)
+            assert pb.WatchResponse.FromString(response.data[PREFIX_BYTES:]).canceled
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(call), 10)
+
+
+@pytest.mark.slow
+@pytest.mark.loop("virtual")
+async def test_each_connection_may_abandon_a_limited_number_of_streams(tmp_path: Path) -> None:
+    async def abandon(account: Account) -> "asyncio.Future[object]":
+        call: Any = service.watch(cast(Any, refused_request()), Context([], None, None, account=account))
+        await anext(call)
+        end = asyncio.ensure_future(anext(call))
+        opened.push_async_callback(asyncio.wait, [end])
+        opened.callback(end.cancel)
+        await asyncio.sleep(0.001)
+        return end
+
+    async with follower(tmp_path) as member:
+        service, account = WatchService(member.api, progress_seconds=60), Account()
+        async with AsyncExitStack() as opened:
+            ends = [await abandon(account) for _ in range(MAX_ABANDONED_STREAMS)]
+            assert not any(end.done() for end in ends)
+            assert isinstance((await abandon(account)).exception(), Overloaded)
+            assert not (await abandon(Account())).done()
+            ends[0].cancel()
+            assert not (await abandon(account)).done()
+        assert not service._abandoned

@@ -120,12 +120,13 @@ NOTHING_LEFT = {
         pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k")),
         pb.WatchRequest(cancel_request=pb.WatchCancelRequest(watch_id=0)),
     ],
-    "the watcher was refused": [pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k", range_end=b"a"))],
 }
 
 
 @pytest.mark.parametrize("requests", NOTHING_LEFT.values(), ids=NOTHING_LEFT)
-def test_a_half_closed_stream_without_watchers_ends(requests: list[pb.WatchRequest], endpoint: str) -> None:
+def test_a_half_closed_stream_ends_if_its_client_left_no_watcher(
+    requests: list[pb.WatchRequest], endpoint: str
+) -> None:
     """Unlike in etcd, which keeps it open."""
     with grpc.insecure_channel(endpoint) as channel:
         watch = channel.stream_stream(
