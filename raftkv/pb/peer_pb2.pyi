@@ -131,24 +131,44 @@ class SnapshotInstalled(_message.Message):
     def __init__(self) -> None: ...
 
 class DescribeRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("caller", "leading", "listed", "facts")
+    CALLER_FIELD_NUMBER: _ClassVar[int]
+    LEADING_FIELD_NUMBER: _ClassVar[int]
+    LISTED_FIELD_NUMBER: _ClassVar[int]
+    FACTS_FIELD_NUMBER: _ClassVar[int]
+    caller: _log_pb2.Identity
+    leading: bool
+    listed: _rpc_pb2.Member
+    facts: _containers.RepeatedCompositeFieldContainer[HistoryFact]
+    def __init__(self, caller: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., leading: bool = ..., listed: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., facts: _Optional[_Iterable[_Union[HistoryFact, _Mapping]]] = ...) -> None: ...
+
+class HistoryFact(_message.Message):
+    __slots__ = ("history", "kept", "member")
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
+    KEPT_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    history: str
+    kept: bool
+    member: int
+    def __init__(self, history: _Optional[str] = ..., kept: bool = ..., member: _Optional[int] = ...) -> None: ...
 
 class Description(_message.Message):
-    __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore")
+    __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore", "facts")
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     EMPTY_FIELD_NUMBER: _ClassVar[int]
     KNOWN_PEERS_FIELD_NUMBER: _ClassVar[int]
     UNSURE_FIELD_NUMBER: _ClassVar[int]
     KNOWN_FIELD_NUMBER: _ClassVar[int]
     RESTORE_FIELD_NUMBER: _ClassVar[int]
+    FACTS_FIELD_NUMBER: _ClassVar[int]
     identity: _log_pb2.Identity
     empty: bool
     known_peers: _containers.RepeatedScalarFieldContainer[int]
     unsure: bool
     known: KnownMembers
     restore: RestoreOffer
-    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ...) -> None: ...
+    facts: _containers.RepeatedCompositeFieldContainer[HistoryFact]
+    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ..., facts: _Optional[_Iterable[_Union[HistoryFact, _Mapping]]] = ...) -> None: ...
 
 class KnownMembers(_message.Message):
     __slots__ = ("changed_at", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed")

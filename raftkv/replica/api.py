@@ -16,6 +16,7 @@ from raftkv.replica.requests.key_reader import KeyReader
 from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.requests.reconciler import Reconciler
+from raftkv.replica.requests.standing import Standing
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
@@ -93,6 +94,8 @@ class ReplicaApi(NamedTuple):
     """Adds, removes, updates and promotes members."""
     reconciler: Reconciler
     """Takes the members towards a list."""
+    standing: Standing
+    """Knows whether this history yields to another one."""
     maintenance: Maintenance
     """Hashes, backs up and defragments the store."""
     peers: PeerClient

@@ -62,6 +62,7 @@ from raftkv.replica.requests.password_checker import PasswordChecker
 from raftkv.replica.requests.probes import Prober
 from raftkv.replica.requests.reconciler import Reconciler
 from raftkv.replica.requests.rolling_restart import RollingRestart
+from raftkv.replica.requests.standing import Standing
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.conditions import Conditions
@@ -175,6 +176,7 @@ def connect(
         leadership=inputs.leadership,
         member_changes=requests.member_changes,
         reconciler=requests.reconciler,
+        standing=requests.standing,
         maintenance=persistence.maintenance,
         peers=environment.peers,
         until=runtime.conditions.until,
@@ -364,6 +366,7 @@ class _Requests(NamedTuple):
     scrubber: Scrubber
     member_changes: MemberChanges
     reconciler: Reconciler
+    standing: Standing
     prober: Prober
     rolling_restart: RollingRestart
     availability: Availability
@@ -442,6 +445,8 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         forwarder=forwarder,
         max_learners=options.max_learners,
     )
+    standing = Standing(state.membership, runtime.conditions.until)
+    standing.subscribe(lambda: core.lessor.set_frozen(frozen=bool(standing.yields_to)))
     availability = Availability(node, runtime.disk, lambda: state.index, options.request_ticks)
     return _Requests(
         status,
@@ -451,6 +456,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         scrubber,
         member_changes,
         reconciler,
+        standing,
         prober,
         restart,
         availability,

@@ -45,8 +45,13 @@ class Founding:
         return self._history.startswith(histories.RESTORED) and not is_durable
 
     def candidate(self) -> str:
-        """Return a random history ID to propose; empty if this member knows the winner."""
-        return "" if self._recorded_after is not None else histories.candidate_id(self._history, self._rng.randbytes(8))
+        """Return a history ID to propose; empty if the log has a winner."""
+        if self._recorded_after is None:
+            return histories.candidate_id(self._history, self._rng.randbytes(8))
+        # A sole founder has drawn its ID before its first entry.
+        return (
+            self._history if self._history.startswith(histories.FOUNDED) and not self._state.membership.history else ""
+        )
 
     def take_identity_suffix(self) -> bytes:
         """Return the encoded winner for the log's identity, once, as soon as it is committed; otherwise nothing."""

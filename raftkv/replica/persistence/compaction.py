@@ -165,13 +165,13 @@ class AutoCompactor:
             self._sample()
         self._step_at, self._due = self._now() + step_in + missed * self._pause, self._now() + due_in
 
-    async def run(self) -> None:
-        """Compact until cancelled. Return immediately if automatic compaction is disabled."""
+    async def run(self, paused: Callable[[], object] = bool) -> None:
+        """Compact until cancelled, except while `paused()`. Return immediately if automatic compaction is disabled."""
         compacted = 0
         while self._period or self._kept_revisions:
             # Allow a tenth of the pause as slack, because timers may fire slightly early.
             is_due = self._now() >= self._due - self._pause / 10
-            if is_due and self._target > compacted and await self._compact(self._target):
+            if is_due and not paused() and self._target > compacted and await self._compact(self._target):
                 compacted, self._due = self._target, self._step_at - self._pause + self._interval
             await asyncio.sleep(self._step_at - self._now())
             self._sample()

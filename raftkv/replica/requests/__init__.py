@@ -17,5 +17,6 @@ Requests:
 The member's condition:
     status              a read-only view for the services and health checks
     availability        decides when to drain clients to other members
+    standing            knows whether this history yields to another one
     rolling_restart     decides when the cluster can spare this member
 """

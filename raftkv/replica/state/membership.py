@@ -230,6 +230,18 @@ class Membership:
         """Whether the member with this ID has been removed."""
         return member in self.removed
 
+    def is_joining(self, member: NodeId) -> bool:
+        """Return whether `member`, whose store this is, has never caught up with its cluster.
+
+        A member publishes its name through the log. Once its own store has that name, it also has all that was
+        committed before. A member that has replaced a voter must also have been promoted: clients still use its
+        address, and would not try another member after the error of a learner.
+        """
+        if self.conf_state.voters == (member,):
+            return False
+        own = self._members.get(member)
+        return own is None or not own.name or self.lineage(member).promote
+
     def lineage(self, member: NodeId) -> log_pb2.Lineage:
         """Return the record of the members that `member` has replaced; empty if it has replaced none."""
         return self.lineages.get(member) or log_pb2.Lineage()

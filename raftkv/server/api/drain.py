@@ -67,9 +67,9 @@ class ClientDrain:
             logger.warning("draining clients to the other members, because %s", self.reason)
             self._logged = True
 
-    def end(self) -> None:
-        """Serve all clients again. Safe to call twice."""
-        if self._logged:
+    def end(self, *, quietly: bool = False) -> None:
+        """Drain no more clients, and log that unless `quietly`. Safe to call twice."""
+        if self._logged and not quietly:
             logger.info("serving all clients again")
         self.reason, self._logged = "", False
         self._returns.cache_clear()

@@ -8,13 +8,14 @@ STATUS = "/etcdserverpb.Maintenance/Status"
 RANGE = "/etcdserverpb.KV/Range"
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
 RELAY = "/raftkvpb.Members/Relay"
+KEEP_HISTORY = "/raftkvpb.Members/KeepHistory"
 _LOCAL = frozenset(
     f"/etcdserverpb.{method}"
     for method in (
         *(f"Maintenance/{name}" for name in ("Status", "Snapshot", "Hash", "HashKV", "Defragment", "MoveLeader")),
         "Lease/LeaseLeases",
     )
-) | {RELAY}
+) | {RELAY, KEEP_HISTORY}
 
 
 def is_local(path: str, message: bytes) -> bool:

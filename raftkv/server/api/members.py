@@ -1,6 +1,6 @@
 """raftkvpb.Members: changes the members to a list, and relays calls to them. etcd has no such service."""
 
-from raftkv.pb.members_pb2 import ReconcileRequest, RelayRequest, RelayResponse
+from raftkv.pb.members_pb2 import KeepHistoryResponse, ReconcileRequest, RelayRequest, RelayResponse
 from raftkv.pb.rpc_pb2 import MemberListResponse
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import relay
@@ -9,7 +9,7 @@ from raftkv.transport.grpc import Context
 
 
 class MembersService:
-    """Reconcile and Relay."""
+    """Reconcile, Relay and KeepHistory."""
 
     def __init__(self, replica: ReplicaApi) -> None:
         self._replica = replica
@@ -27,3 +27,9 @@ class MembersService:
         else:
             response = MemberListResponse(members=self._replica.state.membership.members).SerializeToString()
         return [self._replica.status.header(revision=0), RelayResponse(response=response).SerializeToString()]
+
+    async def keep_history(self, request: bytes, context: Context) -> list[bytes]:
+        """Let this member's history serve again after it has yielded."""
+        others = await self._replica.standing.keep()
+        response = KeepHistoryResponse(history=self._replica.state.membership.history, others=others)
+        return [self._replica.status.header(revision=0), response.SerializeToString()]

@@ -328,6 +328,8 @@ class Metrics:
         authenticator = transport.authenticator
         strangers = [({"member": f"{member:x}"}, 1) for member in authenticator.strangers()]
         yield gauge("raftkv_history", "Always 1. The label is the history ID.", [({"id": authenticator.history}, 1)])
+        others = [({"id": one}, 1) for one in self._components.api.standing.yields_to]
+        yield gauge("raftkv_yields_to", "1 for a history to which that of this member yields.", others)
         yield gauge("raftkv_strangers", "1 for a member of another history that calls or refuses this one.", strangers)
         yield counter("raftkv_refused_strangers_total", "Calls from other histories.", authenticator.refused_strangers)
 

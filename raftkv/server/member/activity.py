@@ -18,6 +18,10 @@ def describe(state: State, replica: Replica, *, ready: bool) -> str:
     def listed(ids: Iterable[NodeId]) -> str:
         return ", ".join(sorted(" at ".join([name(one), *members[one].peerURLs[:1]]) for one in ids if one in members))
 
+    if state is State.YIELDED:
+        return (
+            f"serving no keys or leases, because its history yields to {' and '.join(replica.api.standing.yields_to)}"
+        )
     if not node.leader:
         voters = node.conf_state.voters
         missing = {one for one in voters if one != node.id and not components.is_connected(one)}

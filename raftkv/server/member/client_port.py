@@ -149,7 +149,10 @@ class ClientPort:
         state = self._current.state
         if state is State.STOPPED:
             return
-        if self._current.absence:
+        if self._current.yields:
+            # The gate refuses calls itself. A drain would also refuse those of operators.
+            self._drain.end(quietly=True)
+        elif self._current.absence:
             # Do not log the drain in the states that every new member passes through.
             quietly = state in (State.STARTING, State.RESTORING, State.JOINING)
             self._drain.begin(self._current.absence, quietly=quietly)

@@ -13,8 +13,9 @@ from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.audit_log import AuditLog
+from raftkv.server.api.call_checks import AUTHENTICATE
 from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal
-from raftkv.server.api.local_calls import RELAY, STATUS
+from raftkv.server.api.local_calls import KEEP_HISTORY, RELAY, STATUS
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
 from raftkv.server.member.states import CurrentState, State
@@ -27,6 +28,8 @@ NEVER_WAIT = (STATUS, "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Mainten
 """Beginnings of the paths that operators and probes need while there is no quorum."""
 NEED_NO_DATA = (STATUS, "/grpc.")
 """Beginnings of the paths that any replica answers: Status, health checks and reflection."""
+AFTER_YIELDING = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE, KEEP_HISTORY)
+"""Beginnings of the paths with which an operator examines, saves or keeps a history that has yielded."""
 GRACE_SECONDS = 3.0
 """Time for which the calls of a failed replica may finish, before they are cancelled."""
 
@@ -64,7 +67,7 @@ class ClientGate:
         self._load = load
         self._replica: ReplicaApi | None = None
         self._caught_up = asyncio.Event()
-        self._closed = False
+        self._closed = self._has_yielded = False
         self._waiters: dict[asyncio.Future[None], None] = {}
         kinds = method_kinds()
         self._handlers: Mapping[str, Handler] = {}
@@ -131,6 +134,9 @@ class ClientGate:
             self._caught_up.set()
         else:
             self._routes = self._checks
+        if current.yields and not self._has_yielded:
+            self.app.end_streams(_ends_with_yielding, partial(unavailable, self.reason))
+        self._has_yielded = current.yields
         end_in_slices(list(self._waiters), _wake)
 
     # Calls at a member that does not serve all of them
@@ -139,6 +145,8 @@ class ClientGate:
         replica = self._replica
         if replica is None:
             return False
+        if self._current.yields and not replica.state.membership.is_joining(replica.status.id):
+            return path.startswith(AFTER_YIELDING)
         if self._routes is self._handlers or path.startswith(NEED_NO_DATA if self._current.absence else NEVER_WAIT):
             return True
         if self._current.absence:
@@ -211,6 +219,10 @@ class ClientGate:
         if self._replica is not None and not self._replica.state.auth.enabled:
             # Without a replica, it was not known whether this connection needs credentials.
             context.trust_connection()
+
+
+def _ends_with_yielding(path: str, context: Context) -> bool:
+    return not context.waits and not path.startswith(AFTER_YIELDING)
 
 
 def _wake(waiter: "asyncio.Future[None]") -> None:

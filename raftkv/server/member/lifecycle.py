@@ -53,7 +53,7 @@ class MemberLifecycle:
     """Takes one member through its states.
 
     Invariants:
-    1. `replica` is set while the member is joining, catching up, serving or draining, and in no other state.
+    1. `replica` is set while the member is joining, catching up, serving, draining or yielded, and in no other state.
     2. A problem that the next start could not find again is marked on disk before the state changes.
     3. The member is serving or draining only once `replica` has applied a read index that it has requested itself.
     """
@@ -164,6 +164,9 @@ class MemberLifecycle:
         self._repairs.returned()
         self._current.enter(State.JOINING if lacks_data(replica) else State.CATCHING_UP)
         replica.components.availability.subscribe(lambda _: self._follow(replica))
+        replica.api.standing.subscribe(partial(self._follow, replica))
+        if replica.api.standing.yields_to:
+            self._follow(replica)
         replica.fail_stop.subscribe(partial(self._drain_before_leaving, replica))
         stay_seconds = min(2.0 ** min(max(0, self._relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
         self._start_tasks(replica, stay_seconds)
@@ -197,9 +200,14 @@ class MemberLifecycle:
         current = self._current
         # Another state would end `withhold_data`.
         is_leaving = current.refuses_all or (current.absence and replica.fail_stop.failed.done())
-        if replica is not self.replica or is_leaving or (current.state is State.JOINING and lacks_data(replica)):
+        if replica is not self.replica or (is_leaving and not current.yields):
             return
-        if not self._caught_up.is_set():
+        if replica.api.standing.yields_to:
+            current.enter(State.YIELDED)
+        elif current.state in (State.JOINING, State.YIELDED) and lacks_data(replica):
+            current.enter(State.JOINING)
+            return
+        elif not self._caught_up.is_set():
             current.enter(State.CATCHING_UP)
         else:
             current.enter(State.SERVING if replica.components.availability.outage is None else State.DRAINING)
@@ -239,7 +247,7 @@ class MemberLifecycle:
             await timers.catch_up()
             self._timers = timers
             self._scope.task(timers.run())
-        self._scope.task(compactor.run())
+        self._scope.task(compactor.run(paused=lambda: replica.api.standing.yields_to))
 
     async def _catch_up(self, replica: Replica) -> None:
         """Apply all that was committed before this replica started (dissertation section 6.4).
@@ -258,6 +266,7 @@ class MemberLifecycle:
     async def _publish(self, replica: Replica) -> None:
         await publish(self._config, replica, self._host.version)
         await self._caught_up.wait()
+        await replica.until(lambda: not replica.api.standing.yields_to, lazy=True)
         self._follow(replica)
         # Scripts and test containers wait for this phrase of etcd.
         logger.info("ready to serve client requests")
@@ -294,14 +303,5 @@ class MemberLifecycle:
 
 
 def lacks_data(replica: Replica) -> bool:
-    """Return whether a replica has never caught up with its cluster, so that its store may be empty.
-
-    A member publishes its name through the log. Once its own store has that name, it also has all that was committed
-    before. A member that has replaced a voter must also have been promoted: clients still use its address, and would
-    not try another member after the error of a learner.
-    """
-    member, membership = replica.node.id, replica.state.membership
-    if membership.conf_state.voters == (member,):
-        return False
-    own = next((one for one in membership.members if member == one.ID), None)
-    return own is None or not own.name or membership.lineage(member).promote
+    """Return whether a replica has never caught up with its cluster, so that its store may be empty."""
+    return replica.state.membership.is_joining(replica.node.id)

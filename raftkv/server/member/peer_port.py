@@ -10,6 +10,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
 from raftkv.server.api.audit_log import AuditLog
+from raftkv.server.api.messages import decode
 from raftkv.server.api.peer_audit import with_peer_audit
 from raftkv.server.assembly import answer_rejoin, known_members
 from raftkv.server.datadir.identity import Identity
@@ -17,6 +18,7 @@ from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.gateway import Router, peer_pages
 from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.resource_scope import ResourceScope
+from raftkv.server.member.yielding import Yielding
 from raftkv.server.peer_calls import absent_methods, peer_methods
 from raftkv.server.start.survey import Callers
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests, Response
@@ -52,20 +54,23 @@ class ReplicaCalls(NamedTuple):
     replica: Replica
     network: Network
     known_peers: KnownPeers
+    yielding: Yielding
     record: Remember
     """Durably adds a new member to the known peers, which makes this member its witness."""
     answer_relayed: Unary
     """Passes a relayed call to the client port."""
 
     async def describe(self, request: bytes, context: Context) -> bytes:
-        """Answer a survey, or a follower that asks whether the majority is healthy."""
+        """Answer a survey, or a member that asks whether the majority is healthy or its history must yield."""
         if claimed_sender(context):
             self.network.authenticator.sender(context)
+        self.yielding.called(decode(peer_pb2.DescribeRequest, request))
         return peer_pb2.Description(
             identity=replace(self.identity, history=self.network.authenticator.history).message(),
             empty=self.replica.empty,
             known_peers=self.known_peers.members,
             known=known_members(self.replica),
+            facts=self.yielding.facts(),
         ).SerializeToString()
 
     async def introduce(self, request: bytes, context: Context) -> bytes:

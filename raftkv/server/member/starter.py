@@ -41,6 +41,7 @@ from raftkv.store.engine import StoreDamaged
 from raftkv.system.backoff import Backoff
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.peer.client import PeerClient
+from raftkv.transport.peer.histories import FOUNDED, history_id
 
 if TYPE_CHECKING:
     from raftkv.server.restore.restorer import Restorer
@@ -264,12 +265,16 @@ class Starter:
             markers.remove_markers(disk, self._data_dir)
             # This comes last, so that a crash repeats the forced start. Nothing has been served in between.
             markers.use_up_force(disk, self._data_dir)
-        return OpenData(Identity.decode(contents.identity), wal, contents, store, membership, known_peers)
+        identity, facts = Identity.decode(contents.identity), markers.read_facts(disk, self._data_dir)
+        return OpenData(identity, wal, contents, store, membership, known_peers, self._data_dir, facts)
 
     async def _create(self, directory: Directory, files: Files, identity: Identity, known: KnownMembers) -> None:
         config, disk, data_dir, segment_bytes = self._config, self._host.disk, self._data_dir, self._host.segment_bytes
         if config.restore_from:
             logger.warning("--restore-from is ignored, because cluster %x is running", identity.cluster_id)
+        if not identity.history and len(known.initial_members) == 1 and not known.members:
+            # A sole founder has nobody to agree with. Without an ID, it would accept the leader of an earlier founding.
+            identity = replace(identity, history=history_id(FOUNDED, self._host.rng.randbytes(8)))
         for warning in ignored_settings(config, identity, ()):
             logger.warning(warning)
 

@@ -41,6 +41,8 @@ class State(Enum):
     """Its replica runs, and it answers all calls."""
     DRAINING = "draining"
     """It has its data, but cannot serve calls that need a quorum, so it drains their clients."""
+    YIELDED = "yielded"
+    """Its replica runs, but it serves no keys or leases, because another history has taken the place of its own."""
     REPAIRING = "repairing"
     """It has no replica, and replaces its store with that of another member."""
     REJOINING = "rejoining"
@@ -53,13 +55,15 @@ class State(Enum):
 
 _AFTER_A_PROBLEM = frozenset({State.REPAIRING, State.REJOINING, State.WAITING, State.STOPPED})
 _WITHOUT_REPLICA = _AFTER_A_PROBLEM | {State.RESTORING, State.JOINING, State.CATCHING_UP}
+_WITH_REPLICA = frozenset({State.JOINING, State.CATCHING_UP, State.SERVING, State.DRAINING})
 TRANSITIONS = {
     State.STARTING: _WITHOUT_REPLICA,
     State.RESTORING: _WITHOUT_REPLICA,
-    State.JOINING: _AFTER_A_PROBLEM | {State.CATCHING_UP, State.SERVING, State.DRAINING},
-    State.CATCHING_UP: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING},
-    State.SERVING: _AFTER_A_PROBLEM | {State.DRAINING},
-    State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING},
+    State.JOINING: _AFTER_A_PROBLEM | {State.CATCHING_UP, State.SERVING, State.DRAINING, State.YIELDED},
+    State.CATCHING_UP: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING, State.YIELDED},
+    State.SERVING: _AFTER_A_PROBLEM | {State.DRAINING, State.YIELDED},
+    State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING, State.YIELDED},
+    State.YIELDED: _AFTER_A_PROBLEM | _WITH_REPLICA,
     State.REPAIRING: _WITHOUT_REPLICA,
     State.REJOINING: _WITHOUT_REPLICA,
     State.WAITING: _WITHOUT_REPLICA,
@@ -70,6 +74,7 @@ _ABSENCES = {
     State.STARTING: "this member has not started yet",
     State.RESTORING: "this member is waiting for a restore",
     State.JOINING: "this member is joining, and has not caught up with its cluster yet",
+    State.YIELDED: "this member has yielded to another history of its cluster: run `raftctl doctor`",
     State.REPAIRING: "this member is being repaired",
     State.REJOINING: "this member is rejoining",
     State.WAITING: "this member is waiting to be added to its cluster",
@@ -96,6 +101,11 @@ class CurrentState:
         self._log = LogThrottle(LOG_SECONDS)
         self._listeners: list[Callable[[], None]] = []
 
+    @property
+    def yields(self) -> bool:
+        """Whether yielding is the only reason for the `absence`."""
+        return self.absence == _ABSENCES[State.YIELDED]
+
     def subscribe(self, listener: Callable[[], None]) -> None:
         """Call `listener` after each `enter` and `withhold_data`."""
         self._listeners.append(listener)
@@ -112,7 +122,7 @@ class CurrentState:
             # Within one state, clients keep seeing the first problem, because later ones follow from it.
             problem = cause.problem if isinstance(cause, StoreDamaged | DataLost) else str(cause or "")
             self.absence = ": ".join(filter(None, (_ABSENCES.get(state), "" if state is State.STOPPED else problem)))
-            self.refuses_all = state in (State.WAITING, State.STOPPED)
+            self.refuses_all = state in (State.YIELDED, State.WAITING, State.STOPPED)
             if state is State.REJOINING:
                 logger.warning("%s; this member will rejoin its cluster with a new ID", problem)
         self.state, self.cause, self.waiting = state, cause, ""

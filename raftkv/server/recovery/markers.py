@@ -9,16 +9,21 @@ or repairs itself.
     member/store/differs     the state in the store differs from that of a majority
     member/took-part         there is no log, but another member knows that this one has run before
     member/force-used        a start has decided on --force-new-cluster, and all later ones had the flag too
+    member/wal/yields-…      this history has a reason to yield to the one in the name
+    member/wal/kept-…        an operator has decided that it never does
 
-The marker file of a log or a store is in its directory, so it is moved or replaced together with it. Only the existence
-of a marker file counts; its text is for operators. All functions block, and raise OSError.
+The marker file of a log or a store is in its directory, so it is moved or replaced together with it. Only the name of a
+marker file counts; its text is for operators. All functions block, and raise OSError.
 """
 
 import contextlib
 import logging
 import os
+import re
+from collections.abc import Iterable
 
 from raftkv.raft import ConflictingHistories, LostEntries
+from raftkv.replica.requests.standing import Fact
 from raftkv.replica.runtime.failures import StateDiffers, replacement
 from raftkv.server.datadir.data_dir import FORCE_USED, TOOK_PART, DataDir
 from raftkv.server.datadir.identity import DataLost, Identity
@@ -29,6 +34,7 @@ logger = logging.getLogger(__name__)
 ROLLED_BACK = "rolled-back"
 CONFLICTS = "conflicts"
 DIFFERS = "differs"
+_FACT = re.compile(r"(yields|kept)-(.+)-([0-9a-f]{16})")
 
 
 def needs_marker(error: BaseException) -> bool:
@@ -54,6 +60,26 @@ def _write(disk: Disk, directory: str, name: str, text: str) -> None:
         with contextlib.suppress(OSError):
             file.write(0, f"{text}\n".encode())
             file.sync()
+
+
+def write_facts(disk: Disk, data_dir: DataDir, facts: Iterable[Fact]) -> None:
+    """Durably record what this member knows about other histories."""
+    for fact in facts:
+        _write(disk, data_dir.wal, _name(fact), "see `raftctl member keep-history --help`")
+
+
+def read_facts(disk: Disk, data_dir: DataDir) -> list[Fact]:
+    """Return the facts that `write_facts` has recorded."""
+    found = filter(None, map(_FACT.fullmatch, disk.list(data_dir.wal)))
+    facts = [Fact(one[2], one[1] == "kept", int(one[3], 16)) for one in found]
+    if facts:
+        # A process that was killed may have created a file, but not synced the directory.
+        disk.sync_directory(data_dir.wal)
+    return facts
+
+
+def _name(fact: Fact) -> str:
+    return f"{'kept' if fact.kept else 'yields'}-{fact.history}-{fact.member:016x}"
 
 
 def rollback(disk: Disk, data_dir: DataDir, identity: Identity) -> DataLost | None:
@@ -94,9 +120,10 @@ def warn_of_ignored_force(data_dir: DataDir, reason: str) -> None:
 def remove_markers(disk: Disk, data_dir: DataDir) -> None:
     """Durably remove the marker files of log and store.
 
-    This is safe only for the sole member of a cluster, whose data no other member can contradict.
+    This is safe only for the sole member of a new history, whose data no other member can contradict.
     """
-    for directory, name in ((data_dir.wal, ROLLED_BACK), (data_dir.wal, CONFLICTS), (data_dir.store, DIFFERS)):
+    of_log = (ROLLED_BACK, CONFLICTS, *map(_name, read_facts(disk, data_dir)))
+    for directory, name in (*((data_dir.wal, name) for name in of_log), (data_dir.store, DIFFERS)):
         if name in disk.list(directory):
             disk.remove(os.path.join(directory, name))
             disk.sync_directory(directory)

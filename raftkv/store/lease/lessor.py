@@ -98,6 +98,7 @@ class Lessor:
         self._pending_checkpoints: dict[int, tuple[int, float]] = {}
         """Their number for each lease, and the time of the newest."""
         self._store: LeaseStore | None = None
+        self._frozen = False
         self.checkpoints_paused = False
         """Set while the log is slow. A checkpoint would make the next renewal wait for it."""
 
@@ -144,10 +145,16 @@ class Lessor:
         self._not_started, self._expiry, self._expiries, self._expiring = [], {}, [], set()
         self._checkpoints, self._pending_checkpoints = [], {}
 
+    def set_frozen(self, *, frozen: bool) -> None:
+        """Stop the time while no client may renew, or let it continue. Nothing is due meanwhile."""
+        self.now()
+        self._frozen = frozen
+
     def now(self) -> float:
         """Return the time for leases (seconds). It excludes pauses of this process, when no client could renew."""
         reading = self._clock()
-        self._time += min(reading - self._last_reading, self._slack)
+        if not self._frozen:
+            self._time += min(reading - self._last_reading, self._slack)
         self._last_reading = reading
         if self.keeper is not None and self.term:
             self.keeper.record(self.term, self._time)
@@ -250,7 +257,7 @@ class Lessor:
         """Return whether `take_expired` or `take_checkpoints` has something to do that was due by `due_at`."""
         now = min(self.now(), due_at) if self.term else 0.0
         heaps = [self._expiries] if self.checkpoints_paused else [self._expiries, self._checkpoints]
-        return any(heap and heap[0][0] <= now for heap in heaps)
+        return not self._frozen and any(heap and heap[0][0] <= now for heap in heaps)
 
     # Expiry
 

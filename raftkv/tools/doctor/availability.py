@@ -49,7 +49,8 @@ def _remove(one: MemberFacts) -> str:
 
 def quorum(facts: Facts) -> Iterator[Finding]:
     """Report a cluster that cannot commit writes."""
-    if has_quorum(facts):
+    # Members that have yielded refuse reads, whether or not they have a quorum.
+    if has_quorum(facts) or any(one.seen.yields_to for one in facts.members):
         return
     if facts.unlisted:
         # Do not suggest a restore: the members that were not among the endpoints may be healthy.
@@ -142,7 +143,7 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
     """Report members that run, but serve no reads."""
     for one in facts.members:
         name, seen = one.name, one.seen
-        if not seen.responds or seen.absent or works(facts, one) or not has_quorum(facts):
+        if not seen.responds or seen.absent or seen.yields_to or works(facts, one) or not has_quorum(facts):
             continue
         if seen.knows_leader and (one.member.is_learner or seen.joining or seen.stalled or seen.waits_for_space):
             continue

@@ -82,6 +82,11 @@ class Observation:
         return next((labels["id"] for labels, _ in self.after.samples("raftkv_history")), "")
 
     @property
+    def yields_to(self) -> list[str]:
+        """The histories to which the member has yielded."""
+        return [labels["id"] for labels, _ in self.after.samples("raftkv_yields_to")]
+
+    @property
     def refused(self) -> set[int]:
         """IDs of the strangers that the member has refused recently, or that have refused it."""
         return {int(labels["member"], 16) for labels, _ in self.after.samples("raftkv_strangers")}

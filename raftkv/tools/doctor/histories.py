@@ -31,10 +31,41 @@ def separate_strangers(facts: Facts, observed: Sequence[Observation]) -> None:
             facts.members[place] = MemberFacts(one.member, Observation(one.seen.endpoint, is_stranger=True))
 
 
+def _yielding(facts: Facts) -> list[Observation]:
+    return [seen for seen in (*(one.seen for one in facts.members), *facts.strangers) if seen.yields_to]
+
+
+def yielded_histories(facts: Facts) -> Iterator[Finding]:
+    """Report each history that has yielded, with the steps to keep either side."""
+    observed, yielding = [*(one.seen for one in facts.members), *facts.strangers], _yielding(facts)
+    names = {one.seen.endpoint: one.name for one in facts.members}
+    for history in dict.fromkeys(seen.history for seen in yielding):
+        group = [seen for seen in yielding if seen.history == history]
+        others = sorted({other for seen in group for other in seen.yields_to})
+        evidence = [f"It runs at {listed(names.get(seen.endpoint, seen.endpoint) for seen in group)}."]
+        for other in others:
+            places = [seen.endpoint for seen in observed if seen.history == other]
+            evidence.append(f"{other} runs at {listed(places)}." if places else f"{other} was not examined.")
+        newest = max(group, key=lambda seen: seen.status.raft_applied_index if seen.status else 0).endpoint
+        yield Finding(
+            "critical",
+            "yielded",
+            [names[seen.endpoint] for seen in group if seen.endpoint in names],
+            f"The history {history} has yielded to {listed(others)}, and serves no keys or leases.",
+            evidence,
+            advise(Remedy.KEEP_OTHER_HISTORY, Remedy.KEEP_YIELDED_HISTORY, Remedy.ADD_STRANGERS),
+            [
+                f"raftctl snapshot save yielded.db --endpoints {newest}",
+                "raftctl snapshot salvage DATA_DIR FILE",
+                f"raftctl member keep-history --endpoints {newest}",
+            ],
+        )
+
+
 def other_histories(facts: Facts) -> Iterator[Finding]:
     """Report strangers that were observed, or that the members have met."""
     refused = {member for one in facts.members for member in one.seen.refused}
-    if not refused and not facts.strangers:
+    if (not refused and not facts.strangers) or _yielding(facts):
         return
     histories: defaultdict[str, list[Observation]] = defaultdict(list)
     for seen in [*(one.seen for one in facts.members if one.seen.history), *facts.strangers]:

@@ -45,6 +45,14 @@ class Remedy(Enum):
         "Stop the members of the other one, and salvage their data. If the two are meant to be separate clusters, "
         "only correct the endpoints and peer URLs."
     )
+    KEEP_OTHER_HISTORY = (
+        "Delete nothing yet, because each side may have writes that the other lacks. To keep the side that serves, "
+        "save a snapshot of the one that has yielded, and stop its members."
+    )
+    KEEP_YIELDED_HISTORY = (
+        "To keep the side that has yielded, first stop the members of the other one and salvage their data, and then "
+        "run `member keep-history`."
+    )
     ADD_STRANGERS = "To reuse one, move its data directory away, remove it if it is still listed, and add it again."
     PROMOTE = "Promote it once it has caught up."
     FINISH_UPGRADE = "Finish the upgrade."

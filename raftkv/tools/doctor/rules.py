@@ -57,6 +57,7 @@ def blind_spots(facts: Facts) -> Iterator[Finding]:
 
 
 RULES = (
+    histories.yielded_histories,
     availability.quorum,
     histories.other_histories,
     data.missing_space,
@@ -101,7 +102,9 @@ def judge(facts: Facts) -> Report:
     working = sum(availability.works(facts, one) for one in voters)
     tolerated = None
     summary = f"Found {plural(len(problems), 'problem')}." if problems else "Found no problem."
-    if not availability.has_quorum(facts):
+    if any(one.seen.yields_to for one in facts.members):
+        summary += " The cluster has yielded to another history."
+    elif not availability.has_quorum(facts):
         summary += " No given endpoint has a quorum." if facts.unlisted else " The cluster has no quorum."
     elif not facts.unlisted:
         # A recovering member cannot help to replace a leader that has failed.

@@ -5,6 +5,7 @@ In reading order:
     transport, codec      the streams of Raft messages, and their wire format
     lanes                 the queues of urgent messages and of entries
     authentication        the check of a call's cluster, sender and recipient
+    histories             the IDs of histories, and which of them belong together
     addresses             where responses go when a member has moved
     snapshot              the transfer of a whole store
     client, unary         calls that are not part of consensus, and their connections

@@ -95,6 +95,7 @@ class PeerAuthenticator:
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
         self._strangers: dict[NodeId, float] = {}
         """Time of the last refusal (seconds) by stranger, oldest first."""
+        self._listeners: list[Callable[[], None]] = []
         self.refused_strangers = 0
         """Number of refused calls from members of other histories or clusters."""
 
@@ -136,8 +137,15 @@ class PeerAuthenticator:
         since = asyncio.get_running_loop().time() - STRANGER_SECONDS
         return sorted(member for member, met in self._strangers.items() if met > since)
 
+    def subscribe(self, listener: Callable[[], None]) -> None:
+        """Call `listener` whenever a member is about to be added to `strangers`."""
+        self._listeners.append(listener)
+
     def note_stranger(self, member: NodeId) -> None:
         """Add a member to `strangers`."""
+        if member not in self.strangers():
+            for listener in self._listeners:
+                listener()
         self._strangers.pop(member, None)
         self._strangers[member] = asyncio.get_running_loop().time()
         if len(self._strangers) > MAX_STRANGERS:

@@ -57,9 +57,12 @@ class PeerClient:
 
     # Calls without IDs
 
-    async def describe(self, url: str, *, timeout: float) -> peer_pb2.Description:
+    async def describe(
+        self, url: str, request: peer_pb2.DescribeRequest | None = None, *, timeout: float
+    ) -> peer_pb2.Description:
         """Return what the process at a URL knows. It may belong to any cluster."""
-        return await self._call(NOBODY, paths.DESCRIBE, b"", peer_pb2.Description.FromString, timeout, url)
+        encoded = b"" if request is None else request.SerializeToString()
+        return await self._call(NOBODY, paths.DESCRIBE, encoded, peer_pb2.Description.FromString, timeout, url)
 
     async def rejoin(self, url: str, request: peer_pb2.RejoinRequest, *, timeout: float) -> peer_pb2.RejoinResponse:
         """Ask the leader for a new ID, for a member that has lost its data."""

@@ -217,28 +217,28 @@ def test_only_equal_restores_share_a_hash(tmp_path: Path) -> None:
         assert len(set(different)) == len(different)
 
 
-def test_a_forced_member_does_not_stop_the_others_and_the_doctor_reports_both_sides(tmp_path: Path) -> None:
+def test_a_restored_member_does_not_stop_the_others_and_the_doctor_reports_both_sides(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "--auto-rejoin") as running:
-        forced, *others = running.members
-        write(running)
-        forced.stop()
+        restored, *others = running.members
+        file = save(running, tmp_path / "s.db")
+        restored.stop()
         put(others[0], "majority")
         running.kill()
-        force(running, forced)
-        start(running, *others)
-        assert finding(others[0].endpoint, "strangers")["members"] == [forced.name]
+        restore(running, restored, file, f"--initial-cluster={restored.name}={restored.peer_url}")
+        start(running, restored, *others)
+        assert finding(others[0].endpoint, "strangers")["members"] == [restored.name]
         report = doctor(others[0].endpoint)
         assert (report["health"], report["working_voters"], report["tolerated_failures"]) == ("critical", 2, 0)
         assert finding(running.endpoints, "strangers")["severity"] == "critical"
-        (salvage,) = advised(forced.endpoint, "strangers", Remedy.STOP_STRANGERS, Remedy.ADD_STRANGERS)["commands"]
+        (salvage,) = advised(restored.endpoint, "strangers", Remedy.STOP_STRANGERS, Remedy.ADD_STRANGERS)["commands"]
         check_healthy(running)
         for member in others:
             member.stop()
-        wait_gone(forced.endpoint, "strangers")
+        wait_gone(restored.endpoint, "strangers")
         run(running, salvage.replace("DATA_DIR FILE", f"{others[0].data} {tmp_path}/saved.db"))
         assert "majority" in run(running, f"raftctl snapshot read-etcd {tmp_path}/saved.db get side")
         add_and_start(running, others[0])
-        check_healthy(running, [forced, others[0]])
+        check_healthy(running, [restored, others[0]])
 
 
 @pytest.mark.parametrize("origin", ["restored", "forced"])

@@ -151,6 +151,13 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
             observe(State.CATCHING_UP)
             member.kill()
 
+            marker = member.data / f"member/wal/yields-forced-{'1' * 16}-{'0' * 16}"
+            marker.touch()
+            member.start()
+            observe(State.YIELDED)
+            member.kill()
+            marker.unlink()
+
             data = member.data
             member.set_flag("--data-dir", str(tmp_path / "empty"))
             member.set_flag("--restore-from", f"file://{tmp_path}/archive")

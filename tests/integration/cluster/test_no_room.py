@@ -116,9 +116,7 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
     assert [path.name for path in (small.data / "member/quarantine/0001-lost").iterdir()] == ["reason.txt"]
 
 
-def test_a_member_without_room_gives_no_backup_and_lets_writes_wait(
-    three: Cluster, disk: Path, tmp_path: Path
-) -> None:
+def test_a_member_without_room_gives_no_backup_and_lets_writes_wait(three: Cluster, disk: Path, tmp_path: Path) -> None:
     """With less than its reserve, it would answer a put with "database space exceeded", which clients take as final."""
     small = three.members[1]
     fill(disk, 40 * MIB)

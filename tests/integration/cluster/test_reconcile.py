@@ -21,7 +21,7 @@ from raftkv.tools.doctor.remedies import Remedy
 from tests.support.certificates import Authority
 from tests.support.membership import FAST
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, wait_log
-from tests.support.remedies import advised
+from tests.support.remedies import advised, run
 from tests.support.users import CHEAP, PASSWORD
 from tests.support.zygote import Result, raftctl
 
@@ -464,4 +464,8 @@ def test_a_stranger_at_a_wanted_url_is_named(tmp_path: Path, other: str) -> None
         waits(member, [stranger], cause)
         stranger.set_flag("--name", "m1")
         assert attempt(member, [member, stranger], "--timeout=1ms").stdout.startswith(b"added m1")
+        if other == "history":
+            # The forced copy is now at a URL in the member list.
+            wait_log(member, "this member's history yields")
+            run(running, f"raftctl member keep-history --endpoints {member.endpoint}")
         waits(member, [member, stranger], cause)

@@ -49,7 +49,7 @@ TABLE = """
     client  root     /etcdserverpb.Auth/Auth    Enable Disable
     client  root     /etcdserverpb.Auth/User    Add Get List Delete ChangePassword GrantRole RevokeRole
     client  root     /etcdserverpb.Auth/Role    Add Get List Delete GrantPermission RevokePermission
-    client  root     /raftkvpb.Members/         Reconcile
+    client  root     /raftkvpb.Members/         Reconcile KeepHistory
     metrics stranger /                          metrics health livez readyz
     metrics stranger /livez/                    serializable_read
     metrics stranger /readyz/                   data_corruption serializable_read linearizable_read non_learner

@@ -252,6 +252,17 @@ def test_a_stranger_is_no_voter_no_leader_and_has_no_other_finding(world: World,
     assert [one.state for one in report.members] == ["healthy", "healthy", "strangers"]
 
 
+@pytest.mark.parametrize("asked", ["the side that has yielded", "the side that serves"])
+def test_a_history_that_has_yielded_is_no_split_brain_and_needs_no_restore(world: World, asked: str) -> None:
+    old = (1, 2) if asked == "the side that has yielded" else (3,)
+    for n in (1, 2, 3):
+        world.metric(n, f'raftkv_history{{id="{"founded" if n in old else "forced"}-1"}}', 1)
+    for n in old:
+        world.metric(n, 'raftkv_yields_to{id="forced-1"}', 1)
+        world.seen[n].reads = [ReadProbe(0.0, "this member has yielded")]
+    assert world.found() == ["critical yielded m1 m2" if len(old) == 2 else "critical yielded m3"]
+
+
 def test_a_member_still_counts_if_a_stranger_has_its_id(world: World) -> None:
     world.metric(1, 'raftkv_history{id="restored-1"}', 1)
     world.metric(1, 'raftkv_strangers{member="3"}', 1)
