@@ -12,11 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
 import yaml
 
 from raftkv.supervision.program import spawn
 from raftkv.testing import until
+from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, HISTORY
+from raftkv.transport.peer.paths import DESCRIBE
 from tests.support.certificates import Authority
 from tests.support.etcd_build import CACHE
 from tests.support.paths import ROOT
@@ -92,10 +95,12 @@ def prometheus(directory: Path, targets: list[str]) -> Iterator[Query]:
 
 @needs_prometheus
 def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
+    # The disk of a busy machine may really be slow.
+    ignored = ["RaftkvSlowDisk"]
+
     def expect(*wanted: tuple[str, str]) -> None:
         def firing() -> set[tuple[str, str]]:
-            # The disk of a busy machine may really be slow.
-            found = query('ALERTS{alertstate="firing", alertname!="RaftkvSlowDisk"}')
+            found = query(f'ALERTS{{alertstate="firing", alertname!~"{"|".join(ignored)}"}}')
             return {(one["alertname"], one.get("instance", "")) for one in found}
 
         with contextlib.suppress(TimeoutError):
@@ -124,6 +129,19 @@ def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
             for kind in ("NOSPACE", "CORRUPT"):
                 client.admin.raise_alarm(first.id, kind)
             expect(("RaftkvNoSpace", ""), ("RaftkvCorrupt", ""))
+            other = {CLUSTER_ID: "1", FROM: "2", HISTORY: "founded-1"}
+            with grpc.insecure_channel(first.peer_url.removeprefix("http://")) as channel:
+
+                def is_reported() -> object:
+                    with pytest.raises(grpc.RpcError):
+                        channel.unary_unary(DESCRIBE)(b"", metadata=[*other.items()], timeout=CALL_SECONDS)
+                    return query("raftkv_strangers")
+
+                until(is_reported, "the stranger is scraped", pause=0.2)
+            stranger = "RaftkvStranger", first.endpoint
+            expect(("RaftkvNoSpace", ""), ("RaftkvCorrupt", ""), stranger)
+            # The alert lasts for five minutes.
+            ignored.append(stranger[0])
             # A rule with a misspelt metric or label would be silent for ever.
             selectors = {found for rule in RULES for found in re.findall(r"\w+\{.*?\}", rule["expr"])}
             assert len(selectors) > 15

@@ -141,6 +141,20 @@ groups:
           summary: "{{ $labels.instance }} has quarantined a store that differed from the majority."
           runbook: docs/guides/runbook.md#members-differ
 
+      - alert: RaftkvStranger
+        expr: count without (member) (raftkv_strangers{job=~".*raftkv.*"}) or increase(raftkv_refused_strangers_total{job=~".*raftkv.*"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has met a member of another history or cluster, which may serve other data."
+          runbook: docs/guides/runbook.md#two-histories
+
+      - alert: RaftkvYielded
+        expr: raftkv_member_state{job=~".*raftkv.*", state="yielded"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has yielded to another history, and serves no keys or leases."
+          runbook: docs/guides/runbook.md#two-histories
+
       - alert: RaftkvStoreRepaired
         expr: increase(raftkv_store_repairs_total{job=~".*raftkv.*"}[1h]) > 0
         labels: {severity: warning}
