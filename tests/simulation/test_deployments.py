@@ -96,7 +96,7 @@ import os
 from raftkv.server.member.states import State
 from raftkv.tools.simulation.options import draw
 from raftkv.tools.simulation.run import Simulation
-faults = frozenset({"deployment/outage", "deployment/resize", "deployment/restore-from", "deployment/wiped-member"})
+faults = frozenset(f"deployment/{one}" for one in ("outage", "resize", "restore-from", "wiped-member", "wiped-founder"))
 runs, states = [], set()
 while states != set(State) and len(runs) < 15:
     runs.append(Simulation(draw(len(runs), seconds=1, faults=faults)))

@@ -21,7 +21,7 @@ from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
-from raftkv.transport.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata
+from raftkv.transport.peer.authentication import REMOVED, STRANGER, PeerAuthenticator, announcement_metadata
 from raftkv.transport.peer.histories import is_agreed
 from raftkv.transport.peer.lanes import is_bulk
 from raftkv.transport.peer.paths import MESSAGES, SNAPSHOT
@@ -217,7 +217,11 @@ class SimulatedTransport:
         """End an incoming message stream at once.
 
         Simulated messages are delivered one by one. Streams only announce URLs to a process that refuses them.
+
+        Raises:
+            StatusError: the caller is a stranger, or addresses another member.
         """
+        self.authenticator.sender(context)
         return b""
 
     def _lost(self, message: Message) -> None:
@@ -270,7 +274,10 @@ class SimulatedTransport:
         )
         try:
             await self._caller.call(target, MESSAGES, [b""], CONNECT_SECONDS, port="peer", metadata=metadata)
-        except (StatusError, ConnectionError):
+        except StatusError as error:
+            if error.message.startswith(STRANGER):
+                self.authenticator.note_stranger(peer)
+        except ConnectionError:
             return
 
     def _refuse(self, target: int) -> None:

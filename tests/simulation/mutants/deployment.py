@@ -6,11 +6,13 @@ from unittest.mock import patch
 
 from raftkv.backup.archiver import timelines
 from raftkv.pb.peer_pb2 import RestartState
+from raftkv.replica.driver.founding import Founding
 from raftkv.replica.requests import reconcile_plan
 from raftkv.replica.requests.probes import Presence
 from raftkv.replica.requests.rolling_restart import RollingRestart
-from raftkv.server.datadir.identity import founded_with
+from raftkv.server.datadir.identity import Identity, founded_with
 from raftkv.server.member import starter
+from raftkv.server.member.yielding import Yielding
 from raftkv.server.recovery import markers
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.start import decision, survey
@@ -70,6 +72,34 @@ def ignores_moved_peers(original: Any) -> Any:
 def forces_at_every_start(original: Any) -> Any:
     """A start does not use up --force-new-cluster."""
     return lambda disk, data_dir: None
+
+
+@searched("I57", seeds=10, seconds=1, faults="deployment/returning-majority")
+@replaces(Identity, "message")
+def hides_its_ancestors(original: Any) -> Any:
+    """A forced member does not say from which histories it was forced, so the old majority keeps serving."""
+    return lambda self: original(replace(self, ancestors=()))
+
+
+@searched("I57", seeds=10, seconds=1, faults="deployment/wiped-founder")
+@replaces(Yielding, "called")
+def founder_ignores_its_leader(original: Any) -> Any:
+    """A sole founder keeps serving, although the leader of a cluster with its ID lists it."""
+    return lambda self, request: None
+
+
+@searched("I57", seeds=10, seconds=1, faults="deployment/returning-majority")
+@replaces(markers, "read_facts")
+def forgets_that_it_yields(original: Any) -> Any:
+    """A member that has yielded serves again after a restart."""
+    return lambda disk, data_dir: []
+
+
+@searched("I50", "I51", "I52", "I53", "I24", seeds=20, seconds=1, faults="deployment/repeated-restore")
+@replaces(Founding, "took_part")
+def adopts_an_earlier_restore(original: Any) -> Any:
+    """A member that was restored again accepts the ID of the restore in which it has taken part before."""
+    return lambda self, member: False
 
 
 @searched("I50", seeds=20, seconds=1, faults="deployment/needless-force")

@@ -9,9 +9,9 @@ from typing import Any
 from raftkv.pb import rpc_pb2
 from raftkv.pb.members_pb2 import ReconcileRequest, ReconcileResponse
 from raftkv.server.config import Config
-from raftkv.tools.simulation.deployment.datacenter import Datacenter
+from raftkv.tools.simulation.deployment.datacenter import Datacenter, label
 from raftkv.tools.simulation.deployment.profiles import PROFILES
-from raftkv.tools.simulation.deployment.service import Service
+from raftkv.tools.simulation.deployment.service import Service, serves
 from raftkv.tools.simulation.machine import Machine
 
 logger = logging.getLogger(__name__)
@@ -154,6 +154,17 @@ class Deployment:
         else:
             self.remove(empty)
             self.add(empty)
+
+
+def force(datacenter: Datacenter, machine: Machine) -> None:
+    """Restart a member with --force-new-cluster, even if it has used that up, and then remove the flag."""
+    datacenter.calm()
+    for given in (False, True):
+        datacenter.stop(machine)
+        configure([machine], force_new_cluster=given)
+        datacenter.start(machine, may_crash=False)
+    datacenter.require(lambda: serves(machine), f"{label(machine)} does not serve after a forced start")
+    configure([machine], force_new_cluster=False)
 
 
 def configure(machines: Iterable[Machine], **settings: Any) -> None:

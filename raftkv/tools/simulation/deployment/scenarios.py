@@ -6,22 +6,26 @@ A seed runs its scenarios in a random order. Forgotten flags stay in place, so l
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
+from copy import copy
 from dataclasses import replace
+from functools import partial
 
 from raftkv.backup.archive import Catalog
 from raftkv.backup.archiver import Problem
 from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import rpc_pb2
+from raftkv.pb.members_pb2 import KeepHistoryRequest
 from raftkv.server.datadir import quarantine
 from raftkv.server.datadir.restore import Plan, write_member
 from raftkv.store.engine import MANIFEST
 from raftkv.store.wal import Wal
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.deployment.datacenter import PATIENCE_SECONDS, Datacenter, label
-from raftkv.tools.simulation.deployment.runbooks import Deployment, configure, listing
-from raftkv.tools.simulation.deployment.service import RANGE, Service, serves
+from raftkv.tools.simulation.deployment.profiles import PROFILES
+from raftkv.tools.simulation.deployment.runbooks import Deployment, configure, force, listing
+from raftkv.tools.simulation.deployment.service import PUT, RANGE, Service, serves
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import SCENARIO_PREFIX
 
@@ -256,10 +260,7 @@ def forced_start(deployment: Deployment) -> None:
     datacenter.calm()
     if had_flag:
         # An earlier start may have used the flag up. It works again after a start without it.
-        for force in (False, True):
-            datacenter.stop(survivor)
-            configure([survivor], force_new_cluster=force)
-            datacenter.start(survivor, may_crash=False)
+        force(datacenter, survivor)
     deployment.check()
     configure([survivor], force_new_cluster=rng.random() < 0.7)
     if lost and rng.random() < 0.4:
@@ -283,6 +284,90 @@ def needless_force(deployment: Deployment) -> None:
     deployment.service.write(deployment.rng.randint(1, 5))
     configure([machine], force_new_cluster=True)
     deployment.datacenter.start(machine)
+
+
+@_scenario
+def returning_majority(deployment: Deployment) -> None:
+    """Force a survivor, sometimes twice, and let the other members return. The operator keeps either side."""
+    deployment.dispensable()
+    datacenter, rng, old = deployment.datacenter, deployment.rng, deployment.service
+    survivor, *lost = rng.sample(old.machines, len(old.machines))
+    old.close()
+    forced = Service(datacenter, [survivor], old)
+    for _ in range(rng.choice((1, 1, 2))):
+        force(datacenter, survivor)
+        forced.check()
+    old.resume(lost)
+    datacenter.start(*lost)
+    _check_one_side_serves(datacenter, forced, old)
+    if rng.random() < 0.5:
+        old.close()
+        deployment.service = forced
+        deployment.share_list()
+        deployment.add(*(deployment.emptied(one, deployment.config) for one in lost[:2]))
+        return
+    old.call("/raftkvpb.Members/KeepHistory", KeepHistoryRequest(), rng.choice(lost))
+    old.check()
+    # A restart must not make the kept side yield again, although the other one still answers.
+    datacenter.stop(*lost)
+    datacenter.start(*lost)
+    old.check()
+    forced.close()
+    old.machines.append(survivor)
+    deployment.replace_volume(survivor)
+
+
+@_scenario
+def wiped_founder(deployment: Deployment) -> None:
+    """Grow a second cluster from one member, which then loses its volume and starts with its first flags."""
+    datacenter, second = deployment.datacenter, copy(deployment)
+    second.profile = PROFILES["compose"]
+    second.config = replace(second.profile.config, data_dir=deployment.config.data_dir, initial_cluster_token="grown")
+    (founder,) = second.new_cluster(1)
+    second.service = grown = Service(datacenter, [founder])
+    with closing(grown):
+        second.install()
+        second.resize(3)
+        grown.machines.remove(founder)
+        with closing(Service(datacenter, [second.emptied(founder)])) as wiped:
+            datacenter.start(*wiped.machines)
+            _check_one_side_serves(datacenter, grown, wiped)
+
+
+@_scenario
+def forced_copy(deployment: Deployment) -> None:
+    """Copy the volume of a member, and force the copy at another URL."""
+    datacenter, original = deployment.datacenter, deployment.rng.choice(deployment.machines)
+    config = replace(original.config, initial_advertise_peer_urls=(deployment.new_url(),), backup_url="")
+    clone = datacenter.create(config)
+    configure([clone], initial_cluster=listing([clone]))
+    clone.disk = original.disk.image(f"{clone.options.seed}/{clone.number}")
+    force(datacenter, clone)
+    datacenter.run_for(MISTAKE_SECONDS)
+    deployment.check()
+    datacenter.stop(clone)
+
+
+def _check_one_side_serves(datacenter: Datacenter, serving: Service, yielding: Service) -> None:
+    """Require that one of two histories that meet serves no client, even after a restart without the other (I57)."""
+
+    def check() -> None:
+        for machine in yielding.machines:
+            for path, request in ((PUT, rpc_pb2.PutRequest), (RANGE, partial(rpc_pb2.RangeRequest, serializable=True))):
+                if datacenter.call(machine, path, request(key=b"split")) is not None:
+                    raise Violation(f"I57: {label(machine)} serves {path}, although another history has its place")
+
+    datacenter.calm()
+    serving.check()
+    datacenter.require(lambda: all(one.process for one in yielding.machines), "not all members run")
+    datacenter.run_for(MISTAKE_SECONDS)
+    check()
+    datacenter.stop(*serving.machines, *yielding.machines)
+    datacenter.start(*yielding.machines, may_crash=False)
+    datacenter.run_for(MISTAKE_SECONDS)
+    check()
+    datacenter.start(*serving.machines, may_crash=False)
+    serving.check()
 
 
 def _perhaps_wipe(deployment: Deployment) -> None:
@@ -322,20 +407,11 @@ def offline_restore(deployment: Deployment) -> None:
     data, before it is restored too or replaced. Sometimes a volume is lost afterwards."""
     source, straggler = deployment.dispensable(), deployment.dispensable()
     datacenter, rng, old = deployment.datacenter, deployment.rng, deployment.service
-    # A defragmentation flushes the store.
-    old.call("/etcdserverpb.Maintenance/Defragment", rpc_pb2.DefragmentRequest(), source)
-    saved = source.disk.synced_files(source.data_dir.store)
+    saved = _save_store(old, source)
     old.write(rng.randint(1, 20))
     if rng.random() < 0.3:
         deployment.config = replace(deployment.config, initial_cluster_token="restored")
-    config = replace(deployment.config, initial_cluster=listing(old.machines))
-    restored = {one: deployment.emptied(one, config) for one in old.machines}
-    old.close()
-    for machine in restored.values():
-        for path, data in saved.items():
-            machine.disk.create(f"/saved/{os.path.basename(path)}", 0).write(0, data)
-        plan = Plan(path="/saved", segment_bytes=machine.options.segment_bytes)
-        write_member(machine.disk, plan, machine.config, None, no_progress)
+    restored = _restore_offline(deployment, saved)
     last = restored.pop(straggler)
     service = deployment.service = Service(datacenter, restored.values(), old)
     datacenter.start(*service.machines)
@@ -348,6 +424,56 @@ def offline_restore(deployment: Deployment) -> None:
         _perhaps_wipe(deployment)
     else:
         deployment.replace_volume(last)
+
+
+@_scenario
+def repeated_restore(deployment: Deployment) -> None:
+    """Run `snapshot restore` twice with the same store and flags. A member of the first restore starts before or after
+    those of the second."""
+    datacenter, rng, source, origin = (
+        deployment.datacenter,
+        deployment.rng,
+        deployment.dispensable(),
+        deployment.service,
+    )
+    saved = _save_store(origin, source)
+    first = deployment.service = Service(datacenter, _restore_offline(deployment, saved).values(), origin)
+    datacenter.start(*first.machines)
+    first.check()
+    straggler = rng.choice(first.machines)
+    restored = _restore_offline(deployment, saved)
+    last = restored.pop(straggler)
+    service = deployment.service = Service(datacenter, restored.values(), origin)
+    datacenter.run_for(0.1)
+    datacenter.healthy.discard(straggler)
+    if rng.random() < 0.5:
+        datacenter.start(straggler, may_crash=False)
+    datacenter.start(*service.machines)
+    service.check()
+    datacenter.stop(straggler)
+    _return_as_stranger(deployment, straggler)
+    service.machines.append(last)
+    datacenter.start(last)
+
+
+def _save_store(service: Service, source: Machine) -> Mapping[str, bytes]:
+    """Return the files of a member's store, by path."""
+    # A defragmentation flushes the store.
+    service.call("/etcdserverpb.Maintenance/Defragment", rpc_pb2.DefragmentRequest(), source)
+    return source.disk.synced_files(source.data_dir.store)
+
+
+def _restore_offline(deployment: Deployment, saved: Mapping[str, bytes]) -> dict[Machine, Machine]:
+    """Stop the cluster. Return a stopped machine with the restored store for each of its machines."""
+    config = replace(deployment.config, initial_cluster=listing(deployment.machines))
+    restored = {one: deployment.emptied(one, config) for one in deployment.machines}
+    deployment.service.close()
+    for machine in restored.values():
+        for path, data in saved.items():
+            machine.disk.create(f"/saved/{os.path.basename(path)}", 0).write(0, data)
+        plan = Plan(path="/saved", segment_bytes=machine.options.segment_bytes)
+        write_member(machine.disk, plan, machine.config, None, no_progress)
+    return restored
 
 
 @_scenario

@@ -48,6 +48,12 @@ class Service:
         self._datacenter.stop(*self.machines)
         self.machines = []
 
+    def resume(self, machines: Iterable[Machine]) -> None:
+        """Let the client call these machines again, after `close`. The caller starts them."""
+        self.machines = list(machines)
+        if self._writer.done():
+            self._writer = self._datacenter.client.loop.create_task(self._keep_writing())
+
     def try_call(self, path: str, request: Request) -> bytes | None:
         """Call a random member that serves. Return the encoded response, or None if the call has failed."""
         serving = [machine for machine in self.machines if serves(machine)]

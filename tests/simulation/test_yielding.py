@@ -1,0 +1,186 @@
+"""When a history yields and when it does not, and what stands still meanwhile. Time is virtual."""
+
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.pb.members_pb2 import KeepHistoryRequest
+from raftkv.server.member.states import State
+from raftkv.tools.simulation.deployment.datacenter import Datacenter
+from raftkv.tools.simulation.deployment.profiles import PROFILES
+from raftkv.tools.simulation.deployment.runbooks import Deployment, force
+from raftkv.tools.simulation.deployment.service import Service, serves
+from raftkv.tools.simulation.machine import Machine
+from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.scheduler import Scheduler
+from raftkv.transport.peer.client import PeerClient
+
+pytestmark = pytest.mark.slow
+KEEP = "/raftkvpb.Members/KeepHistory"
+OTHER = "0123456789abcdef"
+
+
+@pytest.fixture
+def site(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Deployment]:
+    """Three members, or as many as the parameter says, which never crash and compact every few seconds."""
+    monkeypatch.setattr(Datacenter, "endanger", lambda self, machine: None)
+    with closing(Datacenter(Options(seed=1), Scheduler())) as datacenter:
+        site = Deployment(datacenter, backup=False)
+        site.profile = PROFILES["compose"]
+        site.config = replace(site.config, auto_rejoin=False, auto_compaction_retention="8s")
+        site.service = Service(datacenter, site.new_cluster(getattr(request, "param", 3)))
+        site.install()
+        yield site
+
+
+def yielded(*machines: Machine) -> bool:
+    return all(one.running is not None and one.running.state is State.YIELDED for one in machines)
+
+
+def force_one(site: Deployment) -> tuple[Machine, list[Machine]]:
+    """Stop all members and force the first. Return it and the others."""
+    forced, *old = site.machines
+    site.service.close()
+    force(site.datacenter, forced)
+    return forced, old
+
+
+def describe(site: Deployment, machine: Machine, **request: object) -> None:
+    """Call a member's peer port as an outsider with its cluster ID."""
+    client, message = site.datacenter.client, peer_pb2.DescribeRequest(**request)
+    message.caller.cluster_id = machine.process.identity.cluster_id
+    task = client.loop.create_task(PeerClient(machine.call_url(client)).describe(machine.url, message, timeout=1))
+    site.datacenter.run_for(2)
+    task.result()
+
+
+def test_no_lease_expires_and_nothing_is_compacted_until_the_history_is_kept(site: Deployment) -> None:
+    datacenter, service = site.datacenter, site.service
+    service.call("/etcdserverpb.Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=7, TTL=20))
+    forced, old = force_one(site)
+    datacenter.stop(forced)
+    service.resume(old)
+    datacenter.start(*old)
+    service.check()
+    datacenter.start(forced)
+    assert datacenter.run_until(lambda: yielded(*old), 3)
+    states = [one.process.replica.state for one in old]
+    compacted = states[0].store.compacted_revision
+    datacenter.run_for(40)
+    assert [(one.leases.exists(7), one.store.compacted_revision) for one in states] == [(True, compacted)] * 2
+
+    service.call(KEEP, KeepHistoryRequest(), old[0])
+    datacenter.run_for(2)
+    assert all(map(serves, old))
+    assert states[0].leases.exists(7)
+    datacenter.run_for(25)
+    assert not states[0].leases.exists(7)
+    assert states[0].store.compacted_revision > compacted
+
+
+def test_a_member_that_cannot_reach_the_other_history_learns_both_decisions_from_its_own(site: Deployment) -> None:
+    datacenter = site.datacenter
+    forced, (first, second) = force_one(site)
+    datacenter.start(first)
+    assert datacenter.run_until(lambda: yielded(first), 1)
+    datacenter.stop(forced)
+    datacenter.start(second)
+    assert datacenter.run_until(lambda: yielded(second), 0.4)
+    datacenter.stop(second)
+    site.service.call(KEEP, KeepHistoryRequest(), first)
+    datacenter.start(second)
+    assert datacenter.run_until(lambda: serves(first) and serves(second), 5)
+
+
+def test_a_kept_history_yields_to_the_next_forced_start(site: Deployment) -> None:
+    datacenter = site.datacenter
+    forced, old = force_one(site)
+    datacenter.start(*old)
+    assert datacenter.run_until(lambda: yielded(*old), 1)
+    site.service.call(KEEP, KeepHistoryRequest(), old[0])
+    assert datacenter.run_until(lambda: all(map(serves, old)), 5)
+    force(datacenter, forced)
+    assert datacenter.run_until(lambda: yielded(*old), 3)
+
+
+def test_ancestors_are_known_to_members_that_join_later(site: Deployment) -> None:
+    """The first forced member is gone, and a member that it has added is forced again, at an old URL."""
+    datacenter = site.datacenter
+    forced, (reused, old) = force_one(site)
+    site.service = Service(datacenter, [forced], site.service)
+    site.add(added := site.emptied(reused))
+    site.service.close()
+    force(datacenter, added)
+    datacenter.start(old)
+    assert datacenter.run_until(lambda: yielded(old), 1)
+
+
+def test_two_forced_members_are_equals_and_a_forced_start_ends_the_yielding(site: Deployment) -> None:
+    datacenter = site.datacenter
+    forced, (second, _) = force_one(site)
+    datacenter.start(second)
+    assert datacenter.run_until(lambda: yielded(second), 1)
+    force(datacenter, second)
+    datacenter.run_for(5)
+    assert serves(forced)
+    assert serves(second)
+
+
+def test_a_lagging_member_does_not_stop_its_cluster_for_a_removed_one(site: Deployment) -> None:
+    site.resize(5)
+    datacenter, (removed, lagging, *others) = site.datacenter, site.machines
+    datacenter.stop(removed, lagging)
+    site.service.call(
+        "/etcdserverpb.Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=site.service.members()[removed.url].ID)
+    )
+    datacenter.run_for(1)
+    site.service.machines.remove(removed)
+    force(datacenter, removed)
+    datacenter.start(lagging)
+    datacenter.run_for(5)
+    assert State.YIELDED in lagging.states
+    assert not any(State.YIELDED in one.states for one in others)
+    site.check()
+
+
+def test_no_caller_can_make_a_cluster_yield(site: Deployment) -> None:
+    machine = site.machines[0]
+    own = machine.process.transport.authenticator
+    listed = {"ID": own.member_id, "peerURLs": [machine.url]}
+    describe(
+        site, machine, caller={"history": f"forced-{OTHER}", "ancestors": [own.history]}, leading=True, listed=listed
+    )
+    describe(site, machine, caller={"history": own.history}, facts=[{"history": f"forced-{OTHER}"}])
+    assert State.YIELDED not in machine.states
+
+
+def test_a_forced_copy_that_calls_and_announces_its_url_does_not_count(site: Deployment) -> None:
+    """The copy has added a member at a URL of the original cluster, so it calls there."""
+    datacenter, (original, called, _) = site.datacenter, site.machines
+    clone = datacenter.create(replace(original.config, initial_advertise_peer_urls=(site.new_url(),)))
+    clone.disk = original.disk.image("clone")
+    force(datacenter, clone)
+    update = rpc_pb2.MemberUpdateRequest(ID=clone.process.identity.member_id, peerURLs=[clone.url])
+    site.service.call("/etcdserverpb.Cluster/MemberUpdate", update, clone)
+    add = rpc_pb2.MemberAddRequest(peerURLs=[called.url], isLearner=True)
+    site.service.call("/etcdserverpb.Cluster/MemberAdd", add, clone)
+    datacenter.run_for(5)
+    assert called.process.transport.authenticator.refused_strangers
+    assert not any(State.YIELDED in one.states for one in (*site.machines, clone))
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+@pytest.mark.parametrize("obstacle", ["", "no leader", "not listed", "had a member", "forced"])
+def test_only_a_founder_that_was_always_alone_yields_to_a_leader_that_lists_it(site: Deployment, obstacle: str) -> None:
+    (founder,) = site.machines
+    if obstacle == "had a member":
+        site.add(added := site.new_machine())
+        site.remove(added)
+    elif obstacle == "forced":
+        force(site.datacenter, founder)
+    listed = {"ID": 5, "peerURLs": ["http://other:2380" if obstacle == "not listed" else founder.url]}
+    describe(site, founder, caller={"history": f"founded-{OTHER}"}, leading=obstacle != "no leader", listed=listed)
+    assert yielded(founder) == (not obstacle)
