@@ -160,7 +160,7 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
         elif seen.catching_up:
             summary = f"{name} has restarted, and serves no data until it has caught up."
             check = f"raftctl endpoint health --endpoints {seen.endpoint}"
-            yield Finding("warning", "starting", [name], summary, failure, advise(Remedy.WAIT_FOR_RETURN), [check])
+            yield Finding("warning", "starting", [name], summary, failure, advise(Remedy.WAIT_FOR_START), [check])
         else:
             evidence = [*failure, *(f"/readyz: {reason}." for reason in seen.unready)]
             advice = advise(Remedy.RESTART)

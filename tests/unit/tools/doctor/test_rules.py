@@ -424,6 +424,13 @@ def test_a_stalled_disk(world: World) -> None:
     assert judge(world.facts()).tolerated_failures == 0
 
 
+def test_a_member_that_catches_up_is_not_advised_to_restart_again(world: World) -> None:
+    world.seen[2].reads = [ReadProbe(0, DRAIN_MESSAGE)] * 7
+    assert world.found() == ["warning not-serving m2"]
+    world.metric(2, 'raftkv_member_state{state="catching-up"}', 1)
+    assert world.found() == ["warning starting m2"]
+
+
 def test_a_slow_link_is_told_from_a_busy_leader(world: World) -> None:
     world.seen[3].reads = [ReadProbe(0.25)] * 7
     assert world.found() == ["warning slow-link m3"]
