@@ -102,6 +102,15 @@ def damage_manifest(machine: Machine) -> None:
     machine.needs_repair = True
 
 
+def fail_with_damage(machine: Machine) -> None:
+    """Stop a running replica for a repair, even without a quorum."""
+    replica = machine.process.replica
+    (segment,) = replica.state.store.backend.durable[1]
+    machine.disk.damaged.add(segment.file.path)
+    damage_manifest(machine)
+    machine.process.loop.run_in(replica.fail_stop.fail, segment.file.damaged("fails a checksum"))
+
+
 def start_without_applying(cluster: SimulatedCluster) -> Any:
     """Start member 0, which follows the leader and gets read indexes. Return its suspended applier."""
     cluster.start(0)
@@ -165,11 +174,7 @@ def test_calls_wait_for_the_present(cluster: SimulatedCluster, obstacle: str) ->
     write = Call(cluster, PUT, pb.PutRequest(key=b"other"))
     cluster.run_for(1.0)
     if obstacle == "a repair in between":
-        replica = cluster.process(0).replica
-        (segment,) = replica.state.store.backend.durable[1]
-        machine.disk.damaged.add(segment.file.path)
-        damage_manifest(machine)
-        machine.running.loop.run_in(replica.fail_stop.fail, segment.file.damaged("fails a checksum"))
+        fail_with_damage(machine)
     cluster.run_for(LONG_SECONDS)
     assert [read.waits, watch.waits, write.waits] == [True] * 3
     machine.running.loop.run_in(proceed)
@@ -300,3 +305,16 @@ def test_a_member_that_learns_of_its_removal_refuses_the_calls_that_wait() -> No
         for one in calls:
             with pytest.raises(StatusError, match=r"removed|waiting to be added"):
                 one.result(pb.RangeResponse)
+
+
+def test_calls_that_have_reached_a_replica_end_with_it(cluster: SimulatedCluster) -> None:
+    """They would keep its store in memory, and might never be answered."""
+    watch = Call(cluster, WATCH, NEW_WATCH)
+    assert watch.result(pb.WatchResponse).created
+    cut_off(cluster)
+    unary = Call(cluster, "/etcdserverpb.Lease/LeaseTimeToLive", None)
+    cluster.run_for(0.1)
+    fail_with_damage(cluster.machines[0])
+    for one in (watch, unary):
+        with pytest.raises(StatusError, match="this member is being repaired"):
+            one.result(pb.WatchResponse)

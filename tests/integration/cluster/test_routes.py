@@ -18,7 +18,7 @@ from wsproto import events
 from raftkv import errors
 from raftkv.server.config.flags import parse
 from raftkv.server.gateway.json_paths import json_routes
-from raftkv.server.member import MemberServer, client_port, peer_port
+from raftkv.server.member import MemberServer, client_port, gate, peer_port
 from tests.integration.cluster.secret_requests import request_for
 from tests.support.certificates import Authority, trusting
 from tests.support.processes import CALL_SECONDS, Cluster, free_ports
@@ -264,6 +264,7 @@ async def test_the_table_has_every_route_that_a_member_serves(tmp_path, monkeypa
     for module in (client_port, peer_port):
         record(module, "App")
         record(module, "Router")
+    record(gate, "App")
     urls = [f"--listen-{kind}-urls=http://127.0.0.1:0" for kind in ("client", "peer", "metrics")]
     flags = [f"--data-dir={tmp_path}/data", "--advertise-client-urls=http://127.0.0.1:1", "--enable-pprof"]
     member = MemberServer(parse([*urls, *flags], {}))
