@@ -7,7 +7,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftkv.store.engine import MANIFEST, StoreDamaged
-from raftkv.store.engine.manifest import decode_manifest
+from raftkv.store.engine.deltas import read_manifest
+from raftkv.store.engine.files import Files
+from raftkv.store.engine.manifest import segments_of
+from raftkv.system.disk import OsDisk
 from raftkv.testing.waiting import until
 
 FILES = {
@@ -18,7 +21,8 @@ FILES = {
     "manifest": f"store/{MANIFEST}",
     "segment": "store/*.seg",
 }
-"""Every kind of file in `member/` (docs/reference/formats.md), and the pattern of its paths."""
+"""Every kind of file in `member/` (docs/reference/formats.md), and the pattern of its paths. The manifest
+includes the delta files that it names."""
 FAULTS = ("flip", "zero", "stale", "truncate", "delete")
 BLOCK_BYTES = 4096
 _END_PROBABILITY = 0.3
@@ -86,12 +90,16 @@ def damage_file(data: Path, file: str, fault: str, rng: random.Random, earlier: 
 def _read(data: Path, file: str) -> dict[Path, bytes]:
     """Return the bytes in use of each file of a kind that has any."""
     paths = list((data / "member").glob(FILES[file]))
-    if file == "segment":
-        # Skip segments that the manifest does not name: the member deletes them at its next start.
+    if file in ("manifest", "segment"):
+        # Skip files that the manifest does not name: the member deletes them at its next start.
         with contextlib.suppress(FileNotFoundError, StoreDamaged):
-            manifest = decode_manifest(MANIFEST, (data / "member" / FILES["manifest"]).read_bytes())
-            named = {(manifest.generation, segment.serial) for segment in manifest.segments}
-            paths = [path for path in paths if tuple(int(part, 16) for part in path.stem.split("-")) in named]
+            root = data / "member" / FILES["manifest"]
+            manifest = read_manifest(OsDisk(), str(root))
+            files = Files(OsDisk(), str(root.parent), manifest.generation)
+            if file == "segment":
+                paths = [Path(files.segment_path(entry.serial)) for entry in segments_of(manifest)]
+            else:
+                paths += [Path(files.delta_path(entry.serial)) for entry in manifest.deltas]
     found = {}
     for path in paths:
         with contextlib.suppress(FileNotFoundError):

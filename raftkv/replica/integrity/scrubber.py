@@ -75,7 +75,7 @@ class Scrubber:
             first = scrub.end
             # Ignore the result: any damage has been logged, and is recorded in the segment.
             await self._verify(backend, scrub, bytes_per_second)
-        # Rewrite the manifest, which is simpler than verifying it. It is only read when the member starts.
+        # The manifest and its deltas are also in memory, so the next flush can write them again without a repair.
         backend.renew_manifest()
         self.scrubs += 1
 

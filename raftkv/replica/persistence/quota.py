@@ -41,7 +41,7 @@ MEASURE_SECONDS = 0.5
 ABSENT_ELECTIONS = 10
 """Election timeouts after which a member that is silent, or waits for its disk, loses its alarm."""
 LEASE_BYTES = 850
-"""Memory of a lease with one key, of its timers on the leader, and of its copies in the manifest."""
+"""Memory of a lease with one key, of its timers on the leader, and of its copies in the store's table and deltas."""
 
 _FULL_VOTER = (
     "puts are refused: delete keys or revoke leases, and compact to the current revision (`raftctl compaction "

@@ -204,6 +204,7 @@ class Reclaimer:
         while first < end and (rewrite := backend.begin_defragment(first)) is not None:
             first = rewrite.end
             await self._rewrite(backend, rewrite)
+        backend.defragment_manifest()
         await self._free_space()
         self._timings.defragment.observe(self._loop.time() - started)
         after = self._store.backend.size_bytes

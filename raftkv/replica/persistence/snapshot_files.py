@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from raftkv.raft import InstallSnapshot, SnapshotMetadata
 from raftkv.replica.state.membership import stored_conf_state
 from raftkv.replica.state.state_machine import applied_position
-from raftkv.store.engine import MANIFEST, RECEIVED, Backend, DamagedValue, Packer, Tables, Unpacker, read_tables
+from raftkv.store.engine import MANIFEST, RECEIVED, Backend, DamagedValue, Packer, Tables, Unpacker, read_meta
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import Disk
@@ -30,7 +30,7 @@ class StoreCopy:
 
     def metadata(self) -> SnapshotMetadata:
         """Return the log position and the Raft configuration of this copy. Blocks."""
-        return metadata_of(self._packer.tables())
+        return metadata_of(self._packer.meta())
 
     def read(self, offset: int, length: int) -> bytes:
         """Read and verify up to `length` bytes. `offset` must be the end of the previous read. Blocks.
@@ -143,10 +143,10 @@ def open_backend(disk: Disk, directory: str, recorded_index: int, max_index_byte
 
 
 def current_manifest(disk: Disk, directory: str, recorded_index: int) -> str:
-    """Return the name of the manifest that `open_backend` opens. Errors are those of `read_tables`."""
+    """Return the name of the manifest that `open_backend` opens. Errors are those of `read_meta`."""
 
     def applied(name: str) -> int:
-        return applied_position(read_tables(disk, os.path.join(directory, name)))[0]
+        return applied_position(read_meta(disk, os.path.join(directory, name)))[0]
 
     both = {MANIFEST, RECEIVED} <= set(disk.list(directory))
     recorded = both and applied(MANIFEST) < recorded_index == applied(RECEIVED)

@@ -40,6 +40,8 @@ def defragment(path: str) -> tuple[int, int]:
             backend.end_rewrite(rewrite)
             store.flush()
             first = rewrite.end
+        backend.defragment_manifest()
+        store.flush()
         return before, backend.size_bytes
 
 

@@ -22,7 +22,7 @@ from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.rejoin import check_not_interrupted
 from raftkv.server.restore.prepared import PreparedRestore
-from raftkv.store.engine import MANIFEST, StoreDamaged, Tables, UnsupportedFormat, read_tables
+from raftkv.store.engine import MANIFEST, StoreDamaged, Tables, UnsupportedFormat, read_meta
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
 from raftkv.system.disk import Disk
@@ -162,7 +162,7 @@ def _open_store(storage: Storage, data_dir: DataDir, contents: WalContents) -> S
 
 def _manifest(storage: Storage, data_dir: DataDir) -> Tables | None:
     try:
-        return read_tables(storage.store_disk, os.path.join(data_dir.store, MANIFEST))
+        return read_meta(storage.store_disk, os.path.join(data_dir.store, MANIFEST))
     except (OSError, StoreDamaged, UnsupportedFormat):
         return None
 

@@ -1,4 +1,4 @@
-"""The storage engine: the history of all keys in immutable files, and a few small tables (docs/decisions/0025).
+"""The storage engine: the history of all keys in immutable files, and a few tables (docs/decisions/0025).
 
 It does not know etcd's semantics or the event loop. Blocking work is returned to the caller, which runs it in a thread.
 
@@ -12,6 +12,7 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
     files         the directory and its open files
     segment_file  writes and loads a segment
     manifest      the root of a store, which names its segments and holds the tables
+    deltas        the older part of the manifest, in files that a flush need not write again
     backend       flushes, rewrites and scrubs
     reclaim       chooses the segments to rewrite
     view          the store at one moment, for threads
@@ -21,7 +22,7 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
 from raftkv.store.engine.backend import Backend, Flush, Journal, Rewrite
 from raftkv.store.engine.files import MANIFEST, RECEIVED, StoreDamaged
 from raftkv.store.engine.history import RecordHistory
-from raftkv.store.engine.manifest import UnsupportedFormat, read_tables
+from raftkv.store.engine.manifest import UnsupportedFormat, read_meta
 from raftkv.store.engine.packing import DamagedValue, Packer, Unpacker, unused_generation
 from raftkv.store.engine.view import AUTH, LEASES, META, Record, Tables, View
 
@@ -44,6 +45,6 @@ __all__ = [
     "Unpacker",
     "UnsupportedFormat",
     "View",
-    "read_tables",
+    "read_meta",
     "unused_generation",
 ]

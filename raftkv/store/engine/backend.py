@@ -1,9 +1,9 @@
 """The backend: the history and the tables of one store, and how they reach the disk.
 
 Changes are visible immediately. `begin_flush` freezes them between two applied entries. A thread then writes the new
-records as segments, and replaces the manifest. That rename is the only commit point: a crash leaves the state of one
-flush, in which keys, members and applied index belong together. So the store may lag behind the log, but never runs
-ahead of it.
+records as segments, adds the other changes to the manifest (`deltas`), and replaces its file. That rename is the only
+commit point: a crash leaves the state of one flush, in which keys, members and applied index belong together. So the
+store may lag behind the log, but never runs ahead of it.
 
 A rewrite also writes a segment in a thread. The next flush commits it, and removes the files that it replaces.
 """
@@ -15,9 +15,10 @@ from typing import NamedTuple
 
 from raftkv.pb import storage_pb2
 from raftkv.store.engine import reclaim
+from raftkv.store.engine.deltas import ITEM_BYTES, Deltas, load_deltas
 from raftkv.store.engine.files import MANIFEST, RECEIVED, Files, StoreDamaged
 from raftkv.store.engine.history import RecordHistory
-from raftkv.store.engine.manifest import decode_manifest, encode_manifest, encode_table, tables_of
+from raftkv.store.engine.manifest import decode_manifest, encode_changes, segments_of, tables_of
 from raftkv.store.engine.segment import Segment
 from raftkv.store.engine.segment_file import (
     Source,
@@ -103,18 +104,33 @@ class Scrub:
 class Flush:
     """One flush: the changes that `Backend.begin_flush` has frozen, for a thread to write."""
 
-    def __init__(self, files: Files, manifest: storage_pb2.Manifest | None, segments: Sequence[Segment] = ()) -> None:
-        """Prepare a flush. `manifest` is None if nothing has changed.
+    def __init__(self, files: Files, previous: bytes, deltas: Deltas, manifest: storage_pb2.Manifest | None) -> None:
+        """Prepare a flush.
 
-        Otherwise it lists only `segments`, which are already on disk. `write` adds the new segments and the tables.
+        Args:
+            files: the store's files.
+            previous: the file of the last manifest that was committed.
+            deltas: the deltas of that manifest.
+            manifest: the next one, without the new segments and the tables; None if nothing has changed.
         """
         self._files = files
+        self._previous = previous
         self._manifest = manifest
-        self.segments = segments
+        self._encoded = b""
+        self.deltas = deltas
+        """The deltas of the previous manifest, until `write` has prepared those of the new one."""
+        self.kept_deltas = len(deltas.parts)
+        """Maximum number of delta files that stay."""
+        self.verifies_deltas = False
+        """Whether the delta files are read, and replaced if they are damaged."""
+        self.segments: Sequence[Segment] = ()
+        """The segments that are already on disk."""
         self.pending: list[Rewrite] = []
         """The writes of the segments that are still only in memory."""
-        self.tables: dict[bytes, dict[bytes, bytes] | storage_pb2.Table] = {}
-        """A copy of each table that has changed, and the encoded form of the others."""
+        self.tables: dict[bytes, dict[bytes, bytes | None]] = {}
+        """A copy of `META`, and the changes of the other tables."""
+        self.tables_bytes = 0
+        """Size of all tables, if they were encoded."""
         self.obsolete: list[str] = []
         """Paths of the files that the new manifest no longer names."""
         self.size_bytes = 0
@@ -134,21 +150,31 @@ class Flush:
         if self._manifest is None:
             files.probe()
             return
-        manifest = storage_pb2.Manifest()
-        manifest.CopyFrom(self._manifest)
+        # An attempt that has failed after its rename may have made the new delta file part of the store already.
+        if not self._encoded:
+            self._prepare(self._manifest)
+        files.commit(self._encoded)
+        self.committed = self._encoded
+        failpoint("manifest-committed")
+        for path in self.obsolete:
+            files.remove(path)
+
+    def _prepare(self, begun: storage_pb2.Manifest) -> None:
+        """Write the new files that the manifest names, and encode it."""
+        files, old, manifest = self._files, self.deltas, storage_pb2.Manifest()
+        manifest.CopyFrom(begun)
         for pending in self.pending:
             pending.write()
             if pending.written is not None:
                 manifest.segments.append(entry_of(pending.written))
-        for name, table in self.tables.items():
-            encoded = self.tables[name] = encode_table(name, table) if isinstance(table, dict) else table
-            manifest.tables.append(encoded)
-        data = encode_manifest(manifest)
-        files.commit(data)
-        self.committed = data
-        failpoint("manifest-committed")
-        for path in self.obsolete:
-            files.remove(path)
+        for name, changes in self.tables.items():
+            manifest.tables.extend(encode_changes(name, changes))
+        kept = min(self.kept_deltas, old.first_damaged(files)) if self.verifies_deltas else self.kept_deltas
+        self._encoded, self.deltas = old.write_next(
+            files, self._previous, manifest, tables_bytes=self.tables_bytes, max_kept=kept
+        )
+        named = {part.serial for part in self.deltas.parts}
+        self.obsolete += [files.delta_path(part.serial) for part in old.parts if part.serial not in named]
 
 
 class Backend(Tables):
@@ -157,7 +183,7 @@ class Backend(Tables):
     Invariants:
     1. At most one flush and one rewrite are in progress.
     2. A file is removed only after a manifest without it is durable.
-    3. `durable` holds the last manifest that was committed, and its segments.
+    3. `durable` holds the last manifest that was committed, and its segments. `deltas` belongs to that manifest.
     """
 
     def __init__(
@@ -180,7 +206,7 @@ class Backend(Tables):
 
         Raises:
             OSError: a file cannot be opened.
-            StoreDamaged: a file is missing or truncated, or the manifest or an index fails its checksum.
+            StoreDamaged: a file is missing or truncated, or the manifest, a delta or an index fails its checksum.
             UnsupportedFormat: another version of raftkv has written the store.
         """
         disk = disk or OsDisk("store")
@@ -190,15 +216,17 @@ class Backend(Tables):
             if manifest in names:
                 data = disk.read(path)
                 found = decode_manifest(path, data)
-            elif any(name.endswith(".seg") for name in names):
+            elif any(name.endswith((".seg", ".delta")) for name in names):
                 raise StoreDamaged(path, "is missing")
+        self.files = Files(disk, directory or "", found.generation)
+        found, self.deltas = load_deltas(self.files, found)
+        entries = segments_of(found)
         super().__init__(tables_of(found))
         self.max_index_bytes = max_index_bytes
         self._in_memory = directory is None
         self._received = manifest == RECEIVED
-        self.files = Files(disk, directory or "", found.generation)
         try:
-            segments = (load_segment(self.files, entry) for entry in found.segments)
+            segments = (load_segment(self.files, entry) for entry in entries)
             self.history = RecordHistory(segments, end=found.end, swept=found.swept, max_index_bytes=max_index_bytes)
         except BaseException:
             self.files.close()
@@ -207,11 +235,13 @@ class Backend(Tables):
         self._journal: Journal | None = None
         self._journal_first = 0
         """Number of the journal's first record."""
-        self._serials = count(max((entry.serial for entry in found.segments), default=0) + 1)
-        self._encoded: dict[bytes, storage_pb2.Table] = {}
-        """The tables that have not changed since they were last flushed."""
-        self._touched = set(self._tables)
-        """Names of the tables that have changed since the last flush began."""
+        self._serials = count(max((entry.serial for entry in entries), default=0) + 1)
+        self._changes: dict[bytes, dict[bytes, bytes | None]] = {}
+        """The changes of each table but `META` since the last flush began. None is the value of a deleted key."""
+        self._changes_bytes = 0
+        self._touched = True
+        """Whether the next flush must write the manifest, even if the history has not changed."""
+        self._flushing = self._verify_deltas = self._merge_deltas = False
         self._tables_bytes = sum(len(key) + len(value) for one in self._tables.values() for key, value in one.items())
         self._flushed_progress = found.end, found.swept, self.history.live_bytes
         self._obsolete: list[str] = []
@@ -226,7 +256,12 @@ class Backend(Tables):
         files = self.files
         files.disk.make_directory(files.directory)
         self.install()
-        files.remove_others([segment.file.serial for segment in self.durable[1] if segment.file is not None])
+        files.remove_others(self.durable_paths())
+
+    def durable_paths(self) -> set[str]:
+        """Return the paths of the segments and delta files that the last committed manifest names."""
+        segments = {segment.file.path for segment in self.durable[1] if segment.file is not None}
+        return segments | {self.files.delta_path(part.serial) for part in self.deltas.parts}
 
     def install(self, previous: "Backend | None" = None) -> None:
         """Make this the directory's store, durably. `previous` is the open store that a received one replaces. Blocks.
@@ -265,8 +300,8 @@ class Backend(Tables):
 
     @property
     def pending_bytes(self) -> int:
-        """Size of the records that were appended since the last flush began."""
-        return self.history.pending_bytes
+        """Size of the records, leases, users and roles that were written since the last flush began."""
+        return self.history.pending_bytes + self._changes_bytes
 
     @property
     def size_in_use_bytes(self) -> int:
@@ -275,8 +310,12 @@ class Backend(Tables):
 
     @property
     def size_bytes(self) -> int:
-        """`size_in_use_bytes` plus the dead records that still take space: about the files' size after a flush."""
-        return self.size_in_use_bytes + sum(segment.dead_bytes for segment in self.history.segments)
+        """`size_in_use_bytes` plus the dead records and outdated changes: about the files' size after a flush."""
+        dead_bytes = sum(segment.dead_bytes for segment in self.history.segments)
+        return self.size_in_use_bytes + dead_bytes + self.deltas.dead_bytes(self._encoded_tables_bytes())
+
+    def _encoded_tables_bytes(self) -> int:
+        return self._tables_bytes + ITEM_BYTES * sum(map(len, self._tables.values()))
 
     # Tables
 
@@ -295,7 +334,11 @@ class Backend(Tables):
             self._changed(table, key, None, -len(key) - len(old))
 
     def _changed(self, table: bytes, key: bytes, value: bytes | None, growth_bytes: int) -> None:
-        self._touched.add(table)
+        self._touched = True
+        if table != META and not self._in_memory:
+            changes = self._changes.setdefault(table, {})
+            self._changes_bytes += len(value or b"") + (-len(changes[key] or b"") if key in changes else len(key))
+            changes[key] = value
         self._tables_bytes += growth_bytes
         if self._journal is not None:
             self._journal.tables.append((table, key, value, self.history.end - self._journal_first))
@@ -334,26 +377,36 @@ class Backend(Tables):
     # Flushes
 
     def begin_flush(self) -> Flush:
-        """Freeze the pending changes. If there are none, the flush only checks that the disk responds."""
+        """Freeze the pending changes. If there are none, the flush only checks that the disk responds.
+
+        The flush must be written and ended before the next one begins, which does not repeat its changes.
+        """
         assert not self._in_memory, "the store has no directory"
+        assert not self._flushing, "the previous flush has not ended"
         history = self.history
         self._drop_dead_segments()
         progress = history.end, history.swept, history.live_bytes
         if not self._touched and not self._obsolete and progress == self._flushed_progress:
-            return Flush(self.files, None)
+            return Flush(self.files, self.durable[0], self.deltas, None)
         self._flushed_progress = progress
         history.seal()
         stored = self._stored()
         manifest = storage_pb2.Manifest(
             generation=self.files.generation, end=history.end, swept=history.swept, segments=map(entry_of, stored)
         )
-        flush = Flush(self.files, manifest, stored)
+        flush = Flush(self.files, self.durable[0], self.deltas, manifest)
+        flush.segments = stored
         flush.pending = [self._copy([segment]) for segment in history.segments[len(stored) : -1]]
-        for name, items in self._tables.items():
-            flush.tables[name] = dict(items) if name in self._touched else self._encoded[name]
+        flush.tables, self._changes = {META: dict(self._tables[META]), **self._changes}, {}
+        flush.tables_bytes, flush.verifies_deltas = self._encoded_tables_bytes(), self._verify_deltas
+        if self._merge_deltas:
+            flush.kept_deltas = 0
         flush.obsolete, self._obsolete = self._obsolete, []
-        flush.size_bytes, history.pending_bytes = history.pending_bytes + len(self.durable[0]), 0
-        self._touched.clear()
+        # Only the thread finds out how many delta files it merges, so assume all.
+        flush.size_bytes = self.pending_bytes + len(self.durable[0]) + self.deltas.size_bytes
+        history.pending_bytes = self._changes_bytes = 0
+        self._touched = self._verify_deltas = self._merge_deltas = False
+        self._flushing = True
         return flush
 
     def end_flush(self, flush: Flush) -> None:
@@ -361,7 +414,7 @@ class Backend(Tables):
         if flush.committed:
             written = [pending.written for pending in flush.pending if pending.written is not None]
             self.durable = flush.committed, [*flush.segments, *written]
-            self._encoded = {name: table for name, table in flush.tables.items() if not isinstance(table, dict)}
+            self.deltas, self._flushing = flush.deltas, False
             for pending in flush.pending:
                 self.history.replace(pending.sources, pending.written)
 
@@ -414,8 +467,8 @@ class Backend(Tables):
             scrub.segment.file.damaged("is missing")
 
     def renew_manifest(self) -> None:
-        """Let the next flush write the manifest, even if nothing has changed."""
-        self._touched.add(META)
+        """Let the next flush write the manifest even if nothing has changed, and replace damaged delta files."""
+        self._touched = self._verify_deltas = True
 
     # Rewrites
 
@@ -429,6 +482,11 @@ class Backend(Tables):
         segments = reclaim.choose(self._stored(), self.history.live_bytes, swept=self.history.swept, urgent=urgent)
         self._rewrite = self._copy(segments) if segments else None
         return self._rewrite
+
+    def defragment_manifest(self) -> None:
+        """Let the next flush merge all delta files, which drops their outdated changes."""
+        if self.deltas.parts:
+            self._touched = self._merge_deltas = True
 
     def begin_defragment(self, first: int) -> Rewrite | None:
         """Prepare to rewrite the first segment with a dead record, from record `first` on, if there is one."""

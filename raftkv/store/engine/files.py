@@ -21,7 +21,7 @@ RECEIVED = "manifest.received"
 """The manifest of a store that another member has sent, until it replaces `MANIFEST`."""
 REREAD_SECONDS = (0.1, 0.4, 1.0, 1.5)
 """Pauses between retries of a read that failed with an I/O error. After the last retry, the error is permanent."""
-_OF_GENERATION = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{12}\.seg|\.tmp)")
+_OF_GENERATION = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{12}\.(?:seg|delta)|\.tmp)")
 _SHOWN_KEY_BYTES = 512
 """Maximum length of a key in a message. Clients limit the size of an error."""
 
@@ -57,7 +57,8 @@ class StoreDamaged(StatusError):
         self.detail = self.problem if key is None else f"{self.problem}, in a value of key {quoted(key)}"
         """What is wrong, including the key if it is known."""
         # A damaged manifest rules out a salvage, which needs the users and roles stored there.
-        self.sole_remedy = RESTORE_REMEDY if os.path.basename(path) in (MANIFEST, RECEIVED) else SALVAGE_REMEDY
+        in_manifest = os.path.basename(path) in (MANIFEST, RECEIVED) or path.endswith(".delta")
+        self.sole_remedy = RESTORE_REMEDY if in_manifest else SALVAGE_REMEDY
         """What to do in a cluster of one whose member has stopped."""
         sole = self.sole_remedy if key is None else f"{OVERWRITE_REMEDY}; or {self.sole_remedy}"
         super().__init__(
@@ -160,6 +161,10 @@ class Files:
         """Return the path of a segment."""
         return self.path(f"{self.generation:08x}-{serial:012x}.seg")
 
+    def delta_path(self, serial: int) -> str:
+        """Return the path of a delta file."""
+        return self.path(f"{self.generation:08x}-{serial:012x}.delta")
+
     def create_segment(self, serial: int, size_bytes: int) -> SegmentFile:
         """Create a segment file, with its space allocated."""
         path = self.segment_path(serial)
@@ -199,9 +204,9 @@ class Files:
                 file.close()
 
     def commit(self, manifest: bytes, name: str = MANIFEST) -> None:
-        """Replace a manifest durably, unless a later generation has been installed. Its segments must be synced."""
+        """Replace a manifest durably, unless a later generation has been installed. Its files must be synced."""
         temporary = self._write_temporary(manifest)
-        # The names of new segments must be durable before a manifest refers to them.
+        # The names of new files must be durable before a manifest refers to them.
         self.disk.sync_directory(self.directory)
         with self._renaming:
             if not self._replaced:
@@ -233,9 +238,8 @@ class Files:
         with contextlib.suppress(FileNotFoundError):
             self.disk.remove(path)
 
-    def remove_others(self, serials: Collection[int]) -> None:
-        """Remove the files of all generations, except the manifest and these segments."""
-        kept = set(map(self.segment_path, serials))
+    def remove_others(self, kept: Collection[str]) -> None:
+        """Remove the files of all generations, except the manifest and these paths."""
         for name in self.disk.list(self.directory):
             if (name == RECEIVED or _OF_GENERATION.fullmatch(name)) and self.path(name) not in kept:
                 self.remove(self.path(name))

@@ -2,6 +2,8 @@
 
     stream   length of the manifest u64 (little endian) · the manifest's file · each segment's file, in order
 
+The manifest includes the changes of its delta files, so these are not sent.
+
 Segments never change, so nothing is copied first. Every value is verified before it is sent. Dead ones become zeros.
 A damaged index is encoded again from memory, and the reader may supply a copy of a damaged value.
 """
@@ -19,7 +21,7 @@ from google_crc32c import value as crc32c
 from raftkv.pb import storage_pb2
 from raftkv.store.engine.backend import Backend
 from raftkv.store.engine.files import MANIFEST, RECEIVED, Files, StoreDamaged, generations
-from raftkv.store.engine.manifest import decode_manifest, encode_manifest, tables_of
+from raftkv.store.engine.manifest import decode_manifest, encode_manifest, meta_of, segments_of
 from raftkv.store.engine.segment import Segment, inverted, unpack_flags
 from raftkv.store.engine.segment_file import encode_index, in_chunks, read_index, read_values, rows_of
 from raftkv.store.engine.view import Tables
@@ -46,17 +48,22 @@ class Packer:
     """Streams a store as of its last flush. A thread can read the stream once, while the store changes."""
 
     def __init__(self, backend: Backend) -> None:
-        self._data, segments = backend.durable
+        (self._data, segments), deltas = backend.durable, [part.data for part in backend.deltas.parts]
+        if deltas:
+            manifest = decode_manifest(MANIFEST, self._data)
+            del manifest.deltas[:]
+            self._data = encode_manifest(manifest)
         files = [segment.file for segment in segments if segment.file is not None]
-        self.size_bytes = _LENGTH.size + len(self._data) + sum(one.values_bytes + one.index_bytes for one in files)
-        self._chunks = _chunks(self._data, segments)
+        manifest_bytes = len(self._data) + backend.deltas.size_bytes
+        self.size_bytes = _LENGTH.size + manifest_bytes + sum(one.values_bytes + one.index_bytes for one in files)
+        self._chunks = _chunks(self._data, deltas, segments)
         self._rest = memoryview(b"")
         self.missing: DamagedValue | None = None
         """The value at which `read` has stopped, until `supply` replaces it."""
 
-    def tables(self) -> Tables:
-        """Return the tables of the store."""
-        return Tables(tables_of(decode_manifest(MANIFEST, self._data)))
+    def meta(self) -> Tables:
+        """Return the table `META` of the store."""
+        return meta_of(decode_manifest(MANIFEST, self._data))
 
     def read(self, length: int) -> bytes:
         """Return the next `length` bytes, or fewer at the end. Blocks.
@@ -94,9 +101,11 @@ class Packer:
         self._chunks, self.missing = iter(()), None
 
 
-def _chunks(data: bytes, segments: Sequence[Segment]) -> Iterator[bytes | DamagedValue]:
+def _chunks(data: bytes, deltas: Sequence[bytes], segments: Sequence[Segment]) -> Iterator[bytes | DamagedValue]:
+    if deltas:
+        data = encode_manifest(decode_manifest(MANIFEST, data), deltas)
     yield _LENGTH.pack(len(data)) + data
-    for segment, entry in zip(segments, decode_manifest(MANIFEST, data).segments, strict=True):
+    for segment, entry in zip(segments, segments_of(decode_manifest(MANIFEST, data)), strict=True):
         alive = inverted(unpack_flags(entry.dead, segment.rows))
         values = _values(segment, list(rows_of(alive)))
         padded = (next(values) if flag else bytes(size) for flag, size in zip(alive, segment.size, strict=True))
@@ -191,7 +200,7 @@ class Unpacker:
             return b""
         self._manifest = decode_manifest("the manifest of the snapshot", bytes(head[_LENGTH.size : end]))
         self._manifest.generation = self._files.generation
-        self._expected += self._manifest.segments
+        self._expected += segments_of(self._manifest)
         return bytes(head[end:])
 
     def finish(self, max_index_bytes: int = 0) -> Backend:

@@ -90,6 +90,7 @@ def entry_of(segment: Segment) -> storage_pb2.SegmentEntry:
         index_bytes=file.index_bytes,
         index_checksum=file.index_checksum,
         dead=segment.packed_dead(),
+        first=segment.first,
     )
 
 

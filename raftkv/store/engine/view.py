@@ -22,7 +22,7 @@ _NO_END = 1 << 63
 
 
 class Tables:
-    """Small maps of bytes, which are kept in memory."""
+    """Maps of bytes, which are kept in memory."""
 
     def __init__(self, tables: Mapping[bytes, dict[bytes, bytes]]) -> None:
         self._tables = {name: tables.get(name, {}) for name in TABLES}

@@ -35,7 +35,7 @@ SHORTEST_CHECKPOINTED_TTL = 12
 """TTL (seconds) below which a checkpoint would come too shortly before the expiry to be worth an entry."""
 ALIGNED_CHECKPOINT_SECONDS = 20.0
 """Interval at which the checkpoints of long leases are taken together. Spread over time, they would cost an entry in
-each tick, and each flush would write all leases."""
+each tick, and a write of the store in each flush."""
 LOOK_LEASES = 500
 """Default number of heap entries handled per call, which takes a few milliseconds."""
 OUTDATED = 1000

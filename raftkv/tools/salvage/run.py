@@ -22,7 +22,8 @@ from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.recovery.markers import DIFFERS, ROLLED_BACK
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, UnsupportedFormat
-from raftkv.store.engine.manifest import decode_manifest, tables_of
+from raftkv.store.engine.deltas import read_manifest
+from raftkv.store.engine.manifest import meta_of
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import UnsupportedLog
 from raftkv.system import resources
@@ -118,7 +119,7 @@ def _recover(
         # Use the quarantined store, which includes its `DIFFERS` marker file: the member has not received a new one.
         data_dir.store = differed[-1]
     manifest = _read_manifest(data_dir, log.snapshot_index)
-    tables = Tables(tables_of(manifest))
+    tables = meta_of(manifest)
     index, term = applied_position(tables)
     run, loss = log.after(index, term)
     if os.path.lexists(os.path.join(data_dir.wal, ROLLED_BACK)):
@@ -173,13 +174,14 @@ def _read_manifest(data_dir: DataDir, snapshot_index: int) -> storage_pb2.Manife
     disk, path = OsDisk("store"), os.path.join(data_dir.store, MANIFEST)
     try:
         path = os.path.join(data_dir.store, current_manifest(disk, data_dir.store, snapshot_index))
-        return decode_manifest(path, disk.read(path))
+        return read_manifest(disk, path)
     except StoreDamaged as error:
         problem = error.problem
     except OSError as error:
         if error.errno not in (errno.ENOENT, errno.EIO):
             raise
-        problem = StoreDamaged(path, "is missing" if error.errno == errno.ENOENT else "cannot be read").problem
+        detail = "is missing" if error.errno == errno.ENOENT else "cannot be read"
+        problem = StoreDamaged(error.filename or path, detail).problem
     raise OfflineError(
         f"{problem}. This file holds the users and roles, without which a restored cluster could expose every key: "
         "salvage another member, or restore a backup"

@@ -17,7 +17,7 @@ from raftkv.pb import kv_pb2, storage_pb2
 from raftkv.replica.state.entries import decode_proposals
 from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.engine.files import Files
-from raftkv.store.engine.manifest import tables_of
+from raftkv.store.engine.manifest import segments_of, tables_of
 from raftkv.store.engine.segment import Segment
 from raftkv.store.engine.segment_file import load_segment, rows_of
 from raftkv.store.mvcc import Importer, Store
@@ -39,11 +39,12 @@ class SalvageableStore:
             OSError: a file cannot be opened, for a reason other than its absence or an I/O error.
         """
         self._manifest = manifest
+        self._entries = segments_of(manifest)
         self._batches = batches
         self._files = Files(OsDisk("store"), directory, manifest.generation)
         self._placeholders: dict[tuple[int, int], bytes] = {}
         try:
-            self._segments = list(map(self._load, manifest.segments))
+            self._segments = list(map(self._load, self._entries))
         except BaseException:
             self.close()
             raise
@@ -81,9 +82,9 @@ class SalvageableStore:
             for key, value in items.items():
                 target.put(table, key, value)
         importer, manifest = Importer(target), self._manifest
-        done, total = 0, sum(entry.values_bytes for entry in manifest.segments)
+        done, total = 0, sum(entry.values_bytes for entry in self._entries)
         suspect_before = 0
-        for at, (entry, segment) in enumerate(zip(manifest.segments, self._segments, strict=True)):
+        for at, (entry, segment) in enumerate(zip(self._entries, self._segments, strict=True)):
             if isinstance(segment, str):
                 report.lost.append(f"{segment}. Keys that only this file held are missing, and their names are unknown")
                 end = next((one.first for one in self._segments[at:] if isinstance(one, Segment)), manifest.end)

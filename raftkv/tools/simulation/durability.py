@@ -10,8 +10,8 @@ from raftkv.raft import Entry, EntryKind, NodeId, Role
 from raftkv.raft.log import ENTRY_OVERHEAD_BYTES
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.state_machine import applied_position
-from raftkv.store.engine import MANIFEST, Tables
-from raftkv.store.engine.manifest import decode_manifest, tables_of
+from raftkv.store.engine import MANIFEST
+from raftkv.store.engine.manifest import decode_manifest, meta_of
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.machine import Process
 
@@ -38,7 +38,7 @@ class DurabilityChecks:
         manifest = process.replica.state.store.backend.durable[0]
         if manifest and manifest is not self._manifests.get(node.id):
             self._manifests[node.id] = manifest
-            index, term = applied_position(Tables(tables_of(decode_manifest(MANIFEST, manifest))))
+            index, term = applied_position(meta_of(decode_manifest(MANIFEST, manifest)))
             if not process.wal.holds(index, term):
                 raise Violation(f"I9: {node.id:x} has flushed entry {index}, which is not in its durable log")
 

@@ -7,7 +7,7 @@ from types import ModuleType
 from raftkv.replica.driver import fan_out, reads
 from raftkv.replica.persistence import flush
 from raftkv.replica.requests import shared_ranges
-from raftkv.store.engine import compression, grouping, history, reclaim, segment_file
+from raftkv.store.engine import compression, deltas, grouping, history, reclaim, segment_file
 from raftkv.store.mvcc import index
 from raftkv.store.watch import event, hub, queue
 from raftkv.store.watch import history as watch_history
@@ -33,6 +33,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "SMALL_CHORE_COST": (hub, (0,)),
     "COST_PER_SECOND": (fan_out, (100,)),
     "LONG_RECORDS": (compression, (0,)),
+    "INLINE_BYTES": (deltas, (0, 100)),
 }
 """The module of each constant, and the values that a seed may choose instead of the real one.
 

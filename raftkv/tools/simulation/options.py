@@ -268,7 +268,7 @@ def draw(
         if (value := choose(label, (*small, None))) is not None:
             options.limits[name] = value
     if seed <= RECORDED_SEEDS:
-        for name in ("SMALL_GROUP", "DEEP_QUEUE_BYTES", "SERIES_BYTES", "LONG_RECORDS"):
+        for name in ("SMALL_GROUP", "DEEP_QUEUE_BYTES", "SERIES_BYTES", "LONG_RECORDS", "INLINE_BYTES"):
             options.limits.pop(name, None)
     if rate is not None:
         options.rate = rate

@@ -14,7 +14,7 @@ from raftkv.replica.state.alarms import CORRUPT
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
-from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, read_tables
+from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, read_meta
 from raftkv.store.wal import Wal, WalContents
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.disk import FaultyDisk
@@ -121,7 +121,7 @@ class RepairChecks:
                 repaired although it had differed twice.
         """
         self.repairs += 1
-        tables = read_tables(disk.copy(data_dir.store), os.path.join(data_dir.store, MANIFEST))
+        tables = read_meta(disk.copy(data_dir.store), os.path.join(data_dir.store, MANIFEST))
         (index, _), mark = applied_position(tables), mark_of(tables)
         if index < self._applied.get(member, 0):
             raise Violation(f"I34: {member:x} had applied {self._applied[member]}, but its new store only {index}")

@@ -196,5 +196,4 @@ class RepairFaults(RejoinFaults):
 
 def _names(process: Process) -> set[str]:
     """Return the names of the files in the last flush."""
-    segments = process.replica.state.store.backend.durable[1]
-    return {MANIFEST, *(os.path.basename(segment.file.path) for segment in segments if segment.file is not None)}
+    return {MANIFEST, *map(os.path.basename, process.replica.state.store.backend.durable_paths())}

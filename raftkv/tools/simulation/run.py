@@ -472,8 +472,8 @@ def _check_keys(process: Process, model: Model, *, keys_only: bool) -> None:
 
 def _stray_files(process: Process) -> list[str]:
     """Return the names that are only in the directory of a store, or only in its last flush."""
-    machine, segments = process.machine, process.replica.state.store.backend.durable[1]
-    named = {os.path.basename(segment.file.path) for segment in segments if segment.file is not None}
+    machine = process.machine
+    named = map(os.path.basename, process.replica.state.store.backend.durable_paths())
     return sorted({MANIFEST, *named} ^ set(machine.disk.list(machine.data_dir.store)))
 
 

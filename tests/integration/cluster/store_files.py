@@ -6,9 +6,10 @@ import shutil
 from pathlib import Path
 
 from raftkv.raft import Entry, EntryKind
-from raftkv.store.engine import AUTH, LEASES, MANIFEST, META, Backend
+from raftkv.store.engine import AUTH, LEASES, MANIFEST, META, Backend, StoreDamaged
+from raftkv.store.engine.deltas import read_manifest
 from raftkv.store.engine.files import Files
-from raftkv.store.engine.manifest import decode_manifest
+from raftkv.store.engine.manifest import decode_manifest, segments_of
 from raftkv.store.mvcc import Importer
 from raftkv.store.mvcc.encoding import decode_kv
 from raftkv.store.wal import Wal
@@ -26,9 +27,24 @@ def store_of(member: MemberProcess) -> Path:
 def segments(member: MemberProcess) -> list[Path]:
     """Return the segments that the manifest names."""
     path = store_of(member) / MANIFEST
+    before = path.read_bytes()
+    try:
+        manifest = read_manifest(OsDisk(), str(path))
+    except StoreDamaged:
+        if path.read_bytes() == before:
+            raise
+        # A flush has removed a delta file while it was read.
+        return segments(member)
+    files = Files(OsDisk(), str(path.parent), manifest.generation)
+    return [Path(files.segment_path(entry.serial)) for entry in segments_of(manifest)]
+
+
+def deltas(member: MemberProcess) -> list[Path]:
+    """Return the delta files that the manifest names."""
+    path = store_of(member) / MANIFEST
     manifest = decode_manifest(str(path), path.read_bytes())
     files = Files(OsDisk(), str(path.parent), manifest.generation)
-    return [Path(files.segment_path(entry.serial)) for entry in manifest.segments]
+    return [Path(files.delta_path(entry.serial)) for entry in manifest.deltas]
 
 
 def leftovers(member: MemberProcess) -> set[Path]:
@@ -36,7 +52,7 @@ def leftovers(member: MemberProcess) -> set[Path]:
     others = {
         path for path in (member.data / "member").iterdir() if path.name not in ("known-peers", "lock", "store", "wal")
     }
-    return others | set(store_of(member).iterdir()) - {store_of(member) / MANIFEST, *segments(member)}
+    return others | set(store_of(member).iterdir()) - {store_of(member) / MANIFEST, *segments(member), *deltas(member)}
 
 
 def wait_tidy(member: MemberProcess) -> None:

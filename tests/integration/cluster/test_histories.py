@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.replica.state.membership import stored_history
 from raftkv.server.datadir.identity import Identity
-from raftkv.store.engine import MANIFEST, read_tables
+from raftkv.store.engine import MANIFEST, read_meta
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
@@ -284,5 +284,5 @@ def test_a_member_without_its_log_follows_the_history_in_its_store(tmp_path: Pat
         wait_log(old, "has another history")
         assert not (old.data / "member/quarantine").exists()
         new[0].stop()
-        tables = read_tables(OsDisk(), str(new[0].data / "member/store" / MANIFEST))
+        tables = read_meta(OsDisk(), str(new[0].data / "member/store" / MANIFEST))
         assert stored_history(tables) == logged_history(new[0])

@@ -197,7 +197,7 @@ def removes_segments_early(original: Any) -> Any:
 @replaces(Files, "remove_others")
 def leaves_files_behind(original: Any) -> Any:
     """A start does not remove the files of an interrupted flush or snapshot."""
-    return lambda self, serials: None
+    return lambda self, kept: None
 
 
 @searched("I5", "I11", "I14", "I24", "DecodeError", seeds=40, faults="store-damage")

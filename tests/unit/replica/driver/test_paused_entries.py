@@ -16,7 +16,7 @@ from raftkv.replica.persistence import flush
 from raftkv.replica.state.changes import StateHash, hash_state
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.store.cooperative import BATCH_ITEMS, finish
-from raftkv.store.engine import MANIFEST, Backend, StoreDamaged, read_tables
+from raftkv.store.engine import MANIFEST, Backend, StoreDamaged, read_meta
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import OsDisk
 from tests.support.replica.controlled import ALL, Follower, damage, follower, iterations, put, until
@@ -279,7 +279,7 @@ async def test_damage_stops_the_member_and_is_never_the_result_of_a_write(
             await (await member.propose(proposal))
         assert isinstance(member.replica.fail_stop.failed.result(), StoreDamaged)
         assert member.store.revision == (3 if proposal in NEEDS_VALUE.values() else 4)
-    assert applied_position(read_tables(OsDisk(), str(member.directory / MANIFEST)))[0] == 1
+    assert applied_position(read_meta(OsDisk(), str(member.directory / MANIFEST)))[0] == 1
 
 
 async def test_damage_in_a_read_is_data_loss_and_the_member_continues(tmp_path: Path) -> None:

@@ -77,4 +77,5 @@ def files(disk: FaultyDisk) -> dict[str, bytes]:
 
 def unused_files(disk: FaultyDisk, backend: Backend) -> set[str]:
     used = {segment.file.path for segment in backend.history.segments if segment.file is not None}
+    used |= {backend.files.delta_path(part.serial) for part in backend.deltas.parts}
     return set(files(disk)) - used - {f"{DIRECTORY}/manifest"}
