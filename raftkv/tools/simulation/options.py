@@ -55,7 +55,7 @@ the unit, Compose or `raftkv.embed`. Its members may crash or lose power wheneve
 SCENARIO_PREFIX = f"{DEPLOYMENT}/"
 """Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
-"""Highest seed that never draws a backup, memory pressure, a watch backlog, a short watch queue or a compressed index.
+"""Highest seed that never draws a backup, memory pressure, a watch backlog or short queue, compression or small deltas.
 
 They add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
 """

@@ -14,7 +14,7 @@ from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.state.state_machine import _APPLIED, ReplicatedState, applied_position, set_applied_position
-from raftkv.store.engine import META, Backend, Flush, Rewrite, StoreDamaged
+from raftkv.store.engine import META, Backend, Flush, Rewrite, StoreDamaged, deltas
 from raftkv.store.engine.files import Files
 from raftkv.store.engine.segment import Segment
 from raftkv.store.mvcc.keyspace import Keyspace
@@ -22,6 +22,7 @@ from raftkv.store.mvcc.store import Store
 from raftkv.store.mvcc.txn import TxnExecutor
 from raftkv.store.mvcc.view import ReadView
 from raftkv.tools.simulation.disk import FaultyFile
+from raftkv.tools.simulation.options import RECORDED_SEEDS
 from tests.simulation.mutants.registry import replaces, searched, staged
 
 # Reading
@@ -152,6 +153,18 @@ def does_not_sync_segments(original: Any) -> Any:
     def write(self: Rewrite) -> None:
         with patch.object(FaultyFile, "sync", lambda _: None):
             original(self)
+
+    return write
+
+
+@searched("I24", seeds=40, faults="torn-flush", first=RECORDED_SEEDS + 1)
+@replaces(deltas, "_write")
+def does_not_sync_deltas(original: Any) -> Any:
+    """A manifest names a delta file that is not synced."""
+
+    def write(*arguments: Any) -> Any:
+        with patch.object(FaultyFile, "sync", lambda _: None):
+            return original(*arguments)
 
     return write
 

@@ -1,13 +1,15 @@
-"""Fuzz targets for the store: its manifest, and a packed store from another member."""
+"""Fuzz targets for the store: its manifest, a delta file, and a packed store from another member."""
 
 import contextlib
 import errno
 import struct
+from unittest.mock import patch
 
 from google_crc32c import value as crc32c
 
 from raftkv.pb import rpc_pb2
-from raftkv.store.engine import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
+from raftkv.store.engine import LEASES, MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat, deltas
+from raftkv.store.engine.manifest import decode_manifest, encode_manifest
 from raftkv.store.mvcc import Store
 from raftkv.tools.simulation.disk import FaultyDisk, FaultyFile
 from tests.support.store_steps import apply_delete, apply_put, compact, open_backend
@@ -28,14 +30,17 @@ class SmallDisk(FaultyDisk):
         return super().create(path, size)
 
 
+@patch.object(deltas, "INLINE_BYTES", 100)
 def example() -> tuple[dict[str, bytes], bytes, list[object]]:
-    """Return the files, the stream and the records of a store with several segments, deletions and dead records."""
+    """Return the files, the stream and the records of a store with segments, deltas, deletions and dead records."""
     disk = FaultyDisk()
     store = Store(open_backend(DIRECTORY, disk))
     for number in range(3):
         for key in (b"a", b"b", b"key%d" % number):
             apply_put(store, rpc_pb2.PutRequest(key=key, value=b"value" * number))
         apply_delete(store, rpc_pb2.DeleteRangeRequest(key=b"b"))
+        store.backend.put(LEASES, b"%d" % number, b"lease")
+        store.backend.delete(LEASES, b"%d" % (number - 1))
         store.flush()
     compact(store, 7)
     store.flush()
@@ -44,6 +49,7 @@ def example() -> tuple[dict[str, bytes], bytes, list[object]]:
 
 
 FILES, PACKED, RECORDS = example()
+DELTA = min(path for path in FILES if path.endswith(".delta"))
 
 
 def sealed(data: bytes) -> bytes:
@@ -73,6 +79,20 @@ def manifest(data: bytes) -> None:
     read_all(backend, corrected=corrected)
 
 
+def delta(data: bytes) -> None:
+    """A delta file with a valid checksum is rejected with a documented error, or its store can be read and flushed."""
+    root = decode_manifest(PATH, FILES[PATH])
+    root.deltas[0].checksum = crc32c(data)
+    try:
+        backend = Backend(DIRECTORY, disk_of(FILES | {PATH: encode_manifest(root), DELTA: data}))
+    except StoreDamaged:
+        assert data != FILES[DELTA]
+        return
+    read_all(backend, corrected=True)
+    backend.defragment_manifest()
+    backend.flush()
+
+
 def packed(data: bytes) -> None:
     """A stream in chunks of any size becomes a store, or is rejected with a documented error and leaves no files."""
     choices = Choices(data)
@@ -97,5 +117,6 @@ def packed(data: bytes) -> None:
 
 TARGETS = (
     Target("manifest", manifest, (b"\0" + FILES[PATH], b"\1" + FILES[PATH]), 1024),
+    Target("delta", delta, (FILES[DELTA],), 1024),
     Target("packed", packed, (b"\0\x07" + PACKED, b"\1\xff" + PACKED), 4096),
 )

@@ -1,7 +1,7 @@
 """Small stores on a simulated disk, and everything that they hold."""
 
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.store.engine import LEASES, META, Backend, Packer, Record, Unpacker
+from raftkv.store.engine import AUTH, LEASES, META, Backend, Packer, Record, Unpacker
 from raftkv.store.mvcc import Store
 from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.store_steps import apply_delete, apply_put, compact, open_backend
@@ -54,7 +54,7 @@ def defragment(backend: Backend) -> None:
 
 def state(store: Store) -> State:
     view = store.view()
-    return list(view.records()), [*view.scan(META), *view.scan(LEASES)]
+    return list(view.records()), [*view.scan(META), *view.scan(LEASES), *view.scan(AUTH)]
 
 
 def packed(backend: Backend) -> bytes:

@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, history, segment_file
+from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, deltas, history, segment_file
 from raftkv.store.mvcc import Store
 from raftkv.tools.simulation.disk import PowerCut
 from tests.support.recording_disk import RecordingDisk
@@ -24,6 +24,7 @@ SEEDS = range(6)
 def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "SEGMENT_RECORDS", 3)
     monkeypatch.setattr(segment_file, "CHUNK_BYTES", 600)
+    monkeypatch.setattr(deltas, "INLINE_BYTES", 50)
 
 
 class Scenario:
@@ -53,7 +54,7 @@ class Scenario:
 
 
 class Flushing(Scenario):
-    """The flush adds two segments, drops another, and changes a table."""
+    """The flush adds two segments, drops another, and merges the delta files with a change of a table."""
 
     def prepare(self) -> None:
         put(self.store, b"cgha", VALUE_BYTES)
@@ -62,6 +63,7 @@ class Flushing(Scenario):
         self.new = state(self.store)
         self.flush = self.store.begin_flush()
         assert (len(self.flush.pending), len(self.flush.obsolete)) == (2, 1)
+        assert self.flush.deltas.parts
 
     def work(self) -> None:
         self.flush.write()

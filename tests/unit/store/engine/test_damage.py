@@ -5,6 +5,7 @@ import io
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import permutations
+from unittest.mock import patch
 
 import pytest
 
@@ -14,7 +15,7 @@ from raftkv.protocol.status import Code
 from raftkv.server.datadir import first_start
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.store.cooperative import finish
-from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, manifest
+from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, deltas, manifest
 from raftkv.store.mvcc import Events, Store, hash_as_etcd
 from raftkv.store.wal import WalContents
 from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
@@ -87,7 +88,8 @@ class Original:
 
     def __init__(self) -> None:
         disk = FaultyDisk()
-        sound_store(disk)
+        with patch.object(deltas, "INLINE_BYTES", 50):
+            assert sound_store(disk).backend.deltas.parts
         self.images = files(disk)
         store = open_store(disk)
         self.answers = [read(store) for read in READERS]
@@ -154,7 +156,8 @@ def test_a_scrub_finds_a_bit_that_flips_after_the_start_in_the_same_bytes(origin
                 sum(scrub.chunks())
         return backend.damage is not None and backend.damage.path == path
 
-    places = [(path, at) for path, image in original.images.items() if path != MANIFEST for at in range(len(image))]
+    segments = {path: image for path, image in original.images.items() if path.endswith(".seg")}
+    places = [(path, at) for path, image in segments.items() for at in range(len(image))]
     assert [place for place in places if not is_found(*place)] == dead_bytes(original)
 
 
@@ -172,7 +175,7 @@ def test_a_start_refuses_files_that_are_truncated_missing_or_exchanged(original:
 def test_intact_values_of_another_store_are_noticed(original: Original) -> None:
     """The other store has the same keys and sizes, so its values would decode."""
     for path, image in original.images.items():
-        if path != MANIFEST:
+        if path.endswith(".seg"):
             assert original.noticed({path: image.replace(b"v00", b"w00")}) >= len(READERS) - 1
 
 
@@ -299,8 +302,8 @@ def test_a_lasting_read_error_at_a_start_is_reported_as_damage(
 @pytest.mark.parametrize("version", [0, 3])
 def test_another_format_version_is_refused_untouched(version: int, monkeypatch: pytest.MonkeyPatch) -> None:
     disk = FaultyDisk()
-    with monkeypatch.context() as patch:
-        patch.setattr(manifest, "FORMAT_VERSION", version)
+    with monkeypatch.context() as patched:
+        patched.setattr(manifest, "FORMAT_VERSION", version)
         stream = stores.packed(small_store(disk).backend)
     before = files(disk)
     with pytest.raises(UnsupportedFormat, match=f"format version {version}.*snapshot save.*snapshot restore"):

@@ -19,6 +19,8 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.quarantine import DAMAGED, LOST, REASON, Quarantine
 from raftkv.server.recovery.markers import write_marker
 from raftkv.server.recovery.repair import quarantine_differing_store
+from raftkv.store.auth.store import stored_auth
+from raftkv.store.lease.store import stored_leases
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
@@ -288,6 +290,25 @@ def test_damaged_users_are_refused(source: Source, missing: bool) -> None:
     else:
         source.flip("store/manifest", b"mallory")
     refuses(source, "manifest .* This file holds the users and roles")
+
+
+@pytest.mark.parametrize("damaged", [False, True])
+def test_users_and_leases_in_delta_files_are_saved_or_refused(source: Source, damaged: bool) -> None:
+    source.add(user_add=USER)
+    for lease in range(1, 201):
+        source.add(lease_grant=pb.LeaseGrantRequest(ID=lease, TTL=60))
+    source.flush()
+    source.add(lease_revoke=pb.LeaseRevokeRequest(ID=1))
+    source.flush()
+    source.close()
+    if damaged:
+        source.flip("store/*.delta", b"mallory")
+        refuses(source, "delta .* This file holds the users and roles")
+    else:
+        _, store = saved(source)
+        assert values(store) == {b"bad": b"DAMAGED", b"good": b"intact"}
+        assert list(stored_auth(store.backend).users) == ["mallory"]
+        assert [lease.id for lease in stored_leases(store.backend)] == [*range(2, 201)]
 
 
 # The log
