@@ -46,7 +46,7 @@ class BaseBackups:
         """
         context, part_bytes = self._context, self._context.options.object_bytes
         packer = await context.source.pack_store()
-        tables = await context.source.read(context.environment.store_thread, packer.tables)
+        tables = await context.source.read(context.environment.store_thread, packer.meta)
         now, parts = self._now(), -(-packer.size_bytes // part_bytes)
         point = RestorePoint(applied_position(tables)[0], stored_revision(tables), now.time_us)
         base = BaseBackup(timeline, point, parts, context.source.keys, now.elapsed_ms, context.encoder.fingerprint)
