@@ -37,6 +37,9 @@ class File(Protocol):
     def data_end(self) -> int:
         """Return an offset after which nothing was ever written, without reading; at most the size."""
 
+    def expect_small_writes(self, offset: int, length: int) -> None:
+        """Announce that a part of the file will be written at once, and then again in small pieces. Never raises."""
+
     def write(self, offset: int, data: bytes) -> None:
         """Write all of `data`. It is durable after `sync`."""
 
@@ -116,6 +119,9 @@ class OsFile:
 
     def data_end(self) -> int:
         return files.data_end(self._fd)
+
+    def expect_small_writes(self, offset: int, length: int) -> None:
+        files.cache_in_pages(self._fd, offset, length)
 
     def write(self, offset: int, data: bytes) -> None:
         self._times.written_bytes += len(data)

@@ -151,6 +151,17 @@ def data_end(fd: int) -> int:
     return size
 
 
+def cache_in_pages(fd: int, offset: int, length: int) -> None:
+    """Ask Linux to cache a part of a file as single pages, before a large write that small ones will follow.
+
+    Otherwise the large write creates one large folio, and each small write counts as a write of all of it
+    (findings/small-write-counts-as-a-whole-large-folio.sh). This is only advice, so errors are ignored.
+    """
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            os.posix_fadvise(fd, offset, length, os.POSIX_FADV_WILLNEED)
+
+
 def read_at(fd: int, length: int, offset: int) -> bytes:
     """Read up to `length` bytes at `offset`. On Windows, only one thread at a time may use the descriptor."""
     if sys.platform == "win32":

@@ -366,7 +366,9 @@ class Wal:
         assert self._file is not None, "the log is closed"
         segment = self._segments[-1]
         marker = fmt.encode_marker(self._position + len(records), self._position, groups[-1].chain, segment.salt)
-        self._file.write(self._position, records + marker + self._zeros_after(needed))
+        if zeros := self._zeros_after(needed):
+            self._file.expect_small_writes(self._position + needed, len(zeros))
+        self._file.write(self._position, records + marker + zeros)
         self._file.sync()
         self._position += needed
         self._written = groups[-1]

@@ -91,6 +91,9 @@ class FaultyFile:
     def size(self) -> int:
         return len(self._inode.cached)
 
+    def expect_small_writes(self, offset: int, length: int) -> None:
+        pass
+
     def data_end(self) -> int:
         return len(self._inode.cached.rstrip(b"\0"))
 

@@ -1,7 +1,9 @@
 """The log after torn writes and bit flips: it returns every acknowledged group, or refuses to open."""
 
 import errno
+import os
 import tracemalloc
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -73,6 +75,25 @@ def read(directory: Path) -> tuple[list[tuple[int, int, int, bytes]], tuple[int,
     wal.close()
     assert contents.identity == b"identity"
     return contents.entries, contents.hard_state, contents.repaired
+
+
+@pytest.mark.skipif(not os.path.exists("/proc/self/io"), reason="not permitted here: /proc/self/io")
+def test_a_small_group_between_the_zeros_counts_as_a_few_written_pages(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The zeros could otherwise share one large folio, all of which would count for each group."""
+
+    def written_bytes() -> int:
+        return int(Path("/proc/thread-self/io").read_text().split("write_bytes:")[1].split()[0])
+
+    with closing(Wal.create(OsDisk(), str(tmp_path), b"identity", 3 * ZERO_AHEAD_BYTES)) as wal:
+        # Only a page that has been synced is counted again.
+        monkeypatch.setattr("raftkv.system.files.sync_data", os.fsync)
+        counts = []
+        for index, size in enumerate((ZERO_AHEAD_BYTES - 1500, 2500, *[SMALL_GROUP_BYTES - 1000] * 10, 10), 1):
+            counts.append(written_bytes())
+            wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, bytes(size))])])
+        assert written_bytes() - counts[-1] <= 4 * os.sysconf("SC_PAGE_SIZE")
 
 
 @pytest.mark.parametrize(("size", "zeros"), [(2000, 1.5), (SMALL_GROUP_BYTES, 0)])
