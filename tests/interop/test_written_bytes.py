@@ -1,14 +1,15 @@
 """A member writes no more to its disk than etcd, however many leases, users, roles or compacted versions it holds.
 
-Both servers get the same requests in the same run. The figure is `write_bytes` of /proc/PID/io, which counts whole
-pages. tests/unit/store/engine/test_deltas.py has the deterministic form.
+Both servers get the same requests in the same run. Two figures of /proc/PID/io are compared: `write_bytes`, which
+counts whole pages, and `wchar`, which counts the bytes of all writes, also to sockets.
+tests/unit/store/engine/test_deltas.py has the deterministic form.
 """
 
 import contextlib
+import subprocess
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator
-from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -18,8 +19,9 @@ import pytest
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.lease.lessor import ALIGNED_CHECKPOINT_SECONDS, LONGEST_CHECKPOINT_SECONDS
-from raftkv.testing import MemberProcess
+from raftkv.testing import MemberProcess, until
 from tests.support import etcd_programs
+from tests.support.benchmark_command import needs_h2load
 from tests.support.processes import cluster
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600), etcd_programs.required]
@@ -32,9 +34,9 @@ Call = tuple[str, Any]
 """The name of a method, and its request."""
 
 
-def written_bytes(member: MemberProcess) -> int:
-    fields = dict(line.split(": ") for line in Path(f"/proc/{member.pid}/io").read_text().splitlines())
-    return int(fields["write_bytes"])
+def io_counters(member: MemberProcess) -> dict[str, int]:
+    lines = Path(f"/proc/{member.pid}/io").read_text().splitlines()
+    return {name: int(value) for name, value in (line.split(": ") for line in lines)}
 
 
 class Servers:
@@ -60,6 +62,21 @@ class Servers:
             while pending:
                 pending.popleft().result()
 
+    def grant(self, count: int, ttl: int) -> None:
+        """Grant many leases with h2load, which takes much less CPU time than a client in Python."""
+        request = pb.LeaseGrantRequest(TTL=ttl).SerializeToString()
+        for member in self._members:
+            body = member.directory / "request"
+            body.write_bytes(len(request).to_bytes(5, "big") + request)
+            options = [f"-n{count}", f"-m{CONCURRENT_CALLS}", f"-d{body}", "-Hcontent-type: application/grpc"]
+            url = f"http://{member.endpoint}/etcdserverpb.Lease/LeaseGrant"
+            subprocess.run(["h2load", *options, "-Hte: trailers", url], check=True, capture_output=True)
+
+    def most_leases(self) -> int:
+        """Return the number of leases on the server that has more."""
+        answers = (channel.unary_unary("/etcdserverpb.Lease/LeaseLeases")(b"") for channel in self._channels)
+        return max(len(pb.LeaseLeasesResponse.FromString(answer).leases) for answer in answers)
+
     def trickle(self, steps: Iterable[list[Call]], pause_seconds: float = 1.0) -> None:
         for calls in steps:
             self.send(calls, concurrent=1)
@@ -67,15 +84,16 @@ class Servers:
 
     @contextlib.contextmanager
     def measured(self, what: str) -> Iterator[None]:
-        before = list(map(written_bytes, self._members))
+        before = list(map(io_counters, self._members))
         yield
         # Include the flush of the last requests.
         time.sleep(3.0)
-        ours, theirs = (written_bytes(member) - start for member, start in zip(self._members, before, strict=True))
-        if not theirs:
-            pytest.skip("the file system of the temporary directory does not count written bytes")
-        self.ratios[what] = ours / theirs
-        print(f"{what}: raftkv {ours / 1e6:.2f} MB, etcd {theirs / 1e6:.2f} MB, ratio {ours / theirs:.2f}", flush=True)
+        after = list(map(io_counters, self._members))
+        for name in ("write_bytes", "wchar"):
+            ours, theirs = (end[name] - start[name] for start, end in zip(before, after, strict=True))
+            assert theirs, "the file system of the temporary directory does not count written bytes"
+            self.ratios[f"{what}: {name}"] = ours / theirs
+            print(f"{what}: {name} {ours / 1e6:.2f} MB, etcd {theirs / 1e6:.2f} MB ({ours / theirs:.2f})", flush=True)
 
 
 @pytest.fixture
@@ -89,10 +107,6 @@ def servers(tmp_path: Path) -> Iterator[Servers]:
         yield Servers(members, [stack.enter_context(grpc.insecure_channel(one.endpoint)) for one in members])
 
 
-def grant(lease: int, ttl: int = DAY_SECONDS) -> Call:
-    return "Lease/LeaseGrant", pb.LeaseGrantRequest(ID=lease, TTL=ttl)
-
-
 def put(number: int, lease: int = 0) -> Call:
     return "KV/Put", pb.PutRequest(key=b"/key/%d" % (number % 100), value=b"v", lease=lease)
 
@@ -101,38 +115,37 @@ def puts(count: int) -> list[list[Call]]:
     return [[put(number)] for number in range(count)]
 
 
+@needs_h2load
 def test_beside_100_000_leases(servers: Servers) -> None:
     # Unlike etcd, raftkv logs a checkpoint of each idle lease once. That is a cost of its grant.
-    checkpointed = puts(int(LONGEST_CHECKPOINT_SECONDS + ALIGNED_CHECKPOINT_SECONDS) + 10)
     with servers.measured("100,000 grants and their checkpoints"):
-        servers.send(map(grant, range(1, LEASES + 1)))
-        servers.trickle(checkpointed)
+        servers.grant(LEASES, DAY_SECONDS)
+        servers.trickle(puts(int(LONGEST_CHECKPOINT_SECONDS + ALIGNED_CHECKPOINT_SECONDS) + 10))
     with servers.measured("a put each second"):
         servers.trickle(puts(60))
-    with servers.measured("1,000 puts in a row"):
-        servers.trickle(puts(1000), 0.0)
+    with servers.measured("3,000 puts in a row"):
+        servers.trickle(puts(3000), 0.0)
     with servers.measured("eight puts each second, whose new leases expire after 30 s"):
-        new = range(10 * LEASES, 10 * LEASES + 1000)
-        servers.trickle(([grant(lease, 30), put(lease, lease)] for lease in new), 1 / 8)
+        grants = (pb.LeaseGrantRequest(ID=lease, TTL=30) for lease in range(1, 801))
+        servers.trickle(([("Lease/LeaseGrant", one), put(one.ID, one.ID)] for one in grants), 1 / 8)
     before = servers.deltas()
-    with servers.measured("all leases are replaced"):
-        revoked = (("Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=lease)) for lease in range(1, LEASES + 1))
-        granted = map(grant, range(LEASES + 1, 2 * LEASES + 1))
-        servers.send(chain.from_iterable(zip(granted, revoked, strict=True)))
-        servers.trickle(checkpointed)
+    with servers.measured("120,000 more leases are granted, and expire"):
+        servers.grant(120_000, 120)
+        until(lambda: servers.most_leases() == LEASES, "the new leases have expired", 1800.0, pause=20.0)
     assert before, "the leases are in delta files"
     assert not before & servers.deltas(), "the measurement includes a merge of the oldest file"
     assert max(servers.ratios.values()) <= 1, servers.ratios
 
 
-def test_beside_10_000_users_and_roles(servers: Servers) -> None:
+def test_beside_1_000_users_and_10_000_roles(servers: Servers) -> None:
     def add_user(name: str) -> Call:
         return "Auth/UserAdd", pb.AuthUserAddRequest(name=name, options={"no_password": True})
 
     names = [f"tenant-{number}" for number in range(10_000)]
-    with servers.measured("10,000 users and roles are added"):
-        servers.send(map(add_user, names))
-        servers.send(("Auth/RoleAdd", pb.AuthRoleAddRequest(name=name)) for name in names)
+    servers.send(("Auth/RoleAdd", pb.AuthRoleAddRequest(name=name)) for name in names)
+    # For each new user, etcd reads all others again.
+    with servers.measured("1,000 users are added"):
+        servers.send(map(add_user, names[:1000]), concurrent=1)
     with servers.measured("a put each second"):
         servers.trickle(puts(60))
     with servers.measured("a put, a user and a permission each second"):
