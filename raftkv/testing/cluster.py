@@ -388,7 +388,7 @@ class Cluster(MemberGroup):
 
         Args:
             member: the member, which may be running.
-            file: the kind of file: `log`, `vote`, `extent`, `known-peers`, `manifest` or `segment`.
+            file: the kind of file: `log`, `vote`, `extent`, `known-peers`, `manifest` (with its deltas) or `segment`.
             fault: `flip`, `zero`, `stale`, `truncate` or `delete`.
             earlier: an earlier result of `copy_files`, from which `stale` takes its block.
 
