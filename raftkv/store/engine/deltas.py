@@ -33,6 +33,8 @@ logger = logging.getLogger(__name__)
 
 INLINE_BYTES = 2048
 """Maximum size of the changes in the manifest's own file. With the metadata, that file then fits in one page."""
+MERGE_RATIO = 5
+"""Size of all later changes, as a multiple of a file's own size, at which it is merged with them."""
 ITEM_BYTES = 8
 """Upper estimate of the tags and lengths of one encoded item of a table, or of one segment's entry."""
 
@@ -49,9 +51,9 @@ class Deltas:
     """The delta files that one manifest names. This object never changes, so any thread may use it.
 
     Invariants:
-    1. Each file is larger than all later ones together. So the files are few, and a change is copied only a logarithmic
-       number of times.
-    2. After a flush, the files are at most twice as large as the tables and the list of segments.
+    1. The later files together are less than `MERGE_RATIO` times as large as each file. So the files are few, and a
+       change is copied only a logarithmic number of times.
+    2. After a flush, the older files are at most twice as large as the tables and the list of segments.
     """
 
     def __init__(self, parts: Sequence[Delta], entries: Mapping[int, bytes], next_serial: int) -> None:
@@ -122,7 +124,7 @@ class Deltas:
             later_bytes = self.size_bytes + changes_bytes
             for at, part in enumerate(self.parts):
                 later_bytes -= len(part.data)
-                if len(part.data) <= later_bytes:
+                if MERGE_RATIO * len(part.data) <= later_bytes:
                     return at
         return len(self.parts)
 

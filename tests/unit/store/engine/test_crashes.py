@@ -25,6 +25,7 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "SEGMENT_RECORDS", 3)
     monkeypatch.setattr(segment_file, "CHUNK_BYTES", 600)
     monkeypatch.setattr(deltas, "INLINE_BYTES", 50)
+    monkeypatch.setattr(deltas, "MERGE_RATIO", 1)
 
 
 class Scenario:

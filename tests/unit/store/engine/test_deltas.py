@@ -94,7 +94,7 @@ def test_leases_that_come_and_go_cost_little_with_all_merges() -> None:
         revoke(store, range(first, first + step))
         grant(store, range(leases + first, leases + first + step))
         store.flush()
-        assert len(store.backend.deltas.parts) <= 9
+        assert len(store.backend.deltas.parts) <= 20
     assert not oldest & set(delta_files(disk))
     assert disk.pages < 2.5 * leases / step
 
@@ -142,7 +142,7 @@ def test_random_changes_survive_restarts_and_transfers(seed: int, monkeypatch: p
         if rng.random() < 0.3:
             reclaim(store.backend)
         expected, sizes = state(store), [len(part.data) for part in store.backend.deltas.parts]
-        assert all(size > sum(sizes[at + 1 :]) for at, size in enumerate(sizes))
+        assert all(deltas.MERGE_RATIO * size > sum(sizes[at + 1 :]) for at, size in enumerate(sizes))
         assert not unused_files(disk, store.backend)
         most = max(most, len(sizes))
         if rng.random() < 0.2:
