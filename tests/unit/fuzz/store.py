@@ -30,7 +30,7 @@ class SmallDisk(FaultyDisk):
         return super().create(path, size)
 
 
-@patch.object(deltas, "INLINE_BYTES", 100)
+@patch.object(deltas, "INLINE_BYTES", 40)
 def example() -> tuple[dict[str, bytes], bytes, list[object]]:
     """Return the files, the stream and the records of a store with segments, deltas, deletions and dead records."""
     disk = FaultyDisk()
