@@ -102,10 +102,10 @@ def adopts_an_earlier_restore(original: Any) -> Any:
     return lambda self, member: False
 
 
-@searched("I50", seeds=20, seconds=1, faults="deployment/needless-force")
+@searched("I53", seeds=20, seconds=1, faults="deployment/needless-force")
 @replaces(decision, "_force")
 def forces_beside_a_leader(original: Any) -> Any:
-    """--force-new-cluster works although the others have a leader."""
+    """--force-new-cluster works although the others have a leader, so that a healthy majority yields."""
     return lambda config, directory, asked: original(config, directory, asked and replace(asked, clusters=()))
 
 
