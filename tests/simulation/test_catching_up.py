@@ -318,3 +318,12 @@ def test_calls_that_have_reached_a_replica_end_with_it(cluster: SimulatedCluster
     for one in (watch, unary):
         with pytest.raises(StatusError, match="this member is being repaired"):
             one.result(pb.WatchResponse)
+
+
+def test_a_member_that_has_served_catches_up_again_after_a_repair(cluster: SimulatedCluster) -> None:
+    cluster.on_replica.arm(lambda _: cut_off(cluster))
+    fail_with_damage(cluster.machines[0])
+    assert cluster.run_until(lambda: cluster.repair_checks.repairs == 1 and cluster.process(0) is not None, 60.0)
+    read = Call(cluster, RANGE, OLD_READ)
+    cluster.run_for(LONG_SECONDS)
+    assert (read.waits, cluster.process(0).state) == (True, State.CATCHING_UP)
