@@ -12,7 +12,9 @@ from typing import Protocol
 
 from raftkv.client import Client, ClientError, Member, rpcs
 from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
+from raftkv.store.wal import format as fmt
 from raftkv.store.wal.log import Wal
+from raftkv.store.wal.reader import Reader
 from raftkv.system.disk import OsDisk
 from raftkv.testing.checkers import guarantees, responses
 from raftkv.testing.checkers.history import ClientOperation, one_line
@@ -81,7 +83,7 @@ class WorkloadSummary:
 def verify(cluster: Cluster, recorder: Recorder) -> WorkloadSummary:
     """End all faults, stop the workload and the members, and check everything that the clients recorded.
 
-    The checks replay the log from its beginning, so at least one member must not have reached its --snapshot-count.
+    The checks replay the log from its beginning, so the members must not have deleted a segment of it (64 MiB).
 
     Raises:
         Violation: a guarantee was broken.
@@ -262,17 +264,18 @@ def check(
 def common_log(cluster: CheckedCluster, index: int, compacted: Mapping[int, Entry] | None = None) -> list[Entry]:
     """Return all committed entries. Up to `index`, members must have the same ones (I3). Later ones need a majority.
 
-    A member may have replaced its first entries with a snapshot. Each such entry must be in another member's log, or in
-    `compacted`, which holds committed entries that were read earlier, by index.
+    A member may have replaced its first entries with a snapshot. Each such entry must still be in the log files of
+    some member, or in `compacted`, which holds committed entries that were read earlier, by index.
 
     Raises:
         Violation: an entry up to `index` differs between members, or is missing everywhere.
     """
     logs: list[dict[int, Entry]] = []
     for member in cluster.members:
-        wal, contents = Wal.open(OsDisk(), str(log_directory(member.data)))
+        directory = log_directory(member.data)
+        wal, contents = Wal.open(OsDisk(), str(directory))
         wal.close()
-        logs.append({entry[1]: entry for entry in contents.entries})
+        logs.append(_compacted_entries(directory, contents.snapshot[0]) | {one[1]: one for one in contents.entries})
     common: list[Entry] = []
     while True:
         found = [log.get(len(common) + 1) for log in logs]
@@ -283,6 +286,35 @@ def common_log(cluster: CheckedCluster, index: int, compacted: Mapping[int, Entr
         if entry is None or (len(common) >= index and found.count(entry) * 2 <= len(logs)):
             return common
         common.append(entry)
+
+
+def _compacted_entries(directory: Path, last: int) -> dict[int, Entry]:
+    """Return the committed entries up to an index that are still in the segments of a log, by index.
+
+    A member that falls behind loses the start of its log to a snapshot, whatever its own --snapshot-count is.
+    """
+    found: dict[int, Entry] = {}
+    tail: list[Entry] = []
+    commit = 0
+    for path in sorted(directory.glob("*.wal")) if last else ():
+        with contextlib.closing(OsDisk().open(str(path), writable=False)) as file:
+            reader = Reader(file)
+            header, offset = fmt.decode_header(str(path), reader)
+            for record in fmt.read_records(reader, offset, header.chain):
+                if record.type is fmt.RecordType.ENTRY:
+                    entry = fmt.decode_entry(record)
+                    while tail and tail[-1][1] >= entry[1]:
+                        tail.pop()
+                    tail.append(entry)
+                elif record.type is fmt.RecordType.STATE:
+                    commit = fmt.STATE.unpack(record.fields)[2]
+                elif record.type is fmt.RecordType.RESTORE:
+                    tail.clear()
+                elif record.type is fmt.RecordType.MARKER:
+                    # A commit index precedes the entries of its group, so it counts only at the group's end.
+                    found.update((one[1], one) for one in tail if one[1] <= min(commit, last))
+                    tail = [one for one in tail if one[1] > commit]
+    return found
 
 
 def log_directory(data: Path) -> Path:
