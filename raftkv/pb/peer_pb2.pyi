@@ -113,22 +113,28 @@ class ConfirmedStore(_message.Message):
     def __init__(self, index: _Optional[int] = ..., hash: _Optional[_Union[StateHash, _Mapping]] = ...) -> None: ...
 
 class SnapshotPart(_message.Message):
-    __slots__ = ("message", "size", "data", "hash", "index_bytes")
+    __slots__ = ("message", "size", "data", "hash", "index_bytes", "transfer_id", "offset")
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
     INDEX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TRANSFER_ID_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
     message: Message
     size: int
     data: bytes
     hash: bytes
     index_bytes: int
-    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., size: _Optional[int] = ..., data: _Optional[bytes] = ..., hash: _Optional[bytes] = ..., index_bytes: _Optional[int] = ...) -> None: ...
+    transfer_id: int
+    offset: int
+    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., size: _Optional[int] = ..., data: _Optional[bytes] = ..., hash: _Optional[bytes] = ..., index_bytes: _Optional[int] = ..., transfer_id: _Optional[int] = ..., offset: _Optional[int] = ...) -> None: ...
 
-class SnapshotInstalled(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+class SnapshotProgress(_message.Message):
+    __slots__ = ("offset",)
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    offset: int
+    def __init__(self, offset: _Optional[int] = ...) -> None: ...
 
 class DescribeRequest(_message.Message):
     __slots__ = ("caller", "leading", "listed", "facts")

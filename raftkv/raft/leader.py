@@ -177,8 +177,7 @@ class Leader:
             return
         # The peer may come back with a full disk, or with less memory.
         progress.has_capacity = False
-        if progress.state is ProgressState.REPLICATE:
-            progress.become_probe()
+        progress.connection_lost(self._config.max_message_bytes)
 
     def snapshot_reported(self, peer: NodeId, *, ok: bool) -> None:
         """Record the outcome of a snapshot transfer. Replication continues with the peer's next response."""
@@ -273,7 +272,7 @@ class Leader:
         if prev_term is None:
             self._fetch(peer, progress, hi)
             return False
-        entries = self._log.slice(progress.next, hi, self._config.max_message_bytes)
+        entries = self._log.slice(progress.next, hi, progress.append_bytes(self._config.max_message_bytes))
         silent = not (entries or ask) and progress.state is ProgressState.REPLICATE
         self._out.messages.append(
             AppendEntries(self._id, peer, self._term, prev, prev_term, entries, self._log.commit, silent)

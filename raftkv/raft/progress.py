@@ -6,6 +6,9 @@ PROBE ──accepted──▶ REPLICATE        PROBE: one append at a time, to f
 
 Appends that overtake each other are rejected, and resending them could cause the same again. As in TCP, each rejection
 halves the maximum number in flight, and each acceptance increases it by one.
+
+A broken connection loses the append that it was delivering. So each such loss halves the size of appends, or a link
+that breaks sooner than it delivers one would never deliver any. Each acceptance increases the size by a 16th.
 """
 
 from collections import deque
@@ -14,6 +17,8 @@ from typing import Final
 
 NEVER: Final = 1 << 30
 """Initial `silent_ticks` of a follower that has not responded yet: more ticks than any timeout."""
+MIN_APPEND_BYTES: Final = 1 << 10
+"""Lowest value to which losses reduce the size of an append."""
 
 
 class ProgressState(Enum):
@@ -64,6 +69,8 @@ class Progress:
         self._inflight_bytes = 0
         self._window = self._max_messages = max_messages
         self._max_bytes = max_bytes
+        self._reduced_bytes = 0
+        """The limit that losses have set on the size of an append; 0: none."""
 
     @property
     def observed_silence(self) -> int:
@@ -74,6 +81,17 @@ class Progress:
     def inflight_bytes(self) -> int:
         """Size of the entry data that has not been acknowledged."""
         return self._inflight_bytes
+
+    def append_bytes(self, max_bytes: int) -> int:
+        """Return the maximum size of the entries in the next append, which is `max_bytes` on a reliable link."""
+        return min(max_bytes, self._reduced_bytes) if self._reduced_bytes else max_bytes
+
+    def connection_lost(self, max_bytes: int) -> None:
+        """Record that the appends in flight may be lost. `max_bytes` is that of `append_bytes`."""
+        if self._inflight:
+            self._reduced_bytes = max(self.append_bytes(max_bytes) // 2, MIN_APPEND_BYTES)
+        if self.state is ProgressState.REPLICATE:
+            self.become_probe()
 
     def needs_snapshot(self, snapshot_index: int) -> bool:
         """Whether the next entry for the follower is no longer in a log that is compacted up to `snapshot_index`."""
@@ -107,6 +125,8 @@ class Progress:
             self.probe_sent = False
             if self._window < self._max_messages:
                 self._window += 1
+            if 0 < self._reduced_bytes < self._max_bytes:
+                self._reduced_bytes += self._reduced_bytes // 16
         self.next = max(self.next, index + 1)
         inflight = self._inflight
         while inflight and inflight[0][0] <= index:

@@ -30,6 +30,6 @@ SEND_STORE_CALL_SECONDS = 2 * HASH_CALL_SECONDS
 VALUE_CALL_SECONDS = 5.0
 """Time in which one member must supply a value that is damaged in the sender's store."""
 SILENCE_SECONDS = 30.0
-"""Time after which a receiver abandons a transfer that does not continue, because its sender is suspended or cut off.
-Until then, it refuses all other senders."""
+"""Time after which both sides abandon a transfer that makes no progress, because one of them is suspended or cut off.
+Until then, they keep its files."""
 assert VALUE_CALL_SECONDS < SILENCE_SECONDS

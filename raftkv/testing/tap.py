@@ -107,7 +107,9 @@ class MessageTap:
         """Report the start of a snapshot. Its parts belong to one file with one hash, so no rule applies to them."""
         if first := next(self._take_requests(payload), None):
             self._path = ""
-            self._router.report(self._capture(peer_pb2.SnapshotPart.FromString(first).message), "delivered")
+            head = peer_pb2.SnapshotPart.FromString(first)
+            if not head.offset:
+                self._router.report(self._capture(head.message), "delivered")
 
     def _read_messages(self, payload: bytes) -> None:
         self._owed_bytes += len(payload)

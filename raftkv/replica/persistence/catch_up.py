@@ -74,6 +74,8 @@ class EntryFetcher:
     def _begin(self, fetch: Fetch) -> None:
         cursor = self._cursors.pop(fetch.peer, None)
         store_bytes, max_bytes = self._store.backend.size_bytes, self._node.config.max_message_bytes
+        if (progress := self._node.followers().get(fetch.peer)) is not None:
+            max_bytes = progress.append_bytes(max_bytes)
         entries: list[Entry] = []
 
         def read() -> None:

@@ -3,7 +3,8 @@
 Raft asks for a snapshot with InstallSnapshot. The leader sends the last flush of its store, with its exact position in
 the log. At most one transfer to each peer is in progress, and at most one snapshot is received at a time. Log
 compaction is postponed during a transfer, and until the follower has fetched the entries after it. A receiver refuses a
-store that does not fit (`disk_space`), and the sender tries again later.
+store that does not fit (`disk_space`), and the sender tries again later. A broken connection does not end
+a transfer (`raftkv.transport.peer.snapshot`).
 """
 
 import asyncio
@@ -26,6 +27,8 @@ from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from raftkv.system.backoff import Backoff
 from raftkv.system.budget import Holding, MemoryBudget
+from raftkv.system.timeouts import SILENCE_SECONDS
+from raftkv.transport.peer.snapshot import SnapshotService, TransferInterrupted
 
 logger = logging.getLogger(__name__)
 
@@ -139,6 +142,9 @@ class OutgoingSnapshots:
                 await self._send_store(message)
                 ok = True
             except (OSError, StoreDamaged) as error:
+                # Progress resets the pause, unless it ended in a refusal: each attempt would send the store in vain.
+                if isinstance(error, TransferInterrupted):
+                    self._backoffs.pop(peer, None)
                 pause = self._backoffs.setdefault(peer, Backoff(*RETRY_SECONDS)).next_delay()
                 logger.warning("could not send a snapshot to member %x, retrying in %g s: %s", peer, pause, error)
             finally:
@@ -205,6 +211,7 @@ class IncomingSnapshots:
         thread: Blocking,
         fail: Fail,
         memory: MemoryBudget | None = None,
+        reconnect_seconds: float = SILENCE_SECONDS,
     ) -> None:
         """Start without any transfer.
 
@@ -216,6 +223,7 @@ class IncomingSnapshots:
             thread: writes the files.
             fail: stops the member if it cannot read the format of a snapshot.
             memory: counts the index of the new store, which is loaded beside the old one.
+            reconnect_seconds: the time for which a partial snapshot is kept after its connection has broken.
         """
         self._memory = memory or MemoryBudget()
         self._accept = accept
@@ -228,6 +236,8 @@ class IncomingSnapshots:
         """Set unless a snapshot is being received or installed."""
         self._idle.set()
         self.received: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
+        self.service = SnapshotService(self.begin, self.wait_idle, reconnect_seconds)
+        """Serves the calls that bring snapshots."""
 
     def begin(self, message: InstallSnapshot) -> "IncomingSnapshot":
         """Prepare to receive a snapshot.
@@ -253,12 +263,14 @@ class IncomingSnapshots:
             on_end=self._idle.set,
         )
 
-    async def close(self) -> None:
-        """Wait until no transfer is changing the store's directory.
-
-        Another transfer may begin afterwards, unless the peer port has been stopped.
-        """
+    async def wait_idle(self) -> None:
+        """Wait until no transfer is changing the store's directory."""
         await self._idle.wait()
+
+    async def close(self) -> None:
+        """Discard a partial snapshot, and wait until that is done. The peer port must have been stopped."""
+        self.service.abandon()
+        await self.wait_idle()
 
 
 class IncomingSnapshot:

@@ -62,14 +62,13 @@ def _audited_call(path: str, method: Method, log: AuditLog) -> Method:
 
 
 def _audited_stream(path: str, method: Method, log: AuditLog) -> Method:
-    async def stream(requests: Requests, context: Context) -> bytes:
+    def stream(requests: Requests, context: Context) -> object:
         call: Fields = {"method": path, "remote": context.peer, "member": f"{claimed_sender(context):x}"}
         # A member in repair polls for votes, which must not use up the lines of the other streams.
         if log.take_ration(path):
             log.add({**call, "stage": "begin"})
         context.observe_requests(partial(_record_forwarded, log, call))
-        response: bytes = await method.handler(requests, context)
-        return response
+        return method.handler(requests, context)
 
     return Method(method.kind, stream, method.calls, method.max_receive_bytes, method.limited)
 

@@ -87,21 +87,20 @@ class PeerNetwork:
     async def send_snapshot(
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
     ) -> None:
-        """Send a copy of the store, as `Environment.send_snapshot` does.
+        """Send a copy of the store, as `Environment.send_snapshot` does."""
 
-        Raises:
-            ConnectionError: the recipient's URL is not known. Errors of the transfer are passed on too.
-        """
-        url = self.transport.url(message.to)
-        if url is None:
-            raise ConnectionError(f"member {message.to:x} is not known")
+        async def connect(on_response: Callable[[bytes], None]) -> peer_snapshot.Call:
+            url = self.transport.url(message.to)
+            if url is None:
+                raise ConnectionError(f"member {message.to:x} is not known")
+            return await peer_snapshot.open_call(self._dial, url, self.authenticator.metadata(message.to), on_response)
+
         await peer_snapshot.send_snapshot(
-            url,
-            self.authenticator.metadata(message.to),
+            connect,
             message,
             copy.size_bytes,
             read,
+            transfer_id=self.transport.rng.getrandbits(64),
             bytes_per_second=self._snapshot_bytes_per_second,
             index_bytes=copy.index_bytes,
-            dial=self._dial,
         )

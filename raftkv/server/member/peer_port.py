@@ -1,8 +1,9 @@
 """What a member serves to the other members: with a replica, and without one."""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from raftkv.pb import peer_pb2, rpc_pb2
@@ -26,7 +27,6 @@ from raftkv.transport.grpc.method import Unary
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.account import Role
 from raftkv.transport.http.asgi import Scope
-from raftkv.transport.peer import snapshot as peer_snapshot
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (
     announcement,
@@ -92,11 +92,10 @@ class ReplicaCalls(NamedTuple):
         """Exchange votes with a member in repair."""
         return await self.replica.components.votes.exchange(await self.network.admit(context), batches)
 
-    async def snapshot(self, parts: Requests, context: Context) -> bytes:
+    def snapshot(self, parts: Requests, context: Context) -> AsyncIterator[bytes]:
         """Receive the leader's store."""
-        sender, replica = await self.network.admit(context), self.replica
-        checked = self.network.authenticator.checked(parts, context)
-        return await peer_snapshot.receive_snapshot(checked, sender, replica.node.id, replica.components.incoming.begin)
+        service, checked = self.replica.components.incoming.service, self.network.authenticator.checked(parts, context)
+        return service.receive(checked, partial(self.network.admit, context), self.replica.node.id)
 
 
 class PeerPort:
@@ -132,7 +131,7 @@ class PeerPort:
             RELAY: Method.unary(calls.relay),
             MESSAGES: Method.client_stream(receive, PEER_MESSAGE_BYTES, limited=False),
             VOTE: Method.client_stream(calls.vote, PEER_MESSAGE_BYTES, limited=False),
-            SNAPSHOT: Method.client_stream(calls.snapshot, limited=False),
+            SNAPSHOT: Method.bidi(calls.snapshot, limited=False),
             **peer_methods(authenticator, replica),
         }
         if self._audit is not None:

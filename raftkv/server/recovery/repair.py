@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 
 from raftkv import errors
@@ -46,7 +46,6 @@ from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.peer.authentication import REMOVED
 from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.paths import INTRODUCE, SNAPSHOT
-from raftkv.transport.peer.snapshot import receive_snapshot
 
 logger = logging.getLogger(__name__)
 Ask = Callable[[], Awaitable[Mapping[str, peer_pb2.Description]]]
@@ -55,6 +54,8 @@ REPAIR_TIMEOUT_SECONDS = 15.0
 """Time after which no further member is asked. The caller may then serve the undamaged part of the old store."""
 PAUSE_SECONDS = (0.1, 2.0)
 """Shortest and longest pause after all members have been asked."""
+RECONNECT_SECONDS = 5.0
+"""Time in which a sender must continue after a broken connection. It may have died, and no other is asked meanwhile."""
 _WITHOUT_MAJORITY = (
     "if the others are too few for a majority, as in a cluster of two or because some are lost for good, stop all "
     "members and delete nothing. Salvage each (`raftctl snapshot salvage DATA_DIR FILE --assume-committed -w json`), "
@@ -132,6 +133,7 @@ class StoreRepair:
             purpose=REPAIR,
             thread=thread,
             fail=self._refuse,
+            reconnect_seconds=RECONNECT_SECONDS,
         )
         self._replaced = False
         self._failure: Exception | None = None
@@ -142,7 +144,7 @@ class StoreRepair:
         """
         self.methods = {
             INTRODUCE: Method.unary(self._answer_introduction),
-            SNAPSHOT: Method.client_stream(self._receive, limited=False),
+            SNAPSHOT: Method.bidi(self._receive, limited=False),
         }
 
     async def run(self) -> bool:
@@ -228,7 +230,9 @@ class StoreRepair:
             logger.info("repairing the store from member %x, at index %d", source, request.confirmed.index)
             async with asyncio.timeout(SILENCE_SECONDS):
                 await request.began.wait()
-            await self._incoming.close()
+            await self._incoming.wait_idle()
+            # The peer port closes after a repair, but the sender keeps its log for us only if it learns of its success.
+            await self._incoming.service.settle()
         except errors.NotLeader:
             return None
         except OSError as error:
@@ -260,12 +264,15 @@ class StoreRepair:
             raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
         return b""
 
-    async def _receive(self, parts: Requests, context: Context) -> bytes:
+    def _receive(self, parts: Requests, context: Context) -> AsyncIterator[bytes]:
+        return self._incoming.service.receive(parts, partial(self._admit, context), self._identity.member_id)
+
+    async def _admit(self, context: Context) -> NodeId:
         sender, request = self._authenticator.sender(context), self._request
-        if request is not None and request.source == sender:
-            await request.answered.wait()
-            return await receive_snapshot(parts, sender, self._identity.member_id, self._incoming.begin)
-        raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not asked for this store")
+        if request is None or request.source != sender:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not asked for this store")
+        await request.answered.wait()
+        return sender
 
     def _accept(self, message: InstallSnapshot) -> SnapshotReceiver:
         request = self._request

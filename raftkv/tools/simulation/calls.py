@@ -12,7 +12,7 @@ from urllib.parse import unquote
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.tools.simulation.network import Channel, SimulatedNetwork
-from raftkv.tools.simulation.scheduler import ProcessLoop
+from raftkv.tools.simulation.scheduler import ProcessLoop, ScheduledEvent
 from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
@@ -20,6 +20,8 @@ from raftkv.transport.peer.paths import SNAPSHOT
 
 WINDOW_BYTES = 64 << 10
 """Size of the flow-control window for the responses of one call."""
+SNAPSHOT_SECONDS = 20.0
+"""Time without a response after which the call of a snapshot counts as broken. It stands in for pings."""
 _PREFIX = struct.Struct(">BI")
 _MAX_BYTES = 1 << 30
 _TRAILERS: dict[str, dict[str, object]] = {"http.response.trailers": {}}
@@ -96,6 +98,16 @@ class Exchange:
             self._down.close()
             self._to_server(self._inbox.put_nowait, {"type": "http.disconnect"})
             self._to_server(self._increase_window, 0)
+
+    def break_connection(self) -> None:
+        """Break the connection after the requests that were sent so far. Both sides notice that."""
+
+        def reset() -> None:
+            if not self._gone:
+                self._in_server(self._inbox.put_nowait, {"type": "http.disconnect"})
+            self._to_caller(self._end, None, "the connection is lost")
+
+        self._up.put(reset)
 
     def hold(self) -> None:
         """Stop reading responses."""
@@ -196,6 +208,57 @@ class Exchange:
                 await self._window_open.wait()
             self._unread += len(event["body"])
             self._to_caller(self._take, event["body"])
+
+
+class SnapshotCall:
+    """The `Call` of `raftkv.transport.peer.snapshot`, on a connection that a fragile link breaks."""
+
+    def __init__(self, caller: "SimulatedCaller", target: int, metadata: Metadata, on_response: OnMessage) -> None:
+        """Open the call.
+
+        Args:
+            caller: the endpoint and the event loop of the sender.
+            target: the number of the receiver's machine.
+            metadata: the gRPC metadata of the request.
+            on_response: called with each encoded response.
+        """
+        self._caller = caller
+        self._link = caller.endpoint, target
+        self._on_response = on_response
+        self._sent_bytes = 0
+        self._broken = False
+        self.ended: asyncio.Future[tuple[int | None, str]] = caller.loop.create_future()
+        self._exchange = Exchange(caller, target, SNAPSHOT, self._responded, self._end, "peer", metadata)
+        self._timer = self._start_timer()
+
+    def write(self, message: bytes) -> None:
+        """Send a request message."""
+        if self._broken or self.ended.done():
+            return
+        self._sent_bytes += len(message)
+        self._broken = self._sent_bytes > self._caller.network.fragile.get(self._link, self._sent_bytes)
+        if self._broken:
+            self._exchange.break_connection()
+        else:
+            self._exchange.send(message)
+
+    def close(self) -> None:
+        """End the call."""
+        self._timer.cancel()
+        self._exchange.close()
+
+    def _start_timer(self) -> ScheduledEvent:
+        timer: ScheduledEvent = self._caller.loop.call_later(SNAPSHOT_SECONDS, self._end, None, "no answer in time")
+        return timer
+
+    def _responded(self, response: bytes) -> None:
+        self._timer.cancel()
+        self._timer = self._start_timer()
+        self._on_response(response)
+
+    def _end(self, code: int | None, details: str) -> None:
+        if not self.ended.done():
+            self.ended.set_result((code, details))
 
 
 class Server:

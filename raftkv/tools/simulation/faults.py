@@ -115,6 +115,7 @@ class Nemesis(ArchiveFaults):
         cluster.network.cuts.clear()
         cluster.network.held.clear()
         cluster.network.bottlenecks.clear()
+        cluster.network.fragile.clear()
         cluster.network.calm()
         for process in list(self._held_bytes):
             self._end_pressure(process)
@@ -322,6 +323,16 @@ class Nemesis(ArchiveFaults):
         until = cluster.scheduler.now + int(2 * seconds * SECOND)
         for link in self._links(number):
             cluster.network.bottlenecks[link] = Bottleneck(rate, queue_ns, until)
+        return number
+
+    @fault
+    def broken_connections(self, rng: random.Random, seconds: float) -> int:
+        """Break the connections that bring entries and snapshots to a member, each after the same number of bytes."""
+        cluster = self._cluster
+        number, size_bytes = cluster.any_member(rng), rng.choice((700, 3_000, 20_000))
+        for other in cluster.in_service:
+            cluster.network.fragile[other, number] = size_bytes
+            self._later(4 * seconds, cluster.network.fragile.pop, (other, number), None)
         return number
 
     def _disturb(self, seconds: float, **conditions: float) -> int:

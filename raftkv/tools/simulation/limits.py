@@ -11,6 +11,7 @@ from raftkv.store.engine import compression, deltas, grouping, history, reclaim,
 from raftkv.store.mvcc import index
 from raftkv.store.watch import event, hub, queue
 from raftkv.store.watch import history as watch_history
+from raftkv.transport.peer import snapshot
 
 LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "PAGE_KEYS": (index, (2, 5)),
@@ -34,6 +35,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "COST_PER_SECOND": (fan_out, (100,)),
     "LONG_RECORDS": (compression, (0,)),
     "INLINE_BYTES": (deltas, (0, 100)),
+    "MAX_READ_BYTES": (snapshot, (4000,)),
 }
 """The module of each constant, and the values that a seed may choose instead of the real one.
 

@@ -72,6 +72,8 @@ class SimulatedNetwork:
         self.held_until = 0
         """Time (ns) at which the last held or queued message arrives."""
         self.bottlenecks: dict[Link, Bottleneck] = {}
+        self.fragile: dict[Link, int] = {}
+        """Links whose connections for entries and snapshots break, each with the bytes that a connection carries."""
         self._last: dict[tuple[Link, bool], int] = {}
         """Time (ns) of the last arrival in each lane of a link."""
         self.sent = self.lost = 0

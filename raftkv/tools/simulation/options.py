@@ -55,7 +55,8 @@ the unit, Compose or `raftkv.embed`. Its members may crash or lose power wheneve
 SCENARIO_PREFIX = f"{DEPLOYMENT}/"
 """Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
-"""Highest seed that never draws a backup, memory pressure, a watch backlog or short queue, compression or small deltas.
+"""Highest seed that never draws a backup, memory pressure, a watch backlog or short queue, compression, small deltas,
+broken connections or small parts of snapshots.
 
 They add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
 """
@@ -236,7 +237,7 @@ def draw(
     if faults is None:
         faults = frozenset(kind for kind in kinds if generator(seed, f"with/{kind}").random() < probability(kind))
         if seed <= RECORDED_SEEDS:
-            faults -= {BACKUP, FAILING_ARCHIVE, MEMORY_PRESSURE}
+            faults -= {BACKUP, FAILING_ARCHIVE, MEMORY_PRESSURE, "broken-connections"}
         if not faults & {BACKUP, FAILING_ARCHIVE}:
             faults = faults.difference(BACKUP_FAULTS)
         if DEPLOYMENT not in faults:
@@ -268,7 +269,14 @@ def draw(
         if (value := choose(label, (*small, None))) is not None:
             options.limits[name] = value
     if seed <= RECORDED_SEEDS:
-        for name in ("SMALL_GROUP", "DEEP_QUEUE_BYTES", "SERIES_BYTES", "LONG_RECORDS", "INLINE_BYTES"):
+        for name in (
+            "SMALL_GROUP",
+            "DEEP_QUEUE_BYTES",
+            "SERIES_BYTES",
+            "LONG_RECORDS",
+            "INLINE_BYTES",
+            "MAX_READ_BYTES",
+        ):
             options.limits.pop(name, None)
     if rate is not None:
         options.rate = rate

@@ -9,25 +9,22 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Protocol
 
-import google_crc32c
-
-from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.replica import Replica
 from raftkv.server.member.host import Remember
-from raftkv.tools.simulation.calls import SimulatedCaller
+from raftkv.tools.simulation.calls import SimulatedCaller, SnapshotCall
+from raftkv.tools.simulation.network import Link
 from raftkv.transport.grpc import Context, Requests
-from raftkv.transport.peer import codec
+from raftkv.transport.peer import codec, snapshot
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.transport.peer.authentication import REMOVED, STRANGER, PeerAuthenticator, announcement_metadata
 from raftkv.transport.peer.histories import is_agreed
 from raftkv.transport.peer.lanes import is_bulk
-from raftkv.transport.peer.paths import MESSAGES, SNAPSHOT
+from raftkv.transport.peer.paths import MESSAGES
 
-SNAPSHOT_CHUNK_BYTES = 16 << 10
-SNAPSHOT_SECONDS = 20.0
+SNAPSHOT_BYTES_PER_SECOND = 64 << 20
 CONNECT_SECONDS = 1.0
 LOST_SECONDS = 0.05
 """Time until a sender notices that a connection is broken."""
@@ -95,8 +92,12 @@ class SimulatedTransport:
         """Members whose connection is known to be broken."""
         self._down_at: set[int] = set()
         """The machines that have found this process down, and so have ended its bulk stream."""
+        self._bulk_connections: dict[Link, tuple[int, float]] = {}
+        """For the bulk lane of each fragile link: the bytes that its connection has carried, and when it opens."""
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
+        self._snapshot_calls: dict[NodeId, SnapshotCall] = {}
+        """The latest call that has carried a snapshot to each peer."""
 
     def attach(self, replica: Replica, remember: Remember) -> None:
         """Set the receiver of the messages, as `Network.attach` describes."""
@@ -172,8 +173,21 @@ class SimulatedTransport:
             once = type(message) is Propose
             deliver = partial(self._deliver, target, message, self._addresses.own)
             link, lost = (self._number, target), partial(self._lost, message)
-            size = len(codec.encode_framed(message)) if link in self._network.bottlenecks else 0
+            fragile = is_bulk(message) and link in self._network.fragile
+            size = len(codec.encode_framed(message)) if fragile or link in self._network.bottlenecks else 0
+            if fragile and not self._passes(link, size):
+                lost()
+                continue
             self._network.post(link, deliver, lost, once=once, bulk=is_bulk(message), size_bytes=size)
+
+    def _passes(self, link: Link, size_bytes: int) -> bool:
+        """Return whether a message passes the bulk lane of a fragile link, or is lost with a connection."""
+        now, (sent, opens_at) = self._loop.time(), self._bulk_connections.get(link, (0, 0.0))
+        if now < opens_at:
+            return False
+        passes = sent + size_bytes <= self._network.fragile[link]
+        self._bulk_connections[link] = (sent + size_bytes, opens_at) if passes else (0, now + LOST_SECONDS)
+        return passes
 
     def _deliver(self, target: int, message: Message, announced: Announcement) -> None:
         if target in self._down_at and is_bulk(message) and self._network.conditions.ordered:
@@ -231,6 +245,8 @@ class SimulatedTransport:
 
     def close_streams(self) -> None:
         """Imitate the end of the replica or its process: its streams end, and new connections are refused."""
+        for call in self._snapshot_calls.values():
+            call.close()
         for peer in self._addresses.urls:
             target = self.find(peer)
             if target is not None and target != self._number:
@@ -292,36 +308,27 @@ class SimulatedTransport:
         urls = self._addresses.urls.get(peer, ())
         return next((url for url in urls if self._peers.listening(peer, (url,)) is not None), None)
 
-    async def _call(self, peer: NodeId, path: str, requests: Sequence[bytes], timeout: float) -> bytes:
-        target = self.find(peer)
-        if target is None:
-            raise ConnectionError(f"member {peer:x} is not at a known address")
-        metadata = self.authenticator.metadata(peer)
-        return await self._caller.call(target, path, requests, timeout, port="peer", metadata=metadata)
-
     async def send_snapshot(
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
     ) -> None:
-        """Send a copy of the store, as `Environment.send_snapshot` does.
+        """Send a copy of the store, as `Environment.send_snapshot` does."""
+        await snapshot.send_snapshot(
+            partial(self._open_snapshot_call, message.to),
+            message,
+            copy.size_bytes,
+            read,
+            transfer_id=self._loop.scheduler.events,
+            bytes_per_second=SNAPSHOT_BYTES_PER_SECOND,
+            index_bytes=copy.index_bytes,
+        )
 
-        Raises:
-            ConnectionError: the peer is unreachable, refuses the snapshot, or does not respond in time.
-        """
-        parts = [
-            peer_pb2.SnapshotPart(message=codec.encode(message), size=copy.size_bytes, index_bytes=copy.index_bytes)
-        ]
-        checksum = 0
-        offset = 0
-        while offset < copy.size_bytes:
-            data = await read(offset, SNAPSHOT_CHUNK_BYTES)
-            offset += len(data)
-            checksum = google_crc32c.extend(checksum, data)
-            parts.append(peer_pb2.SnapshotPart(data=data))
-        parts.append(peer_pb2.SnapshotPart(hash=checksum.to_bytes(4)))
-        try:
-            await self._call(message.to, SNAPSHOT, [part.SerializeToString() for part in parts], SNAPSHOT_SECONDS)
-        except StatusError as error:
-            raise ConnectionError(error.message) from error
+    async def _open_snapshot_call(self, peer: NodeId, on_response: Callable[[bytes], None]) -> snapshot.Call:
+        target = self.find(peer)
+        if target is None:
+            raise ConnectionError(f"member {peer:x} is not at a known address")
+        call = SnapshotCall(self._caller, target, self.authenticator.metadata(peer), on_response)
+        self._snapshot_calls[peer] = call
+        return call
 
     async def admit(self, context: Context) -> NodeId:
         """Return the ID of the member that makes a call, after recording it as a known peer.

@@ -197,6 +197,6 @@ class Method:
         return cls(Kind.CLIENT_STREAM, handler, max_receive_bytes=max_receive_bytes, limited=limited)
 
     @classmethod
-    def bidi(cls, handler: Bidi) -> "Method":
+    def bidi(cls, handler: Bidi, *, limited: bool = True) -> "Method":
         """Return a method that streams in both directions."""
-        return cls(Kind.BIDI, handler)
+        return cls(Kind.BIDI, handler, limited=limited)

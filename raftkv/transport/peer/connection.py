@@ -304,6 +304,36 @@ class ClientStream(PeerConnection):
             self._on_writable()
 
 
+class BidiStream(ClientStream):
+    """A `ClientStream` that also has a stream of responses."""
+
+    def __init__(self, path: str, authority: str, metadata: Metadata, on_response: Callable[[bytes], None]) -> None:
+        """Prepare a call, which starts when `Dialer.connect` has connected it.
+
+        Args:
+            path: the gRPC method.
+            authority: the server's `host:port`.
+            metadata: additional request headers.
+            on_response: called with each encoded response.
+        """
+        super().__init__(path, authority, metadata, lambda: None)
+        self._on_response = on_response
+        self._deframer = framing.Deframer(b"", MAX_ANSWER_BYTES)
+
+    def data_received(self, data: bytes) -> None:
+        super().data_received(data)
+        stream = self._stream
+        body = bytes(stream.answer)
+        stream.answer.clear()
+        # The body of another HTTP status is the error page of a proxy.
+        if body and stream.status.get(b":status") == b"200":
+            try:
+                for response in self._deframer.feed(body):
+                    self._on_response(response)
+            except StatusError as error:
+                self._end(f"the response is malformed: {error.message}")
+
+
 class UnaryConnection(PeerConnection):
     """A connection for concurrent unary calls."""
 

@@ -1,14 +1,23 @@
-"""Sending the store to a follower that needs entries which are no longer in the log.
+"""Sending the store to another member, over as many connections as it takes (dissertation section 5.1).
 
-The stream has its own connection, so that messages never wait behind it, and a limited rate, so that it does not
-saturate the network. Both sides buffer little: memory use does not depend on the size of the store. If a transfer is
-interrupted, the current leader starts it again from the beginning.
+A *transfer* has a random ID, and consists of one or more calls. Each call begins with the same header. The receiver
+responds with the number of bytes that it has written, and again after each part. The sender keeps what is not
+acknowledged, so after a broken connection it continues at the receiver's offset without reading the store again. Both
+sides give up after `SILENCE_SECONDS` without progress.
 
-The checksum is CRC-32C, as in the store's files. It runs in the event loop, where SHA-256 would take ten times as long.
+A call has its own connection, so that messages never wait behind it, and a limited rate, so that it does not saturate
+the network. Memory use does not depend on the size of the store.
+
+The checksum covers the whole transfer. It is CRC-32C, as in the store's files, because it runs in the event loop, where
+SHA-256 would take ten times as long.
 """
 
 import asyncio
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+import logging
+from collections import deque
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
+from contextlib import closing, suppress
+from functools import partial
 from typing import Protocol
 from urllib.parse import urlsplit
 
@@ -18,89 +27,233 @@ from google.protobuf.message import DecodeError
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
+from raftkv.system.backoff import Backoff
 from raftkv.system.byte_rate import ByteRate
 from raftkv.system.timeouts import SILENCE_SECONDS
 from raftkv.transport.peer import codec
-from raftkv.transport.peer.connection import ClientStream, Dialer
+from raftkv.transport.peer.connection import BidiStream, Dialer, Metadata
 from raftkv.transport.peer.paths import SNAPSHOT
 
+logger = logging.getLogger(__name__)
+
 CHUNK_BYTES = 256 << 10
+"""Maximum size of the data in one part."""
 MAX_READ_BYTES = 4 << 20
-"""Maximum size of one read from the file."""
-INSTALL_SECONDS = 600.0
-"""Time for the receiver to load a complete store. Pings detect a dead receiver earlier."""
+"""Maximum size of one read from the store. At most twice as much is unacknowledged."""
+MIN_READ_BYTES = 256
+"""Lowest value to which broken connections reduce that limit."""
+RECONNECT_SECONDS = (0.01, 1.0)
+"""Pause after a call that has made progress, and longest pause after calls that have not."""
+RESPONSE_SECONDS = 600.0
+"""Time for the receiver to write a part, or to load a complete store. Pings detect a dead receiver earlier."""
+
+
+class Call(Protocol):
+    """One call of `SNAPSHOT`, as its sender sees it."""
+
+    @property
+    def ended(self) -> "asyncio.Future[tuple[int | None, str]]":
+        """Completes with the gRPC status, or None if the connection failed, and a text."""
+
+    def write(self, message: bytes) -> None:
+        """Send a request message."""
+
+    def close(self) -> None:
+        """End the call."""
+
+
+Connect = Callable[[Callable[[bytes], None]], Awaitable[Call]]
+"""Opens a call that passes each response to the given function.
+
+Raises:
+    OSError: the receiver is unreachable.
+"""
+Read = Callable[[int, int], Awaitable[bytes]]
+"""Returns the next bytes of the store, given their offset and maximum length. No byte is read twice."""
+
+
+class TransferInterrupted(ConnectionError):
+    """A transfer has made progress, but its receiver has vanished or has lost what it had received."""
+
+
+async def open_call(dial: Dialer, url: str, metadata: Metadata, on_response: Callable[[bytes], None]) -> Call:
+    """Open a call over a socket, as `Connect` describes.
+
+    Args:
+        dial: opens the connection.
+        url: the receiver's peer URL.
+        metadata: the headers that identify the cluster, the sender and the receiver.
+        on_response: called with each encoded response.
+    """
+    call = BidiStream(SNAPSHOT, urlsplit(url).netloc, metadata, on_response)
+    try:
+        await dial.connect(url, call)
+    except BaseException:
+        call.close()
+        raise
+    return call
 
 
 async def send_snapshot(
-    url: str,
-    metadata: Sequence[tuple[str, str]],
+    connect: Connect,
     message: InstallSnapshot,
     size_bytes: int,
-    read: Callable[[int, int], Awaitable[bytes]],
+    read: Read,
     *,
+    transfer_id: int,
     bytes_per_second: float,
     index_bytes: int = 0,
-    dial: Dialer | None = None,
 ) -> None:
-    """Send an InstallSnapshot message and its file. The receiver has installed the store when this returns.
+    """Send an InstallSnapshot message and its store. The receiver has installed the store when this returns.
 
     Args:
-        url: the receiver's peer URL.
-        metadata: the headers that identify the cluster, the sender and the receiver.
+        connect: opens a call to the receiver.
         message: the Raft message that describes the snapshot.
-        size_bytes: the size of the file.
-        read: returns bytes of the file, given an offset and a maximum length.
+        size_bytes: the size of the store.
+        read: reads the store. Its errors are passed on.
+        transfer_id: a number of 64 bits that no other transfer from this member has, also after a restart.
         bytes_per_second: the limit on the average rate.
         index_bytes: the memory that the receiver needs to load the store.
-        dial: opens the connection; by default, with the system's certificate authorities.
 
     Raises:
-        ConnectionError: the stream is interrupted, or the receiver cannot use the store.
+        TransferInterrupted: a part of the store has arrived, but the transfer cannot continue.
+        ConnectionError: the receiver is unreachable, or cannot use the store.
     """
-    writable = asyncio.Event()
-    call = ClientStream(SNAPSHOT, urlsplit(url).netloc, metadata, writable.set)
-    call.ended.add_done_callback(lambda _: writable.set())
-    try:
-        await (dial or Dialer()).connect(url, call)
-        head = peer_pb2.SnapshotPart(message=codec.encode(message), size=size_bytes, index_bytes=index_bytes)
-        call.write(head.SerializeToString())
-        await _send_data(call, writable, size_bytes, read, bytes_per_second)
-        async with asyncio.timeout(INSTALL_SECONDS):
-            code, details = await call.ended
-    except TimeoutError as error:
-        raise ConnectionError(f"no response from {url}") from error
-    finally:
-        call.close()
-    if code != Code.OK:
-        raise ConnectionError(details if code is None else f"{Code(code).name}: {details}")
+    head = peer_pb2.SnapshotPart(
+        message=codec.encode(message), size=size_bytes, index_bytes=index_bytes, transfer_id=transfer_id
+    )
+    await _Sender(connect, head, read, bytes_per_second).run()
 
 
-async def _send_data(
-    call: ClientStream,
-    writable: asyncio.Event,
-    size_bytes: int,
-    read: Callable[[int, int], Awaitable[bytes]],
-    bytes_per_second: float,
-) -> None:
-    rate = ByteRate(bytes_per_second, asyncio.get_running_loop().time, catches_up=True)
-    checksum = 0
-    offset = 0
-    # Send smaller chunks at a low rate, or the pause after each could exceed the receiver's `SILENCE_SECONDS`.
-    least = max(1, int(min(CHUNK_BYTES, bytes_per_second * SILENCE_SECONDS / 10)))
-    while offset < size_bytes and not call.ended.done():
-        # Read as much as the rate allows by now. A read takes two event loop iterations, which are long on a busy
-        # leader. With reads of a fixed size, its log could grow faster than the store is sent.
-        data = await read(offset, min(max(rate.overdue_bytes(), least), MAX_READ_BYTES))
-        offset += len(data)
-        checksum = google_crc32c.extend(checksum, data)
-        for start in range(0, len(data), CHUNK_BYTES):
-            call.write(peer_pb2.SnapshotPart(data=data[start : start + CHUNK_BYTES]).SerializeToString())
-        while call.congested and not call.ended.done():
-            writable.clear()
-            await writable.wait()
-        if pause := rate.pause_after(len(data)):
-            await asyncio.sleep(pause)
-    call.write(peer_pb2.SnapshotPart(hash=checksum.to_bytes(4)).SerializeToString())
+class _Sender:
+    """The sending side of one transfer.
+
+    Invariants:
+    1. `_kept` holds the bytes from `_acknowledged` up to `_read_bytes`, and perhaps some before them.
+    """
+
+    def __init__(self, connect: Connect, head: peer_pb2.SnapshotPart, read: Read, bytes_per_second: float) -> None:
+        self._connect = connect
+        self._head = head
+        self._read = read
+        self._bytes_per_second = bytes_per_second
+        self._clock = asyncio.get_running_loop().time
+        self._kept: deque[tuple[int, bytes]] = deque()
+        """The offset and the data of recent reads."""
+        self._acknowledged = self._read_bytes = self._checksum = 0
+        self._began_at = -1
+        """The offset in the first response of the current call; -1: there was none yet."""
+        self._previous_progress = 4 * MAX_READ_BYTES
+        """Bytes that were acknowledged in the last call that had a response."""
+        self._changed = asyncio.Event()
+
+    async def run(self) -> None:
+        backoff = Backoff(*RECONNECT_SECONDS)
+        deadline = self._clock() + SILENCE_SECONDS
+        while True:
+            before = self._acknowledged
+            code, details = await self._call()
+            if code == Code.OK:
+                return
+            if self._acknowledged > before:
+                backoff.reset()
+                deadline = self._clock() + SILENCE_SECONDS
+            if code is not None or self._clock() >= deadline:
+                break
+            level = logging.INFO if self._acknowledged > before else logging.DEBUG
+            logger.log(
+                level,
+                "the snapshot for member %x will continue after %d of %d bytes: %s",
+                *(self._head.message.to, self._acknowledged, self._head.size, details),
+            )
+            await asyncio.sleep(backoff.next_delay())
+        interrupted = self._acknowledged and code in (None, Code.NOT_FOUND, Code.DEADLINE_EXCEEDED)
+        error = TransferInterrupted if interrupted else ConnectionError
+        raise error(details if code is None else f"{Code(code).name}: {details}")
+
+    async def _call(self) -> tuple[int | None, str]:
+        """Send as much as one call allows, and return its outcome."""
+        self._began_at = -1
+        try:
+            call = await self._connect(self._take_response)
+        except OSError as error:
+            return None, str(error)
+        with closing(call):
+            call.ended.add_done_callback(lambda _: self._changed.set())
+            self._head.offset = self._acknowledged
+            call.write(self._head.SerializeToString())
+            if await self._wait(call, lambda: self._began_at >= 0):
+                await self._send_data(call)
+                await self._wait(call, lambda: False)
+                self._previous_progress = self._acknowledged - self._began_at
+            return call.ended.result()
+
+    def _take_response(self, encoded: bytes) -> None:
+        try:
+            offset = peer_pb2.SnapshotProgress.FromString(encoded).offset
+        except DecodeError:
+            return
+        self._acknowledged = max(self._acknowledged, min(offset, self._read_bytes))
+        if self._began_at < 0:
+            self._began_at = self._acknowledged
+        while self._kept and self._kept[0][0] + len(self._kept[0][1]) <= self._acknowledged:
+            self._kept.popleft()
+        self._changed.set()
+
+    async def _wait(self, call: Call, condition: Callable[[], bool]) -> bool:
+        """Wait for a condition. Return False if the call has ended."""
+        while not (call.ended.done() or condition()):
+            self._changed.clear()
+            try:
+                async with asyncio.timeout(RESPONSE_SECONDS):
+                    await self._changed.wait()
+            except TimeoutError:
+                raise ConnectionError(f"no response within {RESPONSE_SECONDS:g} s") from None
+        return not call.ended.done()
+
+    def _window_bytes(self) -> int:
+        """Return the limit on a read, and on the unacknowledged bytes before it.
+
+        A broken connection loses all data in flight, even what the receiver has buffered. So only a fraction of what a
+        connection has delivered is put at risk.
+        """
+        progress = max(self._previous_progress, self._acknowledged - self._began_at)
+        return min(max(progress // 4, MIN_READ_BYTES), MAX_READ_BYTES)
+
+    async def _send_data(self, call: Call) -> None:
+        rate = ByteRate(self._bytes_per_second, self._clock, catches_up=True)
+        # Send smaller chunks at a low rate, or the pause after each could exceed the receiver's `SILENCE_SECONDS`.
+        least = max(1, int(min(CHUNK_BYTES, self._bytes_per_second * SILENCE_SECONDS / 10)))
+        offset = self._acknowledged
+
+        def has_room() -> bool:
+            return offset - self._acknowledged <= self._window_bytes()
+
+        while offset < self._head.size and await self._wait(call, has_room):
+            # An earlier call may still be delivering its data.
+            offset = max(offset, self._acknowledged)
+            # Read as much as the rate allows by now. A read takes two event loop iterations, which are long on a busy
+            # leader. With reads of a fixed size, its log could grow faster than the store is sent.
+            data = await self._data_at(offset, min(max(rate.overdue_bytes(), least), self._window_bytes()))
+            for start in range(0, len(data), CHUNK_BYTES):
+                part = peer_pb2.SnapshotPart(offset=offset + start, data=data[start : start + CHUNK_BYTES])
+                call.write(part.SerializeToString())
+            offset += len(data)
+            if pause := rate.pause_after(len(data)):
+                await asyncio.sleep(pause)
+        if offset >= self._head.size:
+            call.write(peer_pb2.SnapshotPart(hash=self._checksum.to_bytes(4)).SerializeToString())
+
+    async def _data_at(self, offset: int, length: int) -> bytes:
+        """Return up to `length` bytes, which are read from the store unless an earlier call has sent them."""
+        if offset < self._read_bytes:
+            start, data = next(kept for kept in self._kept if offset < kept[0] + len(kept[1]))
+            return data[offset - start : offset - start + length]
+        data = await self._read(offset, length)
+        self._kept.append((offset, data))
+        self._read_bytes += len(data)
+        self._checksum = google_crc32c.extend(self._checksum, data)
+        return data
 
 
 class Sink(Protocol):
@@ -115,58 +268,205 @@ class Sink(Protocol):
         """Keep and install the store, which is complete and verified."""
 
     def abandon(self) -> None:
-        """Discard the store, because the stream ended early. Safe to call in any state."""
+        """Discard the store, unless `finish` was called. Safe to call in any state."""
 
 
-async def receive_snapshot(
-    parts: AsyncIterable[bytes], sender: NodeId, member_id: NodeId, begin: Callable[[InstallSnapshot], Sink]
-) -> bytes:
-    """Receive a store from another member, and return the encoded response.
+class SnapshotService:
+    """The receiving side of `SNAPSHOT`. It keeps the latest transfer between its calls."""
 
-    Args:
-        parts: the encoded `SnapshotPart` messages: the header, the data, and then its hash.
-        sender: the authenticated caller.
-        member_id: this member's ID.
-        begin: called with the Raft message, and returns where to write the store.
+    def __init__(
+        self,
+        begin: Callable[[InstallSnapshot], Sink],
+        wait_idle: Callable[[], Awaitable[None]],
+        reconnect_seconds: float = SILENCE_SECONDS,
+    ) -> None:
+        """Start without a transfer.
 
-    Raises:
-        StatusError: the data is damaged or does not belong to the message, the sender is silent, or the sink fails.
+        Args:
+            begin: returns where to write the store of a message. It raises StatusError if the store is not wanted, or
+                if the previous sink is still in use.
+            wait_idle: waits until an abandoned sink has discarded its store.
+            reconnect_seconds: the time for which a transfer without a call is kept.
+        """
+        self._begin = begin
+        self._wait_idle = wait_idle
+        self._reconnect_seconds = reconnect_seconds
+        self._latest: _Receiver | None = None
+
+    async def receive(
+        self, parts: AsyncIterable[bytes], admit: Callable[[], Awaitable[NodeId]], member_id: NodeId
+    ) -> AsyncIterator[bytes]:
+        """Serve one call, and yield its encoded responses.
+
+        Args:
+            parts: the encoded `SnapshotPart` messages: the header, data, and finally the hash.
+            admit: returns the authenticated caller, or refuses it, before any part is read.
+            member_id: this member's ID.
+
+        Raises:
+            StatusError: the transfer is unknown or has ended, the data is damaged or does not belong to the message,
+                the sender is silent, or the sink fails.
+        """
+        sender, stream = await admit(), aiter(parts)
+        head = await _next_part(stream)
+        try:
+            message = codec.decode(head.message)
+        except (DecodeError, ValueError) as error:
+            raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed snapshot") from error
+        if not isinstance(message, InstallSnapshot) or message.sender != sender or message.to != member_id:
+            raise StatusError(Code.INVALID_ARGUMENT, "raftkv: the snapshot's message is not for this member")
+        transfer = await self._transfer_of(head, message)
+        transfer.count_calls(1)
+        try:
+            await transfer.settle()
+            while not transfer.complete:
+                yield peer_pb2.SnapshotProgress(offset=transfer.received_bytes).SerializeToString()
+                await transfer.take(await _next_part(stream))
+        finally:
+            transfer.count_calls(-1)
+
+    async def _transfer_of(self, head: peer_pb2.SnapshotPart, message: InstallSnapshot) -> "_Receiver":
+        latest, identity = self._latest, (head.transfer_id, head.size, message)
+        if latest is not None and latest.identity == identity:
+            return latest
+        if head.offset:
+            raise StatusError(Code.NOT_FOUND, "raftkv: this member no longer has the beginning of the snapshot")
+        # A term has one leader, which sends one snapshot at a time. So the older transfer will not continue, although
+        # its connection may still seem open.
+        if latest is not None and not latest.complete and message.term >= latest.identity[2].term:
+            latest.abandon(Code.ABORTED, "raftkv: a newer snapshot has replaced this one")
+            await self._wait_idle()
+            if self._latest is not latest:
+                return await self._transfer_of(head, message)
+        self._latest = _Receiver(identity, head.index_bytes, self._begin(message), self._reconnect_seconds)
+        return self._latest
+
+    async def settle(self) -> None:
+        """Wait until the sink has done its work, and the calls that wait for it have their responses."""
+        if self._latest is not None:
+            with suppress(StatusError):
+                await self._latest.settle()
+
+    def abandon(self) -> None:
+        """Discard an incomplete transfer."""
+        if self._latest is not None:
+            self._latest.abandon(Code.UNAVAILABLE, "raftkv: this member no longer receives snapshots")
+
+
+class _Receiver:
+    """The receiving side of one transfer. Several calls may pass parts at once, because a broken one can linger.
+
+    Invariants:
+    1. The sink gets each byte once and in order, and nothing after an error.
+    2. The sink works in a task of its own, so that no error is lost with a cancelled call.
     """
-    stream = aiter(parts)
-    try:
-        head = peer_pb2.SnapshotPart.FromString(await _next_part(stream) or b"")
-        message = codec.decode(head.message)
-    except (DecodeError, ValueError) as error:
-        raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed snapshot") from error
-    if not isinstance(message, InstallSnapshot) or message.sender != sender or message.to != member_id:
-        raise StatusError(Code.INVALID_ARGUMENT, "raftkv: the snapshot's message is not for this member")
-    sink = begin(message)
-    try:
-        await sink.reserve(head.size, head.index_bytes)
-        checksum = 0
-        left = head.size
-        while (encoded := await _next_part(stream)) is not None:
-            part = peer_pb2.SnapshotPart.FromString(encoded)
-            if part.hash:
-                if left or part.hash != checksum.to_bytes(4):
-                    raise StatusError(Code.DATA_LOSS, "raftkv: the snapshot was damaged in transit")
-                await sink.finish()
-                return peer_pb2.SnapshotInstalled().SerializeToString()
-            left -= len(part.data)
-            if left < 0:
-                break
-            checksum = google_crc32c.extend(checksum, part.data)
-            await sink.write(part.data)
-    except DecodeError as error:
-        raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed snapshot") from error
-    finally:
-        sink.abandon()
-    raise StatusError(Code.DATA_LOSS, "raftkv: the snapshot does not have the announced size")
+
+    def __init__(
+        self, identity: tuple[int, int, InstallSnapshot], index_bytes: int, sink: Sink, reconnect_seconds: float
+    ) -> None:
+        self.identity = identity
+        """The ID of the transfer, the size of its store, and its message."""
+        self.received_bytes = self._checksum = self._calls = 0
+        self.complete = False
+        """Whether the store has arrived, and was passed to `Sink.finish`."""
+        self._sink: Sink | None = sink
+        """None after the end of the transfer, because a sink may refer to a whole index."""
+        self._reconnect_seconds = reconnect_seconds
+        self._loop = asyncio.get_running_loop()
+        self._failure: tuple[Code, str] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._progress_at = self._loop.time()
+        self._work = self._loop.create_task(self._run(partial(sink.reserve, identity[1], index_bytes)))
+
+    def count_calls(self, change: int) -> None:
+        """Record that a call of this transfer has begun (1) or ended (-1)."""
+        self._calls += change
+        self._set_timer(waiting=self._work.done())
+
+    async def settle(self) -> None:
+        """Wait until the sink has done its work. Raise StatusError if the transfer has failed."""
+        while not self._work.done():
+            await asyncio.wait((self._work,))
+        if self._failure is not None:
+            raise StatusError(*self._failure)
+
+    async def take(self, part: peer_pb2.SnapshotPart) -> None:
+        """Write what is new in a part, or install the store if the part is its hash. Errors are those of `settle`."""
+        await self.settle()
+        sink, size = self._sink, self.identity[1]
+        if sink is None:
+            return
+        if part.offset > self.received_bytes or part.offset + len(part.data) > size:
+            self.abandon(Code.DATA_LOSS, "raftkv: a part of the snapshot is missing, or exceeds the announced size")
+        elif part.hash and (self.received_bytes < size or part.hash != self._checksum.to_bytes(4)):
+            self.abandon(Code.DATA_LOSS, "raftkv: the snapshot was damaged in transit")
+        elif part.hash:
+            self.complete = True
+            self._start(sink.finish)
+        elif data := part.data[self.received_bytes - part.offset :]:
+            self.received_bytes += len(data)
+            self._checksum = google_crc32c.extend(self._checksum, data)
+            self._start(partial(sink.write, data))
+        await self.settle()
+
+    def abandon(self, code: Code, reason: str) -> None:
+        """End an incomplete transfer. Its calls fail with this status."""
+        if self._sink is not None and not self.complete:
+            self._work.cancel()
+            self._end((code, reason))
+
+    def _start(self, work: Callable[[], Awaitable[None]]) -> None:
+        self._set_timer(waiting=False)
+        self._work = self._loop.create_task(self._run(work))
+
+    async def _run(self, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except StatusError as error:
+            self._end((error.code, error.message))
+        except Exception as error:
+            logger.exception("cannot receive a snapshot")
+            self._end((Code.INTERNAL, f"raftkv: cannot receive the snapshot: {error}"))
+        else:
+            if self.complete:
+                self._end(None)
+            self._progress_at = self._loop.time()
+            self._set_timer(waiting=True)
+
+    def _end(self, failure: tuple[Code, str] | None) -> None:
+        sink, self._sink, self._failure = self._sink, None, self._failure or failure
+        self._set_timer(waiting=False)
+        if sink is not None:
+            sink.abandon()
+
+    def _set_timer(self, *, waiting: bool) -> None:
+        """Limit the time for which the transfer is `waiting` for its sender."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if waiting and self._sink is not None:
+            deadline = self._progress_at + SILENCE_SECONDS
+            if not self._calls:
+                deadline = min(deadline, self._loop.time() + self._reconnect_seconds)
+            self._timer = self._loop.call_at(deadline, self._expire)
+
+    def _expire(self) -> None:
+        _, size, message = self.identity
+        logger.warning(
+            "discarding %d of %d bytes of a snapshot, because member %x does not continue it",
+            *(self.received_bytes, size, message.sender),
+        )
+        self.abandon(Code.NOT_FOUND, "raftkv: this member has discarded the snapshot, because its sender was silent")
 
 
-async def _next_part(stream: AsyncIterator[bytes]) -> bytes | None:
+async def _next_part(stream: AsyncIterator[bytes]) -> peer_pb2.SnapshotPart:
     try:
         async with asyncio.timeout(SILENCE_SECONDS):
-            return await anext(stream, None)
+            encoded = await anext(stream, None)
+        if encoded is None:
+            raise StatusError(Code.DATA_LOSS, "raftkv: the snapshot ends before its hash")
+        return peer_pb2.SnapshotPart.FromString(encoded)
+    except DecodeError as error:
+        raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed snapshot") from error
     except TimeoutError as error:
         raise StatusError(Code.DEADLINE_EXCEEDED, "raftkv: the sender of the snapshot is silent") from error

@@ -18,6 +18,7 @@ from raftkv.replica.persistence.snapshot_transfer import (
 )
 from raftkv.store.mvcc import Store
 from raftkv.system.budget import MemoryBudget
+from raftkv.transport.peer.snapshot import TransferInterrupted
 from tests.support.replica.stores import NEW, copy_of, make_store
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
@@ -36,6 +37,7 @@ class Sender:
             self.message = InstallSnapshot(1, PEER, 5, copy.metadata())
         self.backend = open_backend(directory / "store")
         self.failures = failures
+        self.error = ConnectionError
         self.matched: int | None = 0
         self.reported: list[tuple[float, bool]] = []
         self.ended = asyncio.Event()
@@ -61,7 +63,7 @@ class Sender:
         await read(0, 100)
         if self.failures:
             self.failures -= 1
-            raise ConnectionError("the peer went away")
+            raise self.error("the peer went away")
 
     async def transfer(self) -> None:
         """Request a transfer and wait until its outcome is reported, as Raft does."""
@@ -91,6 +93,16 @@ async def test_a_failed_transfer_is_repeated_after_growing_pauses(tmp_path: Path
     assert round(sender.reported[-1][0] - sender.reported[-2][0]) == first
     times = sender.transfers.sent[PEER]
     assert (times.successes, times.failures, times.under_way, sum(times.seconds.counts)) == (1, 8, 0, 1)
+    await sender.close()
+
+
+async def test_a_transfer_that_has_made_progress_resets_the_pause(tmp_path: Path) -> None:
+    sender = Sender(tmp_path, failures=6)
+    for error in [ConnectionError] * 3 + [TransferInterrupted] * 2 + [ConnectionError]:
+        sender.error = error
+        await sender.transfer()
+    times = [0.0, *(time for time, _ in sender.reported)]
+    assert [round(later - earlier) for earlier, later in pairwise(times)] == [1, 2, 4, 1, 1, 2]
     await sender.close()
 
 

@@ -1,18 +1,26 @@
-"""Snapshots sent over real connections arrive complete or are refused."""
+"""Snapshots sent over real connections arrive complete or are refused, however often the connections break."""
 
 import asyncio
 import random
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
+from urllib.parse import urlsplit
 
+import google_crc32c
 import pytest
 
+from raftkv.pb import peer_pb2
+from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConfState, InstallSnapshot, SnapshotMetadata
 from raftkv.transport.grpc import App, Context, Method, Requests
 from raftkv.transport.http import HttpServer, listen
-from raftkv.transport.peer import snapshot
+from raftkv.transport.peer import codec, snapshot
+from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.paths import SNAPSHOT
-from raftkv.transport.peer.snapshot import receive_snapshot, send_snapshot
+from raftkv.transport.peer.snapshot import SnapshotService, TransferInterrupted
 
 MESSAGE = InstallSnapshot(1, 2, 7, SnapshotMetadata(index=90, term=6, conf_state=ConfState(voters=(1, 2, 3))))
 FILE = random.Random(3).randbytes(3_000_000)
@@ -39,23 +47,36 @@ class Sink:
         self.finished = True
 
     def abandon(self) -> None:
-        self.abandoned = True
+        self.abandoned = not self.finished
+
+
+def admitting(sender: int) -> Callable[[], Awaitable[int]]:
+    return partial(asyncio.sleep, 0, sender)
+
+
+def recording_service() -> tuple[SnapshotService, list[Sink]]:
+    """Return a service, and the list of sinks that it creates."""
+    sinks: list[Sink] = []
+
+    def begin(message: InstallSnapshot) -> Sink:
+        if sinks and not (sinks[-1].finished or sinks[-1].abandoned):
+            raise StatusError(Code.UNAVAILABLE, "busy")
+        sinks.append(Sink(message))
+        return sinks[-1]
+
+    return SnapshotService(begin, partial(asyncio.sleep, 0)), sinks
 
 
 @asynccontextmanager
 async def receiver(*, member_id: int = 2) -> AsyncIterator[tuple[str, list[Sink]]]:
     """Yield the URL of a receiver, and the list of sinks that it creates."""
-    sinks: list[Sink] = []
+    service, sinks = recording_service()
 
-    def begin(message: InstallSnapshot) -> Sink:
-        sinks.append(Sink(message))
-        return sinks[-1]
-
-    async def receive(parts: Requests, context: Context) -> bytes:
-        return await receive_snapshot(parts, 1, member_id, begin)
+    def receive(parts: Requests, context: Context) -> AsyncIterator[bytes]:
+        return service.receive(parts, admitting(1), member_id)
 
     listener = listen("127.0.0.1", 0)
-    app = App({SNAPSHOT: Method.client_stream(receive)}, max_receive_bytes=1 << 30)
+    app = App({SNAPSHOT: Method.bidi(receive)}, max_receive_bytes=1 << 30)
     server = HttpServer(app, listener, max_concurrent_streams=100)
     await server.start()
     try:
@@ -63,7 +84,39 @@ async def receiver(*, member_id: int = 2) -> AsyncIterator[tuple[str, list[Sink]
             yield f"http://127.0.0.1:{listener.getsockname()[1]}", sinks
     finally:
         await server.stop()
+        service.abandon()
         listener.close()
+
+
+@asynccontextmanager
+async def breaking_link(url: str, after_bytes: int) -> AsyncIterator[tuple[str, list[int]]]:
+    """Yield the URL of a proxy that breaks each connection after the same bytes, and the bytes of each connection."""
+    carried: list[int] = []
+    handlers: list[asyncio.Task[Any]] = []
+
+    async def copy(source: asyncio.StreamReader, target: asyncio.StreamWriter, limit: int) -> int:
+        left = limit
+        with suppress(OSError), closing(target):
+            while left and (data := await source.read(min(left, 1 << 16))):
+                target.write(data)
+                left -= len(data)
+        return limit - left
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        inner_reader, inner_writer = await asyncio.open_connection("127.0.0.1", urlsplit(url).port)
+        forth, _ = await asyncio.gather(copy(reader, inner_writer, after_bytes), copy(inner_reader, writer, 1 << 30))
+        carried.append(forth)
+
+    async with await asyncio.start_server(
+        lambda *streams: handlers.append(asyncio.ensure_future(serve(*streams))), "127.0.0.1", 0
+    ) as server:
+        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", carried
+        await asyncio.gather(*handlers)
+
+
+async def send_snapshot(url: str, size_bytes: int, read: snapshot.Read, **options: Any) -> None:
+    connect = partial(snapshot.open_call, Dialer(), url, ())
+    await snapshot.send_snapshot(connect, MESSAGE, size_bytes, read, transfer_id=1, **options)
 
 
 async def read(offset: int, length: int) -> bytes:
@@ -72,7 +125,7 @@ async def read(offset: int, length: int) -> bytes:
 
 async def test_a_store_arrives_unchanged() -> None:
     async with receiver() as (url, sinks):
-        await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=FAST, index_bytes=7)
+        await send_snapshot(url, len(FILE), read, bytes_per_second=FAST, index_bytes=7)
         (sink,) = sinks
         assert sink.index_bytes == 7
         assert (sink.message, sink.finished, sink.data) == (MESSAGE, True, FILE)
@@ -90,7 +143,7 @@ async def test_a_store_damaged_in_transit_is_refused(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(snapshot.peer_pb2, "SnapshotPart", damaged)
     async with receiver() as (url, sinks):
         with pytest.raises(ConnectionError, match="DATA_LOSS"):
-            await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=FAST)
+            await send_snapshot(url, len(FILE), read, bytes_per_second=FAST)
         assert not sinks[0].finished
         assert sinks[0].abandoned
 
@@ -102,32 +155,31 @@ async def test_a_store_of_another_size_than_announced_is_refused(announced: int)
 
     async with receiver() as (url, sinks):
         with pytest.raises(ConnectionError, match="DATA_LOSS"):
-            await send_snapshot(
-                url, (), MESSAGE, announced, misread if announced > len(FILE) else read, bytes_per_second=FAST
-            )
+            await send_snapshot(url, announced, misread if announced > len(FILE) else read, bytes_per_second=FAST)
         assert not sinks[0].finished
 
 
 async def test_a_store_for_another_member_is_refused() -> None:
     async with receiver(member_id=3) as (url, sinks):
         with pytest.raises(ConnectionError, match="INVALID_ARGUMENT"):
-            await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=FAST)
+            await send_snapshot(url, len(FILE), read, bytes_per_second=FAST)
         assert not sinks
 
 
-async def test_a_transfer_is_abandoned_when_its_sender_fails() -> None:
+async def test_a_transfer_is_abandoned_when_its_sender_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     async with receiver() as (url, sinks):
 
         async def stall(offset: int, length: int) -> bytes:
             if offset:
                 while not (sinks and sinks[0].data):
                     await asyncio.sleep(0.01)
+                monkeypatch.setattr(snapshot, "SILENCE_SECONDS", 0.05)
                 raise OSError("the disk of the sender fails")
             # `length` grows with the time that has passed, and may cover the whole file.
             return await read(offset, snapshot.CHUNK_BYTES)
 
         with pytest.raises(OSError, match="of the sender"):
-            await send_snapshot(url, (), MESSAGE, len(FILE), stall, bytes_per_second=FAST)
+            await send_snapshot(url, len(FILE), stall, bytes_per_second=FAST)
         while not (sinks and sinks[0].abandoned):
             await asyncio.sleep(0.01)
         assert not sinks[0].finished
@@ -137,7 +189,7 @@ async def test_the_rate_of_a_transfer_is_limited() -> None:
     async with receiver() as (url, _):
         loop = asyncio.get_running_loop()
         started = loop.time()
-        await send_snapshot(url, (), MESSAGE, len(FILE), read, bytes_per_second=6_000_000)
+        await send_snapshot(url, len(FILE), read, bytes_per_second=6_000_000)
         assert loop.time() - started >= 0.5
 
 
@@ -153,7 +205,7 @@ async def test_a_leader_with_long_iterations_reads_more_at_a_time(monkeypatch: p
             lengths.append(length)
             return bytes(min(length, size - offset))
 
-        await send_snapshot(url, (), MESSAGE, size, slow_read, bytes_per_second=rate)
+        await send_snapshot(url, size, slow_read, bytes_per_second=rate)
         monkeypatch.undo()
         assert sinks[0].finished
         assert len(lengths) == 4
@@ -161,17 +213,164 @@ async def test_a_leader_with_long_iterations_reads_more_at_a_time(monkeypatch: p
 
 
 async def test_a_transfer_is_abandoned_when_its_sender_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise a suspended sender would keep out all others."""
+    """Otherwise a suspended sender would keep the space of its store in use."""
     async with receiver() as (url, sinks):
 
         async def hang(offset: int, length: int) -> bytes:
-            while not sinks:
-                await asyncio.sleep(0.01)
             monkeypatch.setattr(snapshot, "SILENCE_SECONDS", 0.05)
             while offset and not sinks[0].abandoned:
                 await asyncio.sleep(0.01)
             return await read(offset, snapshot.CHUNK_BYTES)
 
-        with pytest.raises(ConnectionError, match="DEADLINE_EXCEEDED"):
-            await send_snapshot(url, (), MESSAGE, len(FILE), hang, bytes_per_second=FAST)
+        with pytest.raises(ConnectionError, match="silent"):
+            await send_snapshot(url, len(FILE), hang, bytes_per_second=FAST)
         assert not sinks[0].finished
+
+
+@pytest.mark.parametrize(("after_bytes", "size"), [(700_000, len(FILE)), (20_000, 100_000)])
+async def test_a_transfer_continues_where_its_connection_broke(after_bytes: int, size: int) -> None:
+    """The second link breaks before a part of the usual size has passed."""
+    position = 0
+
+    async def read_once(offset: int, length: int) -> bytes:
+        nonlocal position
+        assert offset == position
+        position = min(offset + length, size)
+        return FILE[offset:position]
+
+    async with receiver() as (inner, sinks):
+        async with breaking_link(inner, after_bytes) as (url, carried):
+            await send_snapshot(url, size, read_once, bytes_per_second=FAST)
+        (sink,) = sinks
+        assert (sink.finished, sink.data) == (True, FILE[:size])
+        assert len(carried) > size / after_bytes
+        assert sum(carried) < 3 * size
+
+
+async def test_a_sender_gives_up_when_its_receiver_stays_away(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with receiver() as (inner, sinks), breaking_link(inner, 700_000) as (url, _):
+
+        async def connect(on_response: Any) -> snapshot.Call:
+            if sinks and len(sinks[0].data) > 1_000_000:
+                raise ConnectionRefusedError("gone")
+            return await snapshot.open_call(Dialer(), url, (), on_response)
+
+        loop = asyncio.get_running_loop()
+        clock, sleep, pauses = loop.time, asyncio.sleep, list[float]()
+
+        async def skip_pause(seconds: float, result: object = None) -> object:
+            pauses.append(seconds)
+            return await sleep(0, result)
+
+        monkeypatch.setattr(asyncio, "sleep", skip_pause)
+        monkeypatch.setattr(loop, "time", lambda: clock() + sum(pauses))
+        with pytest.raises(TransferInterrupted, match="gone"):
+            await snapshot.send_snapshot(connect, MESSAGE, len(FILE), read, transfer_id=1, bytes_per_second=FAST)
+        monkeypatch.undo()
+        assert max(pauses) == snapshot.RECONNECT_SECONDS[1]
+        assert sum(pauses) < 2 * snapshot.SILENCE_SECONDS
+
+
+class Caller:
+    """One call to a service, with parts that the test chooses."""
+
+    def __init__(self, service: SnapshotService, message: InstallSnapshot = MESSAGE, **header: int) -> None:
+        self._parts: asyncio.Queue[bytes] = asyncio.Queue()
+        self._header = {"message": codec.encode(message), "size": 6, "transfer_id": 1, **header}
+        self.responses = service.receive(self._requests(), admitting(message.sender), message.to)
+
+    async def _requests(self) -> AsyncIterator[bytes]:
+        while True:
+            yield await self._parts.get()
+
+    async def open(self) -> int | None:
+        return await self.send(**self._header)
+
+    async def send(self, **fields: Any) -> int | None:
+        """Send a part. Return the acknowledged offset, or None if the call has succeeded."""
+        self._parts.put_nowait(peer_pb2.SnapshotPart(**fields).SerializeToString())
+        response = await anext(self.responses, None)
+        return None if response is None else peer_pb2.SnapshotProgress.FromString(response).offset
+
+
+def hash_of(data: bytes) -> bytes:
+    return google_crc32c.value(data).to_bytes(4)
+
+
+@pytest.fixture
+@asynccontextmanager
+async def begun() -> AsyncIterator[tuple[SnapshotService, list[Sink], Caller]]:
+    """A service that has received half of a store, and the call, which is still open."""
+    service, sinks = recording_service()
+    first = Caller(service)
+    assert (await first.open(), await first.send(data=b"abc")) == (0, 3)
+    yield service, sinks, first
+    service.abandon()
+
+
+Begun = tuple[SnapshotService, list[Sink], Caller]
+OTHER_TRANSFERS: list[dict[str, Any]] = [
+    {"transfer_id": 2},
+    {"size": 7},
+    {"message": replace(MESSAGE, sender=3, term=8)},
+    {"message": replace(MESSAGE, metadata=replace(MESSAGE.metadata, index=91))},
+]
+
+
+@pytest.mark.parametrize("other", OTHER_TRANSFERS)
+async def test_another_snapshot_never_continues_a_partial_one(begun: Begun, other: dict[str, Any]) -> None:
+    service, sinks, first = begun
+    with pytest.raises(StatusError, match="no longer has the beginning"):
+        await Caller(service, offset=3, **other).open()
+    assert not sinks[0].abandoned
+    second = Caller(service, **other)
+    assert (await second.open(), await second.send(data=b"ABCD")) == (0, 4)
+    with pytest.raises(StatusError, match="has replaced this one"):
+        await first.send(offset=3, data=b"def")
+    assert [(sink.data, sink.abandoned) for sink in sinks] == [(b"abc", True), (b"ABCD", False)]
+
+
+async def test_the_snapshot_of_an_earlier_term_replaces_no_partial_one(begun: Begun) -> None:
+    service, sinks, _ = begun
+    with pytest.raises(StatusError, match="busy"):
+        await Caller(service, replace(MESSAGE, sender=3, term=6)).open()
+    assert not sinks[0].abandoned
+
+
+async def test_a_call_that_lingers_repeats_no_byte(begun: Begun) -> None:
+    service, sinks, first = begun
+    second = Caller(service, offset=3)
+    assert await second.open() == 3
+    assert await first.send(offset=3, data=b"de") == 5
+    assert await second.send(offset=3, data=b"def") == 6
+    assert await second.send(hash=hash_of(b"abcdef")) is None
+    # The sender of this call has missed the end of the last one.
+    assert await Caller(service, offset=6).open() is None
+    assert [(sink.data, sink.finished) for sink in sinks] == [(b"abcdef", True)]
+
+
+async def test_a_gap_ends_a_transfer(begun: Begun) -> None:
+    _, sinks, first = begun
+    with pytest.raises(StatusError, match="is missing"):
+        await first.send(offset=4, data=b"ef")
+    assert sinks[0].abandoned
+
+
+async def test_a_write_that_fails_after_its_call_has_ended_is_not_forgotten(begun: Begun) -> None:
+    service, sinks, first = begun
+    writing, broken = asyncio.Event(), asyncio.Event()
+
+    async def fail(data: bytes) -> None:
+        writing.set()
+        await broken.wait()
+        raise StatusError(Code.UNAVAILABLE, "the disk fails")
+
+    sinks[0].write = fail
+    call = asyncio.ensure_future(first.send(offset=3, data=b"def"))
+    await writing.wait()
+    call.cancel()
+    await asyncio.wait((call,))
+    broken.set()
+    with pytest.raises(StatusError, match="the disk fails"):
+        await Caller(service, offset=3).open()
+    assert sinks[0].abandoned
