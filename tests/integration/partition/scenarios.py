@@ -206,7 +206,7 @@ def few_entries(cluster: FaultyCluster) -> None:
 
 
 def snapshot_installed(cluster: FaultyCluster, recorder: Recorder) -> None:
-    """A follower that was down receives a snapshot. It is isolated during the transfer, which must then be repeated."""
+    """A follower that was down receives a snapshot. It is isolated during the transfer, which must then continue."""
     assert any(snapshot_interrupted(cluster, recorder) for _ in range(3)), "the follower never needed a snapshot"
 
 

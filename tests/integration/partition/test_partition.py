@@ -3,20 +3,14 @@
 `make partition` runs all scenarios. `docs/explanations/guarantees.md` describes the checks.
 """
 
-import os
-import shutil
-import subprocess
-import tempfile
-from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from raftkv.client import ClientError
 from raftkv.pb import rpc_pb2, v3lock_pb2
-from raftkv.testing import MemberExited, until
+from raftkv.testing import until
 from raftkv.testing.checkers.history import ClientOperation, History
 from raftkv.testing.checkers.linearizability import FOREVER, Access
 from raftkv.testing.checkers.violation import Violation
@@ -24,11 +18,9 @@ from raftkv.testing.workload import verdict
 from raftkv.testing.workload.holders import GUARDED, is_gone
 from raftkv.testing.workload.recorder import Recorder
 from raftkv.testing.workload.verdict import Settled, WorkloadSummary
-from tests.integration.partition.cluster import KEPT, FaultyCluster, faulty_cluster
-from tests.integration.partition.disks import PREFIX, remove_leftovers
-from tests.integration.partition.scenarios import SCENARIOS, wait_writes
-from tests.integration.partition.second_fault import second_fault
-from tests.support.syncs import NotPermitted
+from tests.integration.partition.cluster import faulty_cluster
+from tests.integration.partition.runs import check_scenario, run
+from tests.integration.partition.scenarios import SCENARIOS
 
 ALWAYS_RUN = {("paused leader", 3), ("snapshot installed", 3), ("power cut", 3), ("messages in any order", 3)}
 """Scenarios that CI runs. `make partition` runs all of them."""
@@ -43,64 +35,10 @@ CASES = [
 ]
 
 
-@pytest.fixture
-def directory() -> Iterator[Path]:
-    """A temporary directory that is removed after each test, because the logs are large."""
-    remove_leftovers()
-    path = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-"))
-    yield path
-    shutil.rmtree(path, ignore_errors=True)
-
-
-def run(
-    name: str, kind: str, running: FaultyCluster, recorder: Recorder, also: Callable[[], object] = lambda: None
-) -> Settled:
-    """Run a scenario with a second fault, call `also` during it, wait until the members agree, and stop them."""
-    recorder.start()
-    wait_writes(recorder, "before any fault")
-    until(recorder.holds, "a lease is renewed and the lock is acquired before any fault")
-    with second_fault(kind, running):
-        SCENARIOS[name].run(running, recorder)
-        also()
-        running.reconnect()
-    wait_writes(recorder, "after all faults have ended")
-    recorder.stop()
-    settled = verdict.settle(running, recorder)
-    running.stop()
-    return settled
-
-
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("name", "size"), CASES)
 def test_scenario(name: str, size: int, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    scenario = SCENARIOS[name]
-    other = scenario.second_fault if size == 5 else ""
-    try:
-        with faulty_cluster(directory, size, scenario.prepare, proxies=scenario.proxies) as running:
-            summary = WorkloadSummary(f"{name}{other and ' and ' + other}, {size} members", running.network)
-            recorder = Recorder([member.endpoint for member in running.members], summary.scenario)
-            try:
-                settled = run(name, other, running, recorder)
-                verdict.check(running, recorder, settled, summary)
-                summary.verdict = "ok"
-            except (
-                Violation,
-                AssertionError,
-                ClientError,
-                TimeoutError,
-                MemberExited,
-                subprocess.TimeoutExpired,
-            ) as error:
-                summary.verdict = f"{error} (kept in {verdict.keep(running, recorder, summary, KEPT)})"
-            finally:
-                recorder.close()
-    except NotPermitted as error:
-        pytest.skip(f"{name}: not permitted here: {error}")
-    summary.network = running.describe()
-    verdict.count(summary, recorder)
-    with capsys.disabled():
-        print(f"\n{summary}")
-    assert summary.verdict == "ok"
+    check_scenario(name, size, directory, capsys, proxies=False)
 
 
 def lost_write(recorder: Recorder, settled: Settled) -> None:
