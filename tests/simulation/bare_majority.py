@@ -61,4 +61,5 @@ def finish(simulation: Simulation) -> None:
 if __name__ == "__main__":
     patch.object(Simulation, "finish", finish).start()
     patch.object(rejoin_faults, "REMOUNT_AFTER_ELECTIONS", math.inf).start()
-    command.sim(sys.argv[1:])
+    # With no voter to spare, a single recovering member is an excuse. Most runs must still have to resume.
+    command.sim(["--max-beyond-repair", "0.25", *sys.argv[1:]])

@@ -176,6 +176,15 @@ def test_the_share_of_runs_beyond_repair_can_be_limited(share: str, status: int)
 
 
 @pytest.mark.slow
+@pytest.mark.plain_python("replaces a method")
+@pytest.mark.parametrize(("seeds", "status"), [("2", 0), ("3", 1)])
+def test_the_share_of_runs_beyond_repair_is_limited_by_default(seeds: str, status: int) -> None:
+    all_excused = LONG_SEARCH.replace("seed == 2", "seed").replace("done == 3", "done == 0")
+    done = python(all_excused, "--seeds", seeds)
+    assert (done.returncode, json.loads(done.stdout)["beyond_repair_share"]) == (status, 1), done.stderr
+
+
+@pytest.mark.slow
 def test_a_trace_shows_roles_messages_faults_and_requests() -> None:
     done = sim("--seed", "5", "--seconds", "5", "--trace", "--faults", "isolation")
     assert done.returncode == 0

@@ -14,14 +14,17 @@ import yaml
 
 from raftctl.cluster.members import CONFIG, configuration, parse_members
 from raftkv.embed._settings import plan
+from raftkv.pb import rpc_pb2
 from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
 from raftkv.server.member.states import State
+from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.deployment.datacenter import Datacenter
 from raftkv.tools.simulation.deployment.profiles import PROFILES
 from raftkv.tools.simulation.deployment.runbooks import Deployment, configure
 from raftkv.tools.simulation.deployment.scenarios import MAX_SCENARIOS, SCENARIOS
-from raftkv.tools.simulation.deployment.service import Service
+from raftkv.tools.simulation.deployment.service import PUT, Service
+from raftkv.tools.simulation.liveness import BeyondRepair
 from raftkv.tools.simulation.options import Options
 from raftkv.tools.simulation.scheduler import Scheduler
 from tests.simulation.searching import python, sim
@@ -162,3 +165,26 @@ def test_restore_from_does_not_use_up_a_later_force(sole: Deployment) -> None:
     configure(machines, restore_from="", force_new_cluster=True)
     datacenter.start(machines[0])
     Service(datacenter, machines[:1], restored).check()
+
+
+@pytest.mark.slow
+@pytest.mark.plain_python("replaces a method")
+@pytest.mark.parametrize(
+    ("mistake", "outcome", "text"),
+    [("", BeyondRepair, "is recovering"), ("lost", Violation, "^I50"), ("foreign", Violation, "^I51")],
+)
+def test_a_deployment_beyond_repair_is_checked_for_lost_and_foreign_keys(
+    sole: Deployment, mistake: str, outcome: type[Exception], text: str
+) -> None:
+    sole.resize(3)
+    datacenter, service = sole.datacenter, sole.service
+    if mistake == "lost":
+        service.acknowledged.add(b"never written")
+    elif mistake == "foreign":
+        service.call(PUT, rpc_pb2.PutRequest(key=b"foreign"))
+    datacenter.run_for(1.0)
+    survivor, *others = sole.machines
+    datacenter.stop(*others)
+    survivor.process.replica.node.recovering = True
+    with pytest.raises(outcome, match=text):
+        sole.check()

@@ -1,22 +1,28 @@
 """When a simulated cluster may wait for an operator, and what is still checked then."""
 
+import contextlib
 from collections.abc import Callable, Iterator
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.store.engine import MANIFEST, META
+from raftkv.store.mvcc import Store
 from raftkv.testing.checkers.history import ClientOperation, WatchRecord, WatchSegment
 from raftkv.testing.checkers.linearizability import Access
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation import run
 from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.tools.simulation.liveness import BeyondRepair, excuse
+from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import REPAIRS, Options
 from raftkv.tools.simulation.repair_checks import MARK
 from raftkv.tools.simulation.run import Simulation
 from tests.simulation.calls import call, put
+from tests.support.store_steps import apply_put, open_backend
 
 
 def started(clients: int) -> Iterator[Simulation]:
@@ -167,3 +173,62 @@ def test_a_run_beyond_repair_finds(
     with pytest.raises(Violation, match=rf"^{violation}\b"):
         simulation.finish()
     assert excuse(simulation.cluster)
+
+
+def lost_log(cluster: SimulatedCluster, machine: Machine, earlier: FaultyDisk) -> None:
+    for path in machine.disk.synced_files(machine.data_dir.wal):
+        machine.disk.lose(path)
+
+
+def older_files(cluster: SimulatedCluster, machine: Machine, earlier: FaultyDisk) -> None:
+    machine.disk = earlier
+
+
+def lost_store(cluster: SimulatedCluster, machine: Machine, earlier: FaultyDisk) -> None:
+    machine.disk.lose(f"{machine.data_dir.store}/{MANIFEST}")
+
+
+def other_keys(cluster: SimulatedCluster, machine: Machine, earlier: FaultyDisk) -> None:
+    store = Store(open_backend(machine.data_dir.store, machine.disk))
+    apply_put(store, rpc_pb2.PutRequest(key=b"stray"))
+    store.flush()
+
+
+def all_copies_lost(cluster: SimulatedCluster, machine: Machine, earlier: FaultyDisk) -> None:
+    for one in cluster.machines:
+        cluster.kill(one.number, power=True)
+        lost_log(cluster, one, earlier)
+        one.rejoining = True
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("change", "violation"),
+    [
+        (lambda *_: None, ""),
+        (lost_log, "I7: the disk of member . lacks"),
+        (older_files, "I7: the disk of member . lacks"),
+        (lost_store, "I7: neither the store nor the log"),
+        (other_keys, "I5: member . holds"),
+        (all_copies_lost, "I7: no disk holds"),
+    ],
+)
+def test_a_run_beyond_repair_reads_the_disks_of_stopped_members(
+    change: Callable[[SimulatedCluster, Machine, FaultyDisk], None], violation: str
+) -> None:
+    """No fault explains these changes, and no running member shows them."""
+    simulation = Simulation(Options(seed=1, snapshot_count=2, catch_up_entries=1), plan=[])
+    with contextlib.closing(simulation.cluster) as cluster:
+        for number in range(3):
+            cluster.start(number)
+        put(cluster, 0, b"key", b"value")
+        machine = next(process.machine for process in cluster.processes() if process is not cluster.leader())
+        earlier = machine.disk.image("earlier")
+        for _ in range(5):
+            put(cluster, 0, b"key", b"newer")
+        cluster.run_for(3.0)
+        cluster.kill(machine.number, power=False)
+        change(cluster, machine, earlier)
+        simulation.recover = Mock(side_effect=BeyondRepair("by hand"))
+        with pytest.raises(Violation, match=f"^{violation}") if violation else contextlib.nullcontext():
+            simulation.finish()

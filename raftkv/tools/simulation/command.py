@@ -37,6 +37,10 @@ from raftkv.tools.simulation.trace import Trace
 MAX_RUNS, MAX_RUN_SECONDS = 32, 640.0
 """Runs and simulated seconds after which a worker process is replaced. By then it has about 200 MB of garbage."""
 
+MAX_BEYOND_REPAIR = 0.03
+"""Default limit on the share of runs that end beyond repair. They check no liveness, so they could hide a deadlock."""
+SPARE_RUNS = 2
+"""Runs beyond repair that the default limit allows in addition, so that a short search does not fail by chance."""
 PROGRESS_SECONDS = 60.0
 """Interval between two lines of progress, if stderr is not a terminal."""
 
@@ -58,7 +62,7 @@ class _Arguments(NamedTuple):
     seconds: float | None
     rate: float | None
     fail_fast: bool
-    max_beyond_repair: float
+    max_beyond_repair: float | None
     jobs: int
 
 
@@ -110,7 +114,7 @@ def _faults(text: str) -> frozenset[str]:
 @click.option(
     "--max-beyond-repair",
     type=_share,
-    default="1",
+    show_default=f"{MAX_BEYOND_REPAIR:g}, plus {SPARE_RUNS} runs",
     metavar="SHARE",
     help="Fail if more than this share of the runs, from 0 to 1, leaves a cluster that need not recover.",
 )
@@ -233,10 +237,13 @@ def _run_many(options: DrawOptions, given: _Arguments) -> int:
     if failed := search.failed:
         again = f"raftkv sim --seed {failed[0]['seed']}{_flags(given)} --trace"
         _tell(f"{len(failed)} of {search.done} seeds fail; to see one: {again}")
-    if too_many := search.beyond_repair_share > given.max_beyond_repair:
+    allowed = given.max_beyond_repair
+    if allowed is None:
+        allowed = MAX_BEYOND_REPAIR + SPARE_RUNS / search.done
+    if too_many := search.beyond_repair_share > allowed:
         _tell(
             f"{search.beyond_repair_share:.1%} of the runs are beyond repair, more than --max-beyond-repair "
-            f"{given.max_beyond_repair:g}; run one of beyond_repair_seeds with --seed to see why"
+            f"{allowed:.3g}; run one of beyond_repair_seeds with --seed to see why"
         )
     return 1 if failed or too_many else 0
 

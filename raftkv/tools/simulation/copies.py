@@ -24,8 +24,12 @@ def read_log(disk: FaultyDisk, directory: str) -> WalContents | None:
 def holds(machine: Machine, index: int, term: int) -> bool:
     """Return whether the log on a machine durably holds an entry, or a snapshot of its index."""
     directory = machine.data_dir.wal
-    found = read_log(machine.disk.copy(directory, durable=True), directory)
-    return found is not None and (index <= found.snapshot[0] or any(one[:2] == (term, index) for one in found.entries))
+    return log_holds(read_log(machine.disk.copy(directory, durable=True), directory), index, term)
+
+
+def log_holds(log: WalContents | None, index: int, term: int) -> bool:
+    """Return whether a result of `read_log` holds an entry, or a snapshot of its index."""
+    return log is not None and (index <= log.snapshot[0] or any(one[:2] == (term, index) for one in log.entries))
 
 
 def lost_change(leader: RaftNode, invariants: Invariants, machine_of: Callable[[NodeId], Machine | None]) -> int:

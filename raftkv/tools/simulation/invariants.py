@@ -228,12 +228,17 @@ class Invariants:
                 "on another member"
             )
 
+    def acknowledged_index(self, member: NodeId) -> int:
+        """Return the last entry that a member may have helped to commit with its newest acknowledgement, or 0."""
+        term, index = self._acknowledged.get(member, (0, 0))
+        index = min(index, len(self.committed))
+        return index if index and self._committed_in[index - 1] == term else 0
+
     def _check_acknowledged(self, replica: Replica) -> None:
         """Check that a member which starts or ends its recovery holds the entries that it may have helped to commit."""
         node = replica.node
-        term, index = self._acknowledged.get(node.id, (0, 0))
-        index = min(index, len(self.committed))
-        if index <= node.log.snapshot_index or self._committed_in[index - 1] != term:
+        index = self.acknowledged_index(node.id)
+        if index <= node.log.snapshot_index:
             return
         if node.log.term(index) != self.committed[index - 1].term:
             raise Violation(f"I32: {node.id:x} votes normally, but lacks entry {index}, which it has acknowledged")

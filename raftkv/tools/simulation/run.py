@@ -18,6 +18,7 @@ from raftkv.raft import Message
 from raftkv.replica.replica import Replica
 from raftkv.server.member.states import State
 from raftkv.store.engine import MANIFEST, StoreDamaged
+from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.hashing import hash_history
 from raftkv.testing.checkers import guarantees, linearizability, responses
 from raftkv.testing.checkers.history import ClientOperation, History
@@ -39,6 +40,7 @@ from raftkv.tools.simulation.replay import replay_members, replay_steps
 from raftkv.tools.simulation.scheduler import SECOND
 from raftkv.tools.simulation.space import SpaceTrial
 from raftkv.tools.simulation.stalls import StallTrial
+from raftkv.tools.simulation.stored import check_disks
 
 ELECTIONS_TO_COMMIT = 12
 """Election timeouts within which a healthy cluster must commit a write, in addition to `STRAGGLING_SECONDS`."""
@@ -347,8 +349,22 @@ class Simulation:
             if task.done():
                 task.result()
         self._check_safety()
+        self._check_disks()
         if self._archive is not None:
             self._archive.check_restores()
+
+    def _check_disks(self) -> None:
+        """Check the logs and stores of all members, including those that are stopped (I5, I7)."""
+        for number, data in check_disks(self.cluster).items():
+            if data.store is None:
+                continue
+            model = self.replay(data.applied_index)
+            try:
+                _check_keys(data.store, number, model, keys_only=False)
+            except StoreDamaged as damage:
+                if not self.cluster.machines[number].names_damage(damage.message):
+                    raise
+                _check_keys(data.store, number, model, keys_only=True)
 
     def _check_safety(self) -> None:
         model = self.replay()
@@ -393,14 +409,14 @@ class Simulation:
         for process in processes:
             store, number = process.replica.state.store, process.number
             try:
-                _check_keys(process, model, keys_only=False)
+                _check_keys(store, number, model, keys_only=False)
                 # Reading verifies the old versions too.
                 list(store.view().records())
             except StoreDamaged as damage:
                 if not (self._excuse and process.machine.names_damage(damage.message)):
                     raise
                 # Compare only the keys of a damaged store. The hashes below cover the checksums of the values.
-                _check_keys(process, model, keys_only=True)
+                _check_keys(store, number, model, keys_only=True)
             leases = {lease.id: sorted(lease.keys) for lease in process.replica.state.leases.leases.values()}
             if leases != expected_leases:
                 raise Violation(f"I5: member {number} has the leases {leases} instead of {expected_leases}")
@@ -458,14 +474,13 @@ class Simulation:
                 raise Violation(f"I11: the accesses to {key!r} are not linearizable; see --trace")
 
 
-def _check_keys(process: Process, model: Model, *, keys_only: bool) -> None:
-    store = process.replica.state.store
+def _check_keys(store: Store, number: int, model: Model, *, keys_only: bool) -> None:
     everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", keys_only=keys_only)
     expected = list(model.range_at(everything, model.revision).kvs)
     found = list(rpc_pb2.RangeResponse.FromString(b"".join(store.range(everything))).kvs)
     if (store.revision, store.compacted_revision) != (model.revision, model.compacted) or found != expected:
         raise Violation(
-            f"I5: member {process.number} holds revision {store.revision}, compacted {store.compacted_revision} and "
+            f"I5: member {number} holds revision {store.revision}, compacted {store.compacted_revision} and "
             f"{len(found)} keys; the log says {model.revision}, {model.compacted} and {len(expected)} keys"
         )
 

@@ -64,6 +64,7 @@ class Datacenter:
         self._enabled: dict[str, Machine] = {}
         """The machines that the service manager keeps running, by peer URL."""
         self._cancel_crashes: list[Callable[[], None]] = []
+        self._last_checks: list[Callable[[], None]] = []
         self._last_stops: dict[Machine, str] = {}
         self._dead: list[Process] = []
         self._violation = ""
@@ -149,6 +150,10 @@ class Datacenter:
             self.run_for(0.2)
         return True
 
+    def check_if_beyond_repair(self, check: Callable[[], None]) -> None:
+        """Have `require` run a check before it raises BeyondRepair."""
+        self._last_checks.append(check)
+
     def require(self, done: Callable[[], object], problem: str) -> None:
         """Wait until `done()` is true, or report `problem` after `PATIENCE_SECONDS` (I53).
 
@@ -161,6 +166,8 @@ class Datacenter:
         for machine, node in nodes.items():
             absent = {*node.conf_state.voters} - {other.id for other in nodes.values() if other.term == node.term}
             if node.recovering and absent and not node.leader:
+                for check in self._last_checks:
+                    check()
                 raise BeyondRepair(f"{label(machine)} of the deployment is recovering, and a voter is absent")
         raise Violation("\n".join([f"I53 liveness: {problem}", *map(self._describe, self._enabled.values())]))
 

@@ -10,6 +10,7 @@ from raftkv.server.member.states import State
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.deployment.datacenter import CALL_SECONDS, Datacenter, label
 from raftkv.tools.simulation.machine import Machine
+from raftkv.tools.simulation.stored import read_data
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 WRITE_SECONDS = 0.7
@@ -29,6 +30,7 @@ class Service:
         self._replicated: set[bytes] = set(self.acknowledged)
         """The keys that all members had at the last `check`. A restore or a forced start may lose later ones."""
         self._writer = datacenter.client.loop.create_task(self._keep_writing())
+        datacenter.check_if_beyond_repair(self._check_disks)
 
     def _new_put(self) -> rpc_pb2.PutRequest:
         key = f"{self._prefix}/{len(self._attempted)}".encode()
@@ -99,6 +101,17 @@ class Service:
                 raise Violation(f"I50: {label(machine)} lacks {len(lost)} of {len(expected)} acknowledged keys")
         self._replicated = expected
         datacenter.healthy.update(self.machines)
+
+    def _check_disks(self) -> None:
+        """Check the keys of machines that cannot serve. Each acknowledged key must be on one of their disks."""
+        stored = {machine: read_data(machine) for machine in self.machines}
+        keys = {machine: data.put_keys() for machine, data in stored.items() if data.log is not None}
+        for machine, found in keys.items():
+            if foreign := found - self._attempted:
+                raise Violation(f"I51: the disk of {label(machine)} has {len(foreign)} keys of another history")
+        # Until its first machine has data, a history may be waiting for its restore.
+        if keys and (lost := self.acknowledged.difference(*keys.values())):
+            raise Violation(f"I50: no disk has {len(lost)} of {len(self.acknowledged)} acknowledged keys")
 
     def is_whole(self) -> bool:
         """Return whether the machines are exactly the members, and all of them vote."""
