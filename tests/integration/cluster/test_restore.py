@@ -3,11 +3,12 @@
 import os
 import shutil
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client, Put, WatchCompacted
+from raftkv.client import Client, Event, Put, WatchCompacted
 from tests.integration.cluster.store_files import flip_bit
 from tests.support import zygote
 from tests.support.membership import add
@@ -38,7 +39,11 @@ class Saved:
         client.admin.compact(self.compacted, physical=True)
         self.keys = all_keys(client)
         self.before = all_keys(client, self.compacted)
-        self.events = changes(client, self.compacted, self.revision)
+        self.stored_events = changes(client, self.compacted, self.revision)
+        self.events = [
+            replace(one, previous=None) if one.revision == self.compacted else one for one in self.stored_events
+        ]
+        """The events that a snapshot holds. Like etcd's, it lacks what the compacted revision has replaced."""
         self.hash = client.admin.hash_keys().hash
         self.cluster_id = client.admin.status().cluster_id
         done = raftctl("--endpoints", running.endpoints, "snapshot", "save", str(self.file))
@@ -61,14 +66,14 @@ def saved(tmp_path_factory: pytest.TempPathFactory) -> Saved:
     return Saved(tmp_path_factory.mktemp("saved"), KEYS)
 
 
-def check(running: Cluster, saved: Saved) -> None:
+def check(running: Cluster, saved: Saved, events: list[Event[bytes]]) -> None:
     """Check that every member has all the saved data, and that the cluster accepts writes."""
     members = set()
     for member in running.members:
         with member.client() as client:
             assert all_keys(client) == saved.keys
             assert all_keys(client, saved.compacted) == saved.before
-            assert changes(client, saved.compacted, saved.revision) == saved.events
+            assert changes(client, saved.compacted, saved.revision) == events
             assert client.admin.hash_keys().hash == saved.hash
             found = client.lease_info(LEASE, keys=True)
             assert (found.ttl, found.keys) == (5_000, saved.attached)
@@ -86,14 +91,14 @@ def check(running: Cluster, saved: Saved) -> None:
 
 def test_the_store_of_a_stopped_member_is_restored(saved: Saved, tmp_path: Path) -> None:
     with restored(tmp_path, 1, saved.store) as running:
-        check(running, saved)
+        check(running, saved, saved.stored_events)
 
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_restored_cluster_has_all_saved_data(saved: Saved, tmp_path: Path, size: int) -> None:
     assert len(saved.attached) > 20
     with restored(tmp_path, size, saved.file) as running:
-        check(running, saved)
+        check(running, saved, saved.events)
         # The restored data survives a restart.
         for member in running.members:
             member.kill()
@@ -113,7 +118,7 @@ def test_100000_keys_are_restored(tmp_path: Path, size: int) -> None:
     started = time.monotonic()
     with restored(tmp_path / "restored", size, saved.file) as running:
         serving = time.monotonic() - started
-        check(running, saved)
+        check(running, saved, saved.events)
     megabytes = saved.file.stat().st_size / 1e6
     print(f"{len(saved.keys)} keys, {megabytes:.1f} MB, restored and served by {size} after {serving:.1f} s")
 
