@@ -598,6 +598,7 @@ def _build_appliers(
         on_unsynced=unsynced.set,
         rng=random.Random(environment.rng.getrandbits(64)),
         clock=environment.clock,
+        is_catching_up=lambda: state.index < node.leader_commit,
         fragment_bytes=options.watch_fragment_bytes,
         memory=environment.memory,
     )

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import NOBODY, Message, Ready, Role, TimeoutNow
-from raftkv.replica.driver.log_writer import MAX_QUEUED_RESPONSES
+from raftkv.replica.driver.log_writer import LONG_QUEUE
 from raftkv.replica.replica import Replica
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.network import LinkConditions
@@ -157,8 +157,8 @@ def test_a_stalled_log_keeps_nothing_for_each_read(start: Start, reader: str) ->
     others, sent = count_readys(), stage.cluster.network.sent
     stage.run_for(2.0)
     assert probe.stop() < 0.2
-    assert stage.cluster.network.sent - sent > 16 * MAX_QUEUED_RESPONSES
-    assert count_readys() - others <= MAX_QUEUED_RESPONSES
+    assert stage.cluster.network.sent - sent > 16 * LONG_QUEUE
+    assert count_readys() - others <= LONG_QUEUE
     stage.run_for(1.0)
     assert stage.replica(stalled).node.log.durable == stage.replica(stage.first).node.log.last_index
 

@@ -21,7 +21,7 @@ from raftkv.system.failpoints import failpoint
 
 logger = logging.getLogger(__name__)
 
-MAX_QUEUED_RESPONSES: Final = 256
+LONG_QUEUE: Final = 256
 """Length of the queue beyond which a Ready is dropped if it has only messages. The leader probes a lagging follower in
 every ReadIndex round, so a stalled log would otherwise keep a response for each. Raft repeats what is lost."""
 
@@ -103,7 +103,7 @@ class LogWriter:
         """Queue a Ready for the next `sync`, if it has something to persist or to send afterwards."""
         suffix = self._take_identity_suffix()
         group = self._encode(ready, suffix) if ready.must_sync or suffix else None
-        if group is not None or (ready.messages_after_persist and len(self._unsynced) < MAX_QUEUED_RESPONSES):
+        if group is not None or (ready.messages_after_persist and len(self._unsynced) < LONG_QUEUE):
             self._unsynced.append((ready, group))
 
     def expect_snapshot(self, move_into_place: Work, then: Callable[[], None]) -> None:

@@ -82,7 +82,7 @@ class LeaseManager:
             lessor: observes `store`, and tracks the deadlines of its leases.
             propose: replicates an operation through the log.
             linearizable: waits until a read of the local state is linearizable.
-            apply_committed: waits up to some seconds until all committed entries are applied, and returns whether so.
+            apply_committed: waits for the commit index to be applied, as `Consensus.apply_committed` does.
             peers: calls other members.
             forwarder: finds the leader.
             scheduler: encodes the keys of a large lease over several event loop iterations.

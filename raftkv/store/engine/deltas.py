@@ -53,7 +53,7 @@ class Deltas:
     Invariants:
     1. The later files together are less than `MERGE_RATIO` times as large as each file. So the files are few, and a
        change is copied only a logarithmic number of times.
-    2. After a flush, the older files are at most twice as large as the tables and the list of segments.
+    2. The files that a flush keeps are at most twice as large as the tables and the list of segments.
     """
 
     def __init__(self, parts: Sequence[Delta], entries: Mapping[int, bytes], next_serial: int) -> None:

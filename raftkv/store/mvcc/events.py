@@ -31,7 +31,7 @@ class Events:
     def __init__(self, keyspace: Keyspace, first: int, max_bytes: int = UNLIMITED) -> None:
         """Open the changes from position `first` on, which compaction must not have visited yet."""
         self.max_bytes = max_bytes
-        """Maximum size of the events of one response."""
+        """Maximum size of the events that are encoded together."""
         self._view = ReadView(keyspace, first)
         self.end = self._view.now
         """The position after the last change."""

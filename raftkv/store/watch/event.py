@@ -89,7 +89,7 @@ class EventBatch:
 
     def __init__(self, responses: list[Response], used: int = 0) -> None:
         self.responses = responses
-        """The responses. There is none if the options have filtered out all changes."""
+        """The responses; empty if the options have filtered out all changes."""
         self.used = used
         """Index of the first change that is left for the next batch."""
         self.first = responses[0].first if responses else 0

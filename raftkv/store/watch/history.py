@@ -85,7 +85,7 @@ class HistoryBatch:
             header: encodes the response header of a revision.
             fragment_bytes: maximum size of a response fragment.
             clock: returns seconds, for the limit of `BATCH_SECONDS`.
-            max_event_bytes: maximum size of the events of one response.
+            max_event_bytes: maximum size of the events of one `EventBatch`.
         """
         self.first, self.last = first, store.revision
         self._store = store

@@ -100,6 +100,7 @@ class WatchHub(StreamHub):
         memory: MemoryBudget | None = None,
         on_unsynced: Callable[[], None] = lambda: None,
         clock: Callable[[], float] = lambda: 0.0,
+        is_catching_up: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create a hub without streams, at the store's current revision.
 
@@ -111,6 +112,7 @@ class WatchHub(StreamHub):
             memory: counts the watchers and their queues.
             on_unsynced: called when `sync` has work, or `fan_out` has a new chore.
             clock: returns seconds, to limit the duration of a history batch, and for `tick`.
+            is_catching_up: returns whether the member has yet to apply what its leader has committed.
         """
         super().__init__(WatchMemory(memory or MemoryBudget()))
         self._max_event_bytes = self.memory.max_event_bytes
@@ -121,6 +123,10 @@ class WatchHub(StreamHub):
         self._ticked_at = clock()
         self._running_seconds = 0.0
         """The clock of each `Lag`, which stops while the member does not run."""
+        self._is_catching_up = is_catching_up
+        self._ticked_revision = store.revision
+        self._late_revisions = 0
+        """Number of revisions that the member applied while it caught up. A client loses no ground through them."""
         self._share = CatchUpShare(store)
         self._unsynced = 0
         self.fragment_bytes = fragment_bytes
@@ -205,6 +211,8 @@ class WatchHub(StreamHub):
         if start_revision > self.revision:
             watcher.stream.future[watcher] = None
         if 0 < start_revision <= self.revision or self._notifying:
+            if watcher.stream.lag is not None:
+                watcher.stream.lag.forget_distance()
             self._unsync(watcher, start_revision or self._store.revision + 1)
         else:
             watcher.next_revision = start_revision or self.revision + 1
@@ -249,6 +257,7 @@ class WatchHub(StreamHub):
             self._unsync(watcher, max(watcher.next_revision, self.revision + 1))
         self._index.clear()
         self.revision, self._position = self._store.revision, self._store.position
+        self._count_revisions(late=True)
 
     # Synced watchers
 
@@ -473,7 +482,7 @@ class WatchHub(StreamHub):
         """Record that the client of a stream has read, and let its unsynced watchers continue if there is room."""
         lag = stream.lag
         if lag is not None and lag.end_wait(self._running_seconds):
-            lag.compare(self.revision - min(map(_position, stream.unsynced)))
+            lag.compare(self._ticked_revision - self._late_revisions - min(map(_position, stream.unsynced)))
         if stream not in self._resumable:
             self._resume_or_pause(stream)
 
@@ -492,6 +501,12 @@ class WatchHub(StreamHub):
         """Advance the time by which clients are judged to be slow. Call it at least once a second."""
         before, self._ticked_at = self._ticked_at, self._clock()
         self._running_seconds += min(self._ticked_at - before, MAX_TICK_SECONDS)
+        self._count_revisions(late=self._is_catching_up())
+
+    def _count_revisions(self, *, late: bool) -> None:
+        if late:
+            self._late_revisions += self.revision - self._ticked_revision
+        self._ticked_revision = self.revision
 
     @property
     def can_sync(self) -> bool:

@@ -40,6 +40,10 @@ class Lag:
         return self._waited >= PATIENCE_SECONDS
 
     def compare(self, revisions: int) -> None:
-        """Record by how many revisions the client is behind. It is slow unless that is less than the last time."""
+        """Record the client's distance (revisions, plus any constant). It is slow unless that has shrunk."""
         self.slow = self.slow or revisions >= self._revisions
         self._revisions, self._waited = revisions, 0.0
+
+    def forget_distance(self) -> None:
+        """Let the next `compare` only measure, because a new watcher has added history to what the client lacks."""
+        self._revisions = UNLIMITED

@@ -104,3 +104,18 @@ def test_the_backlog_of_a_client_that_loses_ground_is_merged(world: World, behin
         world.catch_up()
     world.settle()
     assert len(revisions(behind)) < len(flat(behind)) / 2
+
+
+@pytest.mark.parametrize("cause", ["the member catches up", "a new watcher"])
+def test_a_client_loses_no_ground_through_old_revisions(world: World, behind: Client, cause: str) -> None:
+    world.catching_up = cause == "the member catches up"
+    for step in range(4):
+        if world.catching_up:
+            world.put_together([b"k"] * 20, VALUE)
+        elif step == 3:
+            behind.create(watching(b"other", start=1))
+        world.wait(PATIENCE_SECONDS / 2)
+        behind.take()
+        world.catch_up()
+    world.settle()
+    assert len(revisions(behind)) == len(flat(behind))

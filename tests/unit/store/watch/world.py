@@ -215,6 +215,7 @@ class World:
         self.seconds_per_reading = 0.0
         """Time that passes whenever the hub reads its clock."""
         self._seconds = 0.0
+        self.catching_up = False
         self.hub = WatchHub(
             self.store,
             lambda revision: headers.encode(revision, TERM),
@@ -223,6 +224,7 @@ class World:
             memory=MemoryBudget(max_bytes, limited=limited),
             on_unsynced=self._unsynced,
             clock=self._clock,
+            is_catching_up=lambda: self.catching_up,
         )
         self._flush: Flush | None = None
         self.run: Callable[[Task[None]], None] = finish
