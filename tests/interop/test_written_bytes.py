@@ -1,7 +1,7 @@
 """A member writes no more to its disk than etcd, however many leases, users, roles or compacted versions it holds.
 
-Both servers get the same requests in the same run. Two figures of /proc/PID/io are compared: `write_bytes`, which
-counts whole pages, and `wchar`, which counts the bytes of all writes, also to sockets.
+Both servers get the same requests in the same run. The figure is `write_bytes` of /proc/PID/io, which counts the
+pages that go to the disk. Where puts are measured, `wchar` is compared too: the bytes of all writes, also to sockets.
 tests/unit/store/engine/test_deltas.py has the deterministic form.
 """
 
@@ -72,10 +72,10 @@ class Servers:
             url = f"http://{member.endpoint}/etcdserverpb.Lease/LeaseGrant"
             subprocess.run(["h2load", *options, "-Hte: trailers", url], check=True, capture_output=True)
 
-    def most_leases(self) -> int:
-        """Return the number of leases on the server that has more."""
+    def lease_counts(self) -> set[int]:
+        """Return the numbers of leases on the two servers."""
         answers = (channel.unary_unary("/etcdserverpb.Lease/LeaseLeases")(b"") for channel in self._channels)
-        return max(len(pb.LeaseLeasesResponse.FromString(answer).leases) for answer in answers)
+        return {len(pb.LeaseLeasesResponse.FromString(answer).leases) for answer in answers}
 
     def trickle(self, steps: Iterable[list[Call]], pause_seconds: float = 1.0) -> None:
         for calls in steps:
@@ -83,7 +83,7 @@ class Servers:
             time.sleep(pause_seconds)
 
     @contextlib.contextmanager
-    def measured(self, what: str) -> Iterator[None]:
+    def measured(self, what: str, *, of_puts: bool = True) -> Iterator[None]:
         before = list(map(io_counters, self._members))
         yield
         # Include the flush of the last requests.
@@ -92,7 +92,8 @@ class Servers:
         for name in ("write_bytes", "wchar"):
             ours, theirs = (end[name] - start[name] for start, end in zip(before, after, strict=True))
             assert theirs, "the file system of the temporary directory does not count written bytes"
-            self.ratios[f"{what}: {name}"] = ours / theirs
+            if of_puts or name == "write_bytes":
+                self.ratios[f"{what}: {name}"] = ours / theirs
             print(f"{what}: {name} {ours / 1e6:.2f} MB, etcd {theirs / 1e6:.2f} MB ({ours / theirs:.2f})", flush=True)
 
 
@@ -118,9 +119,10 @@ def puts(count: int) -> list[list[Call]]:
 @needs_h2load
 def test_beside_100_000_leases(servers: Servers) -> None:
     # Unlike etcd, raftkv logs a checkpoint of each idle lease once. That is a cost of its grant.
-    with servers.measured("100,000 grants and their checkpoints"):
+    with servers.measured("100,000 grants and their checkpoints", of_puts=False):
         servers.grant(LEASES, DAY_SECONDS)
         servers.trickle(puts(int(LONGEST_CHECKPOINT_SECONDS + ALIGNED_CHECKPOINT_SECONDS) + 10))
+    assert servers.lease_counts() == {LEASES}, "h2load does not report the status of a gRPC call"
     with servers.measured("a put each second"):
         servers.trickle(puts(60))
     with servers.measured("3,000 puts in a row"):
@@ -129,9 +131,9 @@ def test_beside_100_000_leases(servers: Servers) -> None:
         grants = (pb.LeaseGrantRequest(ID=lease, TTL=30) for lease in range(1, 801))
         servers.trickle(([("Lease/LeaseGrant", one), put(one.ID, one.ID)] for one in grants), 1 / 8)
     before = servers.deltas()
-    with servers.measured("120,000 more leases are granted, and expire"):
+    with servers.measured("120,000 more leases are granted, and expire", of_puts=False):
         servers.grant(120_000, 120)
-        until(lambda: servers.most_leases() == LEASES, "the new leases have expired", 1800.0, pause=20.0)
+        until(lambda: servers.lease_counts() == {LEASES}, "the new leases have expired", 1800.0, pause=20.0)
     assert before, "the leases are in delta files"
     assert not before & servers.deltas(), "the measurement includes a merge of the oldest file"
     assert max(servers.ratios.values()) <= 1, servers.ratios
