@@ -69,6 +69,10 @@ class Namespaces:
             raise OSError(f"{error}: {needs}; otherwise use network='proxies'") from error
 
     def attach(self, name: str, create: MemberFactory) -> MemberProcess:
+        return create(self.add_host(name))
+
+    def add_host(self, name: str) -> Address:
+        """Create a namespace on the bridge, and return its address."""
         with self._lock:
             space = self._namespaces[name] = _new_name()
             host = self._addresses[name] = f"{self._net}.{len(self._namespaces)}"
@@ -79,7 +83,7 @@ class Namespaces:
             _run("ip", "-n", space, "link", "set", "lo", "up")
             _run("ip", "-n", space, "link", "set", "eth0", "up")
             self._install({name})
-        return create(Address(_PORTS, host, prefix=("ip", "netns", "exec", space)))
+        return Address(_PORTS, host, prefix=("ip", "netns", "exec", space))
 
     def cut(self, links: Collection[Link]) -> Undo:
         to_clients = [(source, f"OUTPUT -d {self._addresses[target]}") for source, target in links if target == CLIENTS]

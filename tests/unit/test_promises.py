@@ -59,7 +59,7 @@ def test_no_container_has_privileges() -> None:
 
 
 def test_every_dependency_is_pinned_with_a_hash() -> None:
-    locks = "".join(lock.read_text() for lock in (ROOT / "requirements").glob("*.lock"))
+    locks = "".join(lock.read_text() for lock in (ROOT / "requirements").rglob("*.lock"))
     requirements = locks.replace("\\\n", "").splitlines()
     assert requirements
     assert [line for line in requirements if not re.match(r"\S+==.*--hash=sha256:", line)] == []

@@ -1,0 +1,4 @@
+"""Code that runs in the environment of a program. It can import only that program and the standard library.
+
+`python -m tests.interop.programs.drivers MODULE HOST PORT` serves the functions of a module here over XML-RPC.
+"""
