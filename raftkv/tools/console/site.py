@@ -25,7 +25,8 @@ from urllib.parse import unquote
 
 from raftkv.client import ClientError, OutcomeUnknown
 from raftkv.system import signals, terminal
-from raftkv.transport.http import HttpServer, listen
+from raftkv.system.listening import listen
+from raftkv.transport.http import HttpServer
 from raftkv.transport.http.asgi import Receive, Scope, Send, respond
 
 Json = dict[str, Any]

@@ -19,10 +19,9 @@ In reading order:
     handshakes, tls_transport the TLS layer of an accepted connection
 """
 
-from raftkv.system.listening import listen
 from raftkv.transport.http.connection import MAX_STREAMS, STREAM_WINDOW_BYTES
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.server import HttpServer
 from raftkv.transport.http.tls import Tls
 
-__all__ = ["MAX_STREAMS", "STREAM_WINDOW_BYTES", "HttpServer", "ServerLoad", "Tls", "listen"]
+__all__ = ["MAX_STREAMS", "STREAM_WINDOW_BYTES", "HttpServer", "ServerLoad", "Tls"]

@@ -6,8 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
+from raftkv.system.listening import listen
 from raftkv.transport.grpc import Multiplexer
-from raftkv.transport.http import HttpServer, listen
+from raftkv.transport.http import HttpServer
 from tests.unit.server.gateway.service import Service
 
 

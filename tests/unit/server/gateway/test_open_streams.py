@@ -10,8 +10,9 @@ from h2.settings import SettingCodes
 from raftkv.server.gateway import Gateway
 from raftkv.server.gateway.router import PageResponse, Router
 from raftkv.system.budget import MemoryBudget
+from raftkv.system.listening import listen
 from raftkv.transport.grpc import Multiplexer
-from raftkv.transport.http import HttpServer, ServerLoad, listen
+from raftkv.transport.http import HttpServer, ServerLoad
 from tests.support.waiting import until
 from tests.unit.server.gateway.service import LIMIT, Service
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, Wire, connect

@@ -6,7 +6,8 @@ from typing import Any
 
 from h2.settings import SettingCodes
 
-from raftkv.transport.http import HttpServer, listen
+from raftkv.system.listening import listen
+from raftkv.transport.http import HttpServer
 from raftkv.transport.http.asgi import DIRECT, ASGIApp, Receive, Scope, Send
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import Wire, connect

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.transport.http import HttpServer, Tls, frames, listen
+from raftkv.system.listening import listen
+from raftkv.transport.http import HttpServer, Tls, frames
 from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.grpc.service import Service

@@ -12,7 +12,8 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
 from raftkv.protocol.status import Code
-from raftkv.transport.http import MAX_STREAMS, HttpServer, listen
+from raftkv.system.listening import listen
+from raftkv.transport.http import MAX_STREAMS, HttpServer
 from tests.unit.transport.grpc.hosting import wired
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, Wire, connect, message

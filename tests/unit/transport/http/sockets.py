@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator, Callable
 
 import hpack
 
-from raftkv.transport.http import HttpServer, Tls, frames, listen
+from raftkv.system.listening import listen
+from raftkv.transport.http import HttpServer, Tls, frames
 from raftkv.transport.http.asgi import ASGIApp
 
 WAIT_SECONDS = 90.0

@@ -9,7 +9,8 @@ import time
 
 import pytest
 
-from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen
+from raftkv.system.listening import listen
+from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
 from raftkv.transport.http.http2 import FRAMES_PER_WORK
 from raftkv.transport.http.limits import BATCH_WORK, MAX_BATCH_WORK, WORK_SECONDS
 from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS

@@ -16,7 +16,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.transport.http import HttpServer, ServerLoad, Tls, frames, handshakes, listen
+from raftkv.system.listening import listen
+from raftkv.transport.http import HttpServer, ServerLoad, Tls, frames, handshakes
 from raftkv.transport.http import server as module
 from raftkv.transport.http.connection_budget import ConnectionBudget
 from tests.support.certificates import Authority, trusting

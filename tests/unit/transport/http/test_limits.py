@@ -7,7 +7,8 @@ import pytest
 
 from raftkv.server.config import Config
 from raftkv.system.budget import MemoryBudget
-from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen, unread_responses
+from raftkv.system.listening import listen
+from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, unread_responses
 from raftkv.transport.http import limits as http_limits
 from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import Receive, Scope, Send

@@ -8,7 +8,8 @@ from pathlib import Path
 import hpack
 import pytest
 
-from raftkv.transport.http import HttpServer, Tls, frames, listen
+from raftkv.system.listening import listen
+from raftkv.transport.http import HttpServer, Tls, frames
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.memory import GET, App, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, read_to_end, serving

@@ -5,7 +5,8 @@ import contextlib
 import ssl
 from collections.abc import AsyncIterator
 
-from raftkv.transport.http import HttpServer, Tls, listen
+from raftkv.system.listening import listen
+from raftkv.transport.http import HttpServer, Tls
 from raftkv.transport.http.asgi import CERTIFICATE_USER, Receive, Scope, Send
 
 WAIT_SECONDS = 90.0

@@ -6,8 +6,9 @@ import random
 from collections.abc import AsyncIterator, Callable
 
 from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Message
+from raftkv.system.listening import listen
 from raftkv.transport.grpc import App, Method
-from raftkv.transport.http import HttpServer, listen
+from raftkv.transport.http import HttpServer
 from raftkv.transport.peer import PeerAuthenticator, PeerTransport
 from raftkv.transport.peer.addresses import AddressBook
 from raftkv.transport.peer.paths import MESSAGES

@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from raftkv.system.listening import listen
 from raftkv.transport.grpc import App
-from raftkv.transport.http import HttpServer, listen
+from raftkv.transport.http import HttpServer
 from raftkv.transport.peer import happy_eyeballs, resolver
 from raftkv.transport.peer.connection import Dialer, UnaryConnection
 from raftkv.transport.peer.resolver import Resolver

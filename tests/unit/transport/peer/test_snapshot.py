@@ -15,8 +15,9 @@ import pytest
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConfState, InstallSnapshot, SnapshotMetadata
+from raftkv.system.listening import listen
 from raftkv.transport.grpc import App, Context, Method, Requests
-from raftkv.transport.http import HttpServer, listen
+from raftkv.transport.http import HttpServer
 from raftkv.transport.peer import codec, snapshot
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.paths import SNAPSHOT

@@ -14,8 +14,9 @@ import h2.settings
 import pytest
 
 from raftkv.protocol.status import StatusError
+from raftkv.system.listening import listen
 from raftkv.transport.grpc import App, Context, Method
-from raftkv.transport.http import HttpServer, Tls, frames, listen
+from raftkv.transport.http import HttpServer, Tls, frames
 from raftkv.transport.http.tls import DialTls
 from raftkv.transport.peer import connection
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO, PeerAuthenticator
