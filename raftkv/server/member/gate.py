@@ -23,6 +23,7 @@ from raftkv.system.slices import end_in_slices
 from raftkv.transport.grpc import App, Context, Kind, Method, Response, respond_after
 from raftkv.transport.grpc.timing import with_timing
 from raftkv.transport.http import ServerLoad
+from raftkv.transport.http.account import WAITING_EIGHTHS
 
 NEVER_WAIT = (STATUS, "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Maintenance/Snapshot", RELAY, "/grpc.health.")
 """Beginnings of the paths that operators and probes need while there is no quorum."""
@@ -198,10 +199,14 @@ class ClientGate:
         """Raise Overloaded unless the call, which is counted already, can stay for as long as its client likes.
 
         Half of the budget stays free for the index, which may not be loaded yet, and the reserve for calls that never
-        wait. One connection may take half of the rest.
+        wait. One connection may take half of the rest. Strangers, which all new connections are without a replica, stay
+        within half of their caps, at which whole connections would be closed.
         """
-        memory, held_bytes = self._load.memory, 0 if context.account is None else context.account.total_bytes
-        if memory.client_bytes > memory.max_bytes // 2 or held_bytes > memory.max_bytes // 4 or not memory.has_room():
+        memory, account = self._load.memory, context.account
+        is_full = memory.client_bytes > memory.max_bytes // 2 or not memory.has_room()
+        if account is not None:
+            is_full |= account.total_bytes > memory.max_bytes // 4 or account.is_crowded(WAITING_EIGHTHS)
+        if is_full:
             self._load.refused_calls += 1
             raise Overloaded(f"calls are waiting, because {self.reason}")
 

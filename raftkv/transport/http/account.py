@@ -19,6 +19,12 @@ MAX_STRANGERS_BYTES: Final = 256 << 20
 """Memory of the calls and buffers of all strangers in a large budget."""
 MAX_STRANGER_BYTES: Final = 16 << 20
 """Memory of one stranger in a large budget. The largest request fits, so that its expired token is reported."""
+WAITING_EIGHTHS: Final = 4
+"""Share of the strangers' caps up to which their calls may wait for a member that does not serve yet."""
+ADMITTED_EIGHTHS: Final = 3
+"""Share up to which their large requests are admitted. While one arrives, it counts twice: reserved and buffered."""
+BUFFERED_EIGHTHS: Final = 5
+"""Share up to which their requests are buffered before a call reads them. At the caps, whole connections are closed."""
 
 
 class Role(Enum):
@@ -151,6 +157,8 @@ class Account:
             # Leave room for buffers, so that the call is refused before its connection is evicted.
             if self.total_bytes + size > min(ledger.max_stranger_bytes, ledger.strangers_cap()) * 7 // 8:
                 return False
+            if size > SMALL_BYTES and self.is_crowded(ADMITTED_EIGHTHS):
+                return False
             return priority is not Priority.BULK or memory.has_room(size)
         if priority is Priority.BULK:
             return self.total_bytes + size <= ledger.max_client_bytes and memory.has_room(size)
@@ -161,6 +169,19 @@ class Account:
             return True
         # The response to a write can exceed the budget. It must not take the reserve from other connections.
         return ledger.total_bytes + size <= extra
+
+    def is_crowded(self, eighths: int) -> bool:
+        """Return whether this is a stranger, and it or all strangers use more than `eighths` of their cap.
+
+        The connections themselves are left out of the sum and its cap, because they have room of their own.
+        """
+        if self.role is not Role.STRANGER:
+            return False
+        ledger = self.ledger
+        if self.total_bytes > ledger.max_stranger_bytes * eighths // 8:
+            return True
+        fixed_bytes = ledger.strangers_fixed_bytes
+        return ledger.strangers_bytes - fixed_bytes > (ledger.strangers_cap() - fixed_bytes) * eighths // 8
 
     def _share(self, priority: Priority, is_next: bool) -> int:
         """Return the share of the reserve that a call may use, in 32nds. `Priority` explains the numbers."""

@@ -15,7 +15,7 @@ from typing import Final
 
 from raftkv.system.slices import end_in_slices
 from raftkv.transport.http import frames, limits
-from raftkv.transport.http.account import SMALL_BYTES, Account, Priority, Role
+from raftkv.transport.http.account import BUFFERED_EIGHTHS, SMALL_BYTES, Account, Priority, Role
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
@@ -31,6 +31,8 @@ STREAM_WINDOW_BYTES: Final = 4 << 20
 """Flow-control window of a request: bytes accepted before the application reads them."""
 CONNECTION_WINDOW_BYTES: Final = 16 * STREAM_WINDOW_BYTES
 """Flow-control window of a connection. If it were as small as a stream's, one unread request would block all others."""
+_PROBE_BYTES: Final = 4 << 10
+"""Size of a request below which it is buffered even for a crowded stranger, because it may be a probe or a login."""
 PROGRESS_SECONDS = 1.0
 """Interval at which a member gets a WINDOW_UPDATE while its data arrives. On a slow link its pings wait behind that
 data, so it could not otherwise tell a slow connection from a dead one."""
@@ -330,7 +332,7 @@ class Connection(StreamOwner):
             self.reset(stream, ErrorCode.FLOW_CONTROL_ERROR, size)
         elif remaining is not None and (remaining < 0 or (remaining and flags & frames.END_STREAM)):
             self.reset(stream, ErrorCode.PROTOCOL_ERROR, size)
-        elif stream.unread_bytes > SMALL_BYTES and stream.untouched and not self._may_buffer():
+        elif stream.unread_bytes and stream.untouched and not self._may_buffer(stream.unread_bytes):
             self.load.refused_calls += 1
             self.reset(stream, ErrorCode.REFUSED_STREAM, size)
         else:
@@ -340,10 +342,14 @@ class Connection(StreamOwner):
             if flags & frames.END_STREAM:
                 stream.end_request()
 
-    def _may_buffer(self) -> bool:
-        """Return whether a large request may keep arriving. Refusing it spares the connection's other calls."""
-        memory = self.account.ledger.memory
-        return self.account.role is Role.MEMBER or memory.free_bytes > -memory.reserve_bytes // 2
+    def _may_buffer(self, unread_bytes: int) -> bool:
+        """Return whether a request may keep arriving. Refusing it spares the connection's other calls."""
+        account = self.account
+        if unread_bytes >= _PROBE_BYTES and account.is_crowded(BUFFERED_EIGHTHS):
+            return False
+        memory = account.ledger.memory
+        is_exempt = unread_bytes <= SMALL_BYTES or account.role is Role.MEMBER
+        return is_exempt or memory.free_bytes > -memory.reserve_bytes // 2
 
     def _receive_block(self, flags: int, stream_id: int, block: bytes) -> None:
         self._budget -= 1 + len(block) // 64

@@ -114,26 +114,44 @@ def test_a_put_at_the_first_member_waits_for_the_others_and_for_a_restart_of_all
             three.kill()
 
 
-def test_calls_that_wait_stay_within_the_memory_budget(tmp_path: Path) -> None:
-    """The budget is 96 MiB, and the calls have 200 MiB. Probes and Status still work."""
-    with cluster(tmp_path, 2, "--memory-limit-bytes", str(192 * MIB)) as two, contextlib.ExitStack() as stack:
+@pytest.mark.parametrize(
+    ("state", "value_bytes", "calls", "max_waiting", "min_served"),
+    [("catching-up", MIB, 200, 48, 20), ("starting", MIB, 200, 12, 4), ("starting", 60_000, 680, 210, 100)],
+)
+def test_calls_that_wait_stay_within_the_memory_budget(
+    tmp_path: Path, state: str, value_bytes: int, calls: int, max_waiting: int, min_served: int
+) -> None:
+    """The budget is 96 MiB. Calls get half of it, or an eighth at a starting member, where all clients are strangers.
+
+    No connection is closed for them, and probes and Status still work.
+    """
+    with Cluster(tmp_path, 2, "--memory-limit-bytes", str(192 * MIB)) as two, contextlib.ExitStack() as stack:
         member, other = two.members
-        flush(member)
-        two.kill()
+        if state == "catching-up":
+            two.start()
+            flush(member)
+            two.kill()
         member.start()
-        member.wait_started()
-        request = pb.PutRequest(key=b"k", value=bytes(MIB)).SerializeToString()
+        if state == "catching-up":
+            member.wait_started()
+        request = pb.PutRequest(key=b"k", value=bytes(value_bytes)).SerializeToString()
         channels = [stack.enter_context(connect(member)) for _ in range(4)]
-        waiting = [channel.unary_unary(PUT).future(request, CALL_SECONDS) for channel in channels for _ in range(50)]
-        until(lambda: sum(not put.done() for put in waiting) <= 48, "all calls beyond half of the budget are refused")
-        refusals = {(put.code(), put.details().partition(",")[0]) for put in waiting if put.done()}
-        assert (grpc.StatusCode.UNAVAILABLE, "raftkv: too many calls are waiting") in refusals
+        waiting = [one.unary_unary(PUT).future(request, CALL_SECONDS) for one in channels for _ in range(calls // 4)]
+        until(lambda: sum(not put.done() for put in waiting) <= max_waiting, "the excess calls are refused")
         assert get(member, "/livez")[0] == 200
-        channels[0].unary_unary(STATUS)(b"", CALL_SECONDS)
+        assert metric(member, f'raftkv_member_state{{state="{state}"}}') == 1
+        if state == "catching-up":
+            channels[0].unary_unary(STATUS)(b"", CALL_SECONDS)
         assert member.peak_resident_bytes() < 192 * MIB
         other.start()
         until(lambda: all(put.done() for put in waiting), "the calls are served")
-        assert sum(put.exception() is None for put in waiting) >= 20
+        refusals = {(put.code(), put.details().partition(",")[0]) for put in waiting if put.exception()}
+        assert {code for code, _ in refusals} == {grpc.StatusCode.UNAVAILABLE}
+        # A stranger's large request is refused before it has arrived.
+        cause = "bytes of requests" if (state, value_bytes) == ("starting", MIB) else "calls are waiting"
+        assert any(text.startswith(f"raftkv: too many {cause}") for _, text in refusals)
+        assert "closing the connection" not in member.log()
+        assert sum(put.exception() is None for put in waiting) >= min_served
 
 
 def test_a_member_that_stops_refuses_the_calls_that_wait(tmp_path: Path) -> None:

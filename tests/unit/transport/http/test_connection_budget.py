@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.server.config.memory import memory_budget
 from raftkv.system.budget import MemoryBudget
-from raftkv.transport.http.account import Account, Priority, Role
+from raftkv.transport.http.account import WAITING_EIGHTHS, Account, Priority, Role
 from raftkv.transport.http.connection_budget import MAX_GRACE_SECONDS, STALLED_SECONDS, ConnectionBudget
 from raftkv.transport.http.handshakes import TLS_BYTES
 
@@ -57,6 +57,24 @@ async def test_strangers_are_capped_alone_and_together() -> None:
     for one in (probe, *crowd):
         one.close()
     assert budget.ledger.strangers_bytes == budget.ledger.memory.used_bytes == 0
+
+
+async def test_the_calls_of_strangers_are_refused_long_before_their_connections_are_closed() -> None:
+    """The cap is 24 MiB, and 12 MiB for one. Idle connections do not count."""
+    budget = new_budget(10_000)
+    first, second, third, client = *(connect(budget) for _ in range(3)), connect(budget, Role.CLIENT)
+    for _ in range(300):
+        connect(budget).count_fixed(TLS_BYTES)
+    first.count(7 * MIB)
+    assert (first.is_crowded(WAITING_EIGHTHS), third.is_crowded(WAITING_EIGHTHS)) == (True, False)
+    assert third.has_room(MIB, Priority.BULK)
+    second.count(4 * MIB)
+    assert not third.has_room(MIB, Priority.BULK)
+    assert not third.is_crowded(WAITING_EIGHTHS)
+    second.count(2 * MIB)
+    assert (third.is_crowded(WAITING_EIGHTHS), client.is_crowded(WAITING_EIGHTHS)) == (True, False)
+    assert third.has_room(1000, Priority.URGENT)
+    assert not budget.evictions
 
 
 async def test_an_idle_fleet_with_tls_fits_among_the_strangers() -> None:
