@@ -337,6 +337,33 @@ class LeaseRenewResponse(_message.Message):
     ttls: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, ttls: _Optional[_Iterable[int]] = ...) -> None: ...
 
+class RenewalCheck(_message.Message):
+    __slots__ = ("id", "metadata", "certificate_user")
+    class MetadataEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    ID_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_USER_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    metadata: _containers.ScalarMap[str, str]
+    certificate_user: str
+    def __init__(self, id: _Optional[int] = ..., metadata: _Optional[_Mapping[str, str]] = ..., certificate_user: _Optional[str] = ...) -> None: ...
+
+class RenewalVerdict(_message.Message):
+    __slots__ = ("code", "message", "user")
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    code: int
+    message: str
+    user: str
+    def __init__(self, code: _Optional[int] = ..., message: _Optional[str] = ..., user: _Optional[str] = ...) -> None: ...
+
 class Introduction(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

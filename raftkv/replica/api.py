@@ -16,6 +16,7 @@ from raftkv.replica.requests.key_reader import KeyReader
 from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.requests.reconciler import Reconciler
+from raftkv.replica.requests.renewal_access import RenewalAccess
 from raftkv.replica.requests.standing import Standing
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.protocols import Until
@@ -88,6 +89,8 @@ class ReplicaApi(NamedTuple):
     """Checks passwords, and identifies callers."""
     leases: LeaseManager
     """Renews leases at the leader."""
+    renewal_access: RenewalAccess
+    """Lets the leader check who may renew a lease."""
     leadership: Leadership
     """Waits for a leader, and transfers leadership."""
     member_changes: MemberChanges

@@ -61,6 +61,7 @@ from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.requests.password_checker import PasswordChecker
 from raftkv.replica.requests.probes import Prober
 from raftkv.replica.requests.reconciler import Reconciler
+from raftkv.replica.requests.renewal_access import RenewalAccess
 from raftkv.replica.requests.rolling_restart import RollingRestart
 from raftkv.replica.requests.standing import Standing
 from raftkv.replica.requests.status import MemberStatus
@@ -173,6 +174,7 @@ def connect(
         hub=appliers.hub,
         authenticator=requests.authenticator,
         leases=requests.leases,
+        renewal_access=requests.renewal_access,
         leadership=inputs.leadership,
         member_changes=requests.member_changes,
         reconciler=requests.reconciler,
@@ -363,6 +365,7 @@ class _Requests(NamedTuple):
     reader: KeyReader
     authenticator: Authenticator
     leases: LeaseManager
+    renewal_access: RenewalAccess
     scrubber: Scrubber
     member_changes: MemberChanges
     reconciler: Reconciler
@@ -411,6 +414,16 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         rng=environment.rng,
         election_seconds=options.election_seconds,
     )
+    renewal_access = RenewalAccess(
+        state.auth,
+        state.authorizer,
+        authenticator,
+        linearizable=core.consensus.linearizable,
+        scheduler=runtime.scheduler,
+        forwarder=forwarder,
+        peers=environment.peers,
+        call_seconds=2 * options.election_seconds,
+    )
     scrubber = Scrubber(state.store, jobs=runtime.jobs, thread=environment.background_thread)
     member_changes = MemberChanges(
         node,
@@ -453,6 +466,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         reader,
         authenticator,
         leases,
+        renewal_access,
         scrubber,
         member_changes,
         reconciler,

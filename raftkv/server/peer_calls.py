@@ -18,7 +18,14 @@ def absent_methods() -> dict[str, Method]:
 
         return Method.unary(refuse)
 
-    for_leader = (paths.LEASE_RENEW, paths.LEASE_TIME_TO_LIVE, paths.CHANGE_MEMBERS, paths.RECONCILE, paths.REJOIN)
+    for_leader = (
+        paths.LEASE_RENEW,
+        paths.CHECK_RENEWAL,
+        paths.LEASE_TIME_TO_LIVE,
+        paths.CHANGE_MEMBERS,
+        paths.RECONCILE,
+        paths.REJOIN,
+    )
     for_member = (
         paths.PROBE,
         paths.RELAY,
@@ -42,6 +49,10 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
         leases, wanted = as_leader(context).leases, decode(peer_pb2.LeaseRenewRequest, request)
         ttls = await leases.renew_here(wanted.ids, wait_for_log=wanted.wait_for_log)
         return peer_pb2.LeaseRenewResponse(ttls=ttls).SerializeToString()
+
+    async def check_renewal(request: bytes, context: Context) -> bytes:
+        access = as_leader(context).renewal_access
+        return (await access.answer(decode(peer_pb2.RenewalCheck, request))).SerializeToString()
 
     async def lease_time_to_live(request: bytes, context: Context) -> bytes:
         return await as_leader(context).leases.time_to_live_here(decode(rpc_pb2.LeaseTimeToLiveRequest, request))
@@ -83,6 +94,7 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
 
     return {
         paths.LEASE_RENEW: Method.unary(lease_renew),
+        paths.CHECK_RENEWAL: Method.unary(check_renewal),
         paths.LEASE_TIME_TO_LIVE: Method.unary(lease_time_to_live),
         paths.CHANGE_MEMBERS: Method.unary(change_members),
         paths.RECONCILE: Method.unary(reconcile),

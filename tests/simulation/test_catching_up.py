@@ -14,7 +14,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.access import RULES
-from raftkv.server.api.drain import KEEP_ALIVE, WATCH
+from raftkv.server.api.drain import KEEP_ALIVE, MAX_RETURNS, WATCH
 from raftkv.server.member.states import State
 from raftkv.store.engine import MANIFEST
 from raftkv.tools.simulation.calls import Exchange, Metadata
@@ -135,8 +135,8 @@ def enable_auth(cluster: SimulatedCluster) -> None:
     change(cluster, "AuthEnable", pb.AuthEnableRequest())
 
 
-def log_in(cluster: SimulatedCluster) -> Metadata:
-    request = pb.AuthenticateRequest(name="root", password="secret").SerializeToString()
+def log_in(cluster: SimulatedCluster, name: str = "root") -> Metadata:
+    request = pb.AuthenticateRequest(name=name, password="secret").SerializeToString()
     answer = call(cluster, cluster.leader().number, "/etcdserverpb.Auth/Authenticate", request)
     return (("token", pb.AuthenticateResponse.FromString(answer).token),)
 
@@ -230,12 +230,44 @@ def test_old_access_rules_refuse_no_renewal(cluster: SimulatedCluster) -> None:
     cluster.run_for(3.0)
     kill(cluster)
     change(cluster, "AuthDisable", pb.AuthDisableRequest(), root)
+    start_without_applying(cluster)
+    assert Call(cluster, KEEP_ALIVE, renewal).result(pb.LeaseKeepAliveResponse).TTL == 600
+    assert cluster.process(0).state is State.CATCHING_UP
+
+
+def test_the_leader_checks_the_tokens_that_the_member_does_not_know(cluster: SimulatedCluster) -> None:
+    renewal = grant(cluster)
+    call(cluster, 0, PUT, pb.PutRequest(key=b"key", lease=renewal.ID).SerializeToString())
+    change(cluster, "UserAdd", pb.AuthUserAddRequest(name="guest", password="secret"))
+    enable_auth(cluster)
+    cluster.run_for(3.0)
+    kill(cluster)
+    root, guest = log_in(cluster), log_in(cluster, "guest")
     applier = start_without_applying(cluster)
-    stream = Call(cluster, KEEP_ALIVE, renewal)
-    cluster.run_for(LONG_SECONDS)
-    assert stream.waits
+    streams = [Call(cluster, KEEP_ALIVE, renewal, (*client, *root)) for client in ((), GO, OWN)]
+    assert cluster.run_until(lambda: not any(stream.waits for stream in streams), 1.0)
+    assert [stream.result(pb.LeaseKeepAliveResponse).TTL for stream in streams] == [600] * 3
+    forged = (("token", "forged.1"),)
+    for token, error in [((), errors.UserEmpty), (forged, errors.InvalidAuthToken), (guest, errors.PermissionDenied)]:
+        with pytest.raises(StatusError, match=error.TEXT):
+            Call(cluster, KEEP_ALIVE, renewal, token).result(pb.LeaseKeepAliveResponse)
+    assert cluster.process(0).state is State.CATCHING_UP
+
     cluster.process(0).loop.run_in(applier.resume)
-    assert stream.result(pb.LeaseKeepAliveResponse).TTL == 600
+    wait_serving(cluster)
+    streams[0].send(renewal)
+    assert streams[0].result(pb.LeaseKeepAliveResponse).TTL == 600
+
+
+def test_renewals_are_refused_once_the_leader_is_lost_again(cluster: SimulatedCluster) -> None:
+    renewal = grant(cluster)
+    stop(cluster)
+    start_without_applying(cluster)
+    cut_off(cluster)
+    assert cluster.run_until(lambda: not cluster.process(0).replica.node.leader, 20.0)
+    streams = [Call(cluster, KEEP_ALIVE, renewal, client) for client in (GO, OWN)]
+    cluster.run_for(0.5)
+    assert [stream.status and stream.status[0] for stream in streams] == [Code.UNAVAILABLE] * 2
 
 
 def test_a_revoked_token_renews_nothing_once_the_member_has_caught_up(cluster: SimulatedCluster) -> None:
@@ -278,6 +310,22 @@ def test_the_clients_that_try_another_member_are_refused(cluster: SimulatedClust
             Call(cluster, path, request, client).result(pb.RangeResponse)
     for client in (GO, OWN):
         assert Call(cluster, "/etcdserverpb.Cluster/MemberList", None, client).result(pb.MemberListResponse).members
+
+
+@pytest.mark.parametrize("obstacle", ["no leader", "a repair"])
+def test_the_streams_of_go_never_wait(cluster: SimulatedCluster, obstacle: str) -> None:
+    """They have no deadline, and the other members may have a quorum. After `no leader`, the client would give up."""
+    stop(cluster)
+    if obstacle == "a repair":
+        damage_manifest(cluster.machines[0])
+    cut_off(cluster)
+    cluster.start(0)
+    for _ in range(2 * MAX_RETURNS + 3):
+        streams = [Call(cluster, path, None, (*GO, ("hasleader", "true"))) for path in (WATCH, KEEP_ALIVE)]
+        cluster.run_for(1.0)
+        for stream in streams:
+            assert stream.status is not None
+            assert (stream.status[0], stream.status[1].startswith(DRAIN_MESSAGE)) == (Code.UNAVAILABLE, True)
 
 
 def test_a_sole_voter_refuses_no_client() -> None:

@@ -8,6 +8,7 @@ Requests:
     forwarding          runs a request at the leader
     leases              routes renewals to the leader, and expires leases there
     renewals            batches renewals, and separates those that need the log
+    renewal_access      lets the leader check the credentials of a renewal
     member_changes      checks and proposes membership changes
     replacement         the leader's rules for replacing a member that has lost its data
     reconciler          takes the members one step towards a list

@@ -27,6 +27,8 @@ from raftkv.system.token_bucket import TokenBucket
 
 logger = logging.getLogger(__name__)
 
+TOKEN_NAMES = ("token", "authorization")
+"""Names of the metadata that can hold a token."""
 MAX_WAITING = 32_768
 """Maximum number of waiting calls that carry a password."""
 RESERVED_PER_CLIENT = 16
@@ -81,8 +83,12 @@ class Authenticator:
 
     # Callers
 
-    async def identify(self, metadata: Mapping[str, str | bytes], certificate_user: str = "") -> Caller | None:
+    async def identify(
+        self, metadata: Mapping[str, str | bytes], certificate_user: str = "", *, wait: bool = True
+    ) -> Caller | None:
         """Identify the caller by the token in the metadata, or else by the client certificate; None without either.
+
+        Without `wait`, a token that is newer than this member's state counts as unknown.
 
         Raises:
             InvalidAuthToken: the token is unknown or has expired.
@@ -92,9 +98,9 @@ class Authenticator:
         if token is None:
             return Caller(certificate_user, self._store.revision) if certificate_user else None
         if isinstance(self._tokens, JwtTokens):
-            return await self._identify_jwt(self._tokens, token)
+            return await self._identify_jwt(self._tokens, token, wait)
         user = self._tokens.user(token)
-        if user is None and self._tokens.index(token):
+        if user is None and wait and self._tokens.index(token):
             # Another member may have issued the token, in an entry that is not applied here yet.
             await self._linearizable()
             user = self._tokens.user(token)
@@ -112,14 +118,14 @@ class Authenticator:
             return None if caller is None else caller.user
         return self._tokens.user(token)
 
-    async def _identify_jwt(self, tokens: JwtTokens, token: str) -> Caller:
+    async def _identify_jwt(self, tokens: JwtTokens, token: str, wait: bool) -> Caller:
         caller = tokens.caller(token)
         if caller is None:
             raise errors.InvalidAuthToken
-        if caller.revision > self._store.revision:
+        if wait and caller.revision > self._store.revision:
             await self._linearizable()
-            if caller.revision > self._store.revision:
-                raise errors.InvalidAuthToken
+        if caller.revision > self._store.revision:
+            raise errors.InvalidAuthToken
         return caller
 
     def _end_streams_of_deleted(self, users: Collection[str] | None) -> None:

@@ -77,13 +77,15 @@ def caller(context: Context) -> Caller:
     return NOBODY if found is None else found
 
 
-async def authenticate(replica: ReplicaApi, context: Context) -> Caller:
+async def authenticate(replica: ReplicaApi, context: Context, *, wait: bool = True) -> Caller:
     """Identify the caller by its token or client certificate, and record it in the context.
+
+    Without `wait`, a token that is newer than this member's state counts as invalid.
 
     Raises:
         InvalidAuthToken: the token is invalid or has expired.
     """
-    context.caller = await replica.authenticator.identify(context.metadata, context.certificate_user)
+    context.caller = await replica.authenticator.identify(context.metadata, context.certificate_user, wait=wait)
     if context.caller is not None:
         # This member may not have known the token yet when the request arrived.
         context.trust_connection()

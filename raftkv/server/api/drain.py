@@ -87,7 +87,7 @@ class ClientDrain:
         """Return the refusal of a call whose handler has not started; None if the call is not drained."""
         if self._serves(path, request if isinstance(request, bytes) else b""):
             return None
-        return self.redirect(path, request, context, self.reason)
+        return self.redirect(path, request, context, self.reason, may_serve=True)
 
     def redirect(
         self,
@@ -97,6 +97,7 @@ class ClientDrain:
         reason: str,
         *,
         leaderless: bool = False,
+        may_serve: bool = False,
     ) -> Refusal | None:
         """Return the refusal of a call that this member cannot serve now; None if its client would not repeat it.
 
@@ -104,13 +105,15 @@ class ClientDrain:
             path, request, context: the call, whose handler has not started.
             reason: why it cannot be served.
             leaderless: whether the lack of a leader is the cause.
+            may_serve: whether a Go stream that keeps returning can be served after all. It must not wait instead,
+                because it has no deadline, and would never try another member again.
         """
         message, advice = request if isinstance(request, bytes) else b"", f"{DRAIN_MESSAGE}, because {reason}"
         if _is_own_client(context):
             no_leader = (leaderless or self._outage is Outage.CUT_OFF) and not is_local(path, message)
             return partial(self._refuse, errors.NoLeader.TEXT if no_leader else advice, 0)
         if _is_go_client(context) and path not in _NOT_REPEATED_BY_GO:
-            return self._go_refusal(path, message, context, advice)
+            return self._go_refusal(path, message, context, advice, may_serve)
         return None
 
     def _serves(self, path: str, message: bytes) -> bool:
@@ -127,13 +130,14 @@ class ClientDrain:
             return True
         return is_local(path, message)
 
-    def _go_refusal(self, path: str, message: bytes, context: Context, advice: str) -> Refusal | None:
+    def _go_refusal(self, path: str, message: bytes, context: Context, advice: str, may_serve: bool) -> Refusal | None:
         # The attempts of a call share its deadline, unlike most other calls with the same message.
         returns = next(self._returns(hash((context.peer, path, message, int(context.deadline or 0)))))
         if path in _RESUMED:
             # Serve a stream that keeps returning, as etcd would. The next stream of its connection is counted anew.
+            # The Go client resumes streams without limit, so their pauses can stay short.
             returns %= MAX_RETURNS + 1
-            if returns == MAX_RETURNS:
+            if may_serve and returns == MAX_RETURNS:
                 return None
         elif returns >= MAX_RETURNS and self._outage is Outage.CUT_OFF and requires_leader(context):
             return partial(self._refuse, errors.NoLeader.TEXT, 0)

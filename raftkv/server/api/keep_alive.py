@@ -6,6 +6,7 @@ response for a lease confirms the nth request for it, because a later renewal al
 """
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
@@ -137,35 +138,51 @@ class KeepAliveStream:
             self._error, self._ended, self._inline = error, True, False
 
     async def _authorize(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> None:
-        """Check the caller's permission. Until this member has caught up, its rules can admit a renewal but not refuse
-        one, because they may lack a new user or permission."""
-        state, caught_up = self._replica.state, self._caught_up
-        while state.auth.enabled:
-            is_current = caught_up is None or caught_up.is_set()
-            try:
-                check = partial(state.authorizer.check_renewal, await self._caller(is_current), wanted.ID)
-                if len(state.leases.keys_of(wanted.ID)) <= BATCH_ITEMS:
-                    finish(check())
-                else:
-                    await self._replica.scheduler.run_check(check)
-                return
-            except errors.EtcdError as error:
-                if caught_up is None or is_current:
-                    self._context.report_request(wanted, error.code)
-                    raise
-            await caught_up.wait()
+        try:
+            if self._caught_up is None or self._caught_up.is_set():
+                await self._check(await self._caller(), wanted.ID)
+            else:
+                await self._check_while_catching_up(wanted.ID)
+        except StatusError as error:
+            self._context.report_request(wanted, error.code)
+            raise
 
-    async def _caller(self, is_current: bool) -> Caller:
+    async def _check(self, who: Caller, lease_id: int) -> None:
+        state = self._replica.state
+        check = partial(state.authorizer.check_renewal, who, lease_id)
+        if len(state.leases.keys_of(lease_id)) <= BATCH_ITEMS:
+            finish(check())
+        else:
+            await self._replica.scheduler.run_check(check)
+
+    async def _check_while_catching_up(self, lease_id: int) -> None:
+        """Admit a renewal by this member's old rules, or else let the leader decide.
+
+        The old rules cannot refuse it, because they may lack a token, a user or a permission.
+        """
+        replica, context = self._replica, self._context
+        with contextlib.suppress(errors.EtcdError):
+            await self._check(await authenticate(replica, context, wait=False), lease_id)
+            return
+        verdict = await replica.renewal_access.ask_leader(lease_id, context.metadata, context.certificate_user)
+        if verdict.user:
+            # The audit log names this user. Without a revision, it has no permissions here.
+            context.caller = Caller(verdict.user, 0)
+            context.trust_connection()
+        if verdict.code:
+            raise StatusError(Code(verdict.code), verdict.message)
+
+    async def _caller(self) -> Caller:
         """Authenticate the first renewal. The stream then outlives its token, but not its user or the permissions.
 
-        Renewals before this member `is_current` do not count as the first, because their token may have been revoked.
+        Renewals before this member has caught up do not count as the first, because their token may have been revoked.
         """
         if self._authenticated:
             # Renewals count as uses of a simple token, so it stays valid for the client's other calls.
             self._replica.authenticator.token_user(self._context.metadata)
             return Caller(caller(self._context).user, self._replica.state.auth.revision)
         first = await authenticate(self._replica, self._context)
-        if is_current and first.user:
+        if first.user:
             self._authenticated = True
             end_with_user(self._replica, self._context)
         return first

@@ -14,7 +14,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE
-from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal
+from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
 from raftkv.server.api.local_calls import KEEP_HISTORY, RELAY, STATUS
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
@@ -159,7 +159,7 @@ class ClientGate:
 
     def _check(self, path: str, kind: Kind, request: Any, context: Context) -> Any:
         """Serve, drain or refuse a call that has just arrived, or let it wait."""
-        if self._is_served(path):
+        if self._is_served(path) and not self._renews_elsewhere(path, context):
             return self._handlers[path](request, context)
         before: Callable[[], Awaitable[None]] | None = self._refusal(path, request, context)
         if before is None:
@@ -170,6 +170,11 @@ class ClientGate:
         if kind is Kind.UNARY:
             return self._unary_after(before, path, request, context)
         return respond_after(before, lambda: self._handlers[path](request, context))
+
+    def _renews_elsewhere(self, path: str, context: Context) -> bool:
+        """Return whether this member has lost its leader, and the client of a renewal can try another member."""
+        has_leader = self._replica is not None and bool(self._replica.status.leader)
+        return path == KEEP_ALIVE and not has_leader and resumes_streams(context)
 
     async def _unary_after(
         self, before: Callable[[], Awaitable[None]], path: str, request: bytes, context: Context

@@ -97,6 +97,13 @@ class PeerClient:
         encoded = request.SerializeToString()
         return await self._call(peer, paths.LEASE_RENEW, encoded, peer_pb2.LeaseRenewResponse.FromString, timeout)
 
+    async def check_renewal(
+        self, peer: NodeId, request: peer_pb2.RenewalCheck, *, timeout: float
+    ) -> peer_pb2.RenewalVerdict:
+        """Return whether a client may renew a lease."""
+        encoded = request.SerializeToString()
+        return await self._call(peer, paths.CHECK_RENEWAL, encoded, peer_pb2.RenewalVerdict.FromString, timeout)
+
     async def lease_time_to_live(
         self, peer: NodeId, request: rpc_pb2.LeaseTimeToLiveRequest, *, timeout: float
     ) -> bytes:

@@ -189,6 +189,7 @@ PEER_CALLS = [
     "ChangeMembers",
     "Rejoin",
     "LeaseRenew",
+    "CheckRenewal",
     "LeaseTimeToLive",
     "HashState",
     "SendStore",

@@ -56,7 +56,7 @@ TABLE = """
     peer    member   /                          members version
     peer    member   /raftkvpb.Peer/            Messages Snapshot Vote Introduce Describe Probe DescribeArchiver
     peer    member   /raftkvpb.Peer/            DescribeRestart Relay
-    peer    member   /raftkvpb.Peer/            ChangeMembers Reconcile Rejoin LeaseRenew LeaseTimeToLive
+    peer    member   /raftkvpb.Peer/            ChangeMembers Reconcile Rejoin LeaseRenew CheckRenewal LeaseTimeToLive
     peer    member   /raftkvpb.Peer/            HashState SendStore ReadValue
 """
 ROUTES = {
