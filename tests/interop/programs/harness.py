@@ -31,7 +31,7 @@ from tests.support.processes import CALL_SECONDS, Cluster, free_ports
 TRAEFIK = shutil.which("traefik", path=CACHE / "traefik-3.7.1/bin") or shutil.which("traefik")
 needs_traefik = pytest.mark.skipif(TRAEFIK is None, reason="traefik is not installed: run .ci/install")
 RARE_ELECTIONS = ("--election-timeout", "10000")
-"""Flags of a cluster that keeps its leader on a busy machine. With `STABLE_LEADER`, etcd starts in up to 50 s."""
+"""Flags of a cluster that keeps its leader on a busy machine. A longer timeout would delay the start of etcd."""
 ALONE_SECONDS = 8.0
 """Time for which a starting member has no quorum. It exceeds the request timeout of 7 s."""
 
