@@ -13,7 +13,7 @@ import subprocess
 import tempfile
 import threading
 from collections.abc import Callable
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar
+from typing import Concatenate, Generic, ParamSpec, Protocol, TypeVar
 
 from raftkv.supervision.program import Program, member_environment
 from raftkv.system import files, sockets
@@ -71,11 +71,12 @@ def _running_host() -> _Host:
 class Guest(Generic[G]):
     """An object in the host process. Thread-safe."""
 
-    def __init__(self, create: Callable[[Connection], G], listener: object = None) -> None:
+    def __init__(self, kind: type[G], *arguments: object, listener: object = None) -> None:
         """Let the host create an object.
 
         Args:
-            create: runs in the host, so it must be picklable. Its argument leads back to `listener`.
+            kind: its class, which `host_main` must list.
+            arguments: JSON values for its constructor. It also gets a `Connection` that leads back to `listener`.
             listener: if given, a thread of this process applies the object's calls to it.
         """
         self._host = _running_host()
@@ -90,7 +91,7 @@ class Guest(Generic[G]):
         # If the host has just ended, the first call reports that.
         with their_calls, their_events, contextlib.suppress(ConnectionError):
             sockets.send_sockets(self._host.control, [their_calls, their_events])
-            self._calls.send(create)
+            self._calls.send((kind.__name__, arguments))
         if listener is not None:
             thread = threading.Thread(target=self._events.answer, args=(listener,), name="raftkv-testing", daemon=True)
             thread.start()
@@ -125,8 +126,4 @@ class Guest(Generic[G]):
         if not self.closed and os.getpid() == self._owner:
             self.closed = True
             with self._exit:
-                self.call(_close)
-
-
-def _close(guest: Any) -> None:
-    guest.close()
+                self.call(Closeable.close)

@@ -10,16 +10,23 @@ import select
 import socket
 import sys
 import threading
+from collections.abc import Callable
 
 from raftkv.system import logs, processes, resources, sockets
+from raftkv.testing.host import Closeable
+from raftkv.testing.hosted import MemberRunner
+from raftkv.testing.proxy_server import ProxyServer
 from raftkv.testing.remote import Connection
 
+_GUESTS: dict[str, Callable[..., Closeable]] = {kind.__name__: kind for kind in (MemberRunner, ProxyServer)}
 _PARENT_POLL_SECONDS = 0.1
 
 
 def _serve(calls: Connection, events: Connection) -> None:
-    with contextlib.closing(calls), contextlib.closing(events), contextlib.closing(calls.receive()(events)) as guest:
-        calls.answer(guest)
+    with contextlib.closing(calls), contextlib.closing(events):
+        kind, arguments = calls.receive()
+        with contextlib.closing(_GUESTS[kind](*arguments, events)) as guest:
+            calls.answer(guest)
 
 
 def _main(parent: int) -> None:

@@ -31,10 +31,10 @@ class HostedMember(Endpoints):
         """
         platforms.require_unix("a member")
         super().__init__()
-        self._guest = Guest(_Runner)
+        self._guest = Guest(MemberRunner)
         self._exit.callback(self._guest.close)
         try:
-            self.port: int = self._guest.call(_Runner.start, list(flags), _directory(), member_environment({}))
+            self.port: int = self._guest.call(MemberRunner.start, list(flags), _directory(), member_environment({}))
         except BaseException:
             self.close()
             raise
@@ -56,13 +56,14 @@ def _directory() -> str:
         return os.sep
 
 
-class _Runner:
+class MemberRunner:
     """Runs an `InProcessMember` in the host."""
 
     def __init__(self, _: Connection) -> None:
         self._exit = contextlib.ExitStack()
 
     def start(self, flags: list[str], directory: str, environment: dict[str, str]) -> int:
+        """Start the member in the test's working directory and environment, and return its client port."""
         # Flags may name relative paths, and a backup reads its credentials from variables that the test has just set.
         os.chdir(directory)
         for name in os.environ.keys() - environment.keys():
@@ -71,4 +72,5 @@ class _Runner:
         return self._exit.enter_context(InProcessMember(flags=flags)).port
 
     def close(self) -> None:
+        """Stop the member, and delete its data."""
         self._exit.close()

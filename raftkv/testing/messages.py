@@ -4,6 +4,7 @@ The proxies run in the host process. `Callbacks` stays in the test process, with
 """
 
 import asyncio
+import base64
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -70,12 +71,12 @@ class Captured(NamedTuple):
         return self.wire.WhichOneof("kind") or ""
 
     def pack(self) -> "_Packed":
-        """Return the message in a form that can be pickled."""
-        return self.sender, self.receiver, self.wire.SerializeToString(), self.serial
+        """Return the message as JSON values."""
+        return self.sender, self.receiver, base64.b64encode(self.wire.SerializeToString()).decode(), self.serial
 
 
-_Packed = tuple[str, str, bytes, int]
-"""The fields of `Captured`, with the message as bytes."""
+_Packed = tuple[str, str, str, int]
+"""The fields of `Captured`, with the message in Base64."""
 
 
 class Callbacks:
@@ -108,7 +109,7 @@ class Callbacks:
 
     def _unpack(self, packed: _Packed, fate: Fate) -> Envelope:
         sender, receiver, data, serial = packed
-        wire = self._held.get(serial) or peer_pb2.Message.FromString(data)
+        wire = self._held.get(serial) or peer_pb2.Message.FromString(base64.b64decode(data))
         return Envelope(self.members[sender], self.members[receiver], wire, fate)
 
     def _call(self, number: int, envelope: Envelope) -> bool:

@@ -3,10 +3,10 @@
 import itertools
 from collections import Counter
 from collections.abc import Collection
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
 
-from raftkv.testing.addresses import Address
+from raftkv.testing.addresses import Address, Ports
 from raftkv.testing.host import Guest
 from raftkv.testing.links import Link, MemberFactory, Undo
 from raftkv.testing.messages import Callbacks, MessageRule, Selector, any_message
@@ -25,11 +25,11 @@ class Proxies:
         self._callbacks = Callbacks()
         self._numbers = itertools.count()
         self._final_counts: Counter[tuple[str, str]] = Counter()
-        self._server = Guest(partial(ProxyServer, seed, taps), self._callbacks)
+        self._server = Guest(ProxyServer, seed, taps, listener=self._callbacks)
 
     def attach(self, name: str, create: MemberFactory) -> MemberProcess:
         own, proxies = self._server.call(ProxyServer.attach, name)
-        address = Address(own, proxies=proxies, on_start=partial(self._set_process, name))
+        address = Address(Ports(*own), proxies=Ports(*proxies), on_start=partial(self._set_process, name))
         member = self._callbacks.members[name] = create(address)
         return member
 
@@ -38,14 +38,14 @@ class Proxies:
             self._server.call(ProxyServer.set_process, name, pid)
 
     def cut(self, links: Collection[Link]) -> Undo:
-        return self._undoing(self._server.call(ProxyServer.cut, links))
+        return self._undoing(self._server.call(ProxyServer.cut, [*links]))
 
     def lose_packets(self, probability: float) -> Undo:
         return self._undoing(self._server.call(ProxyServer.lose_packets, probability))
 
     def delay(self, links: Collection[Link], seconds: float, jitter: float) -> Undo:
         """Delay each chunk of data by `seconds` and a random part of `jitter` seconds."""
-        return self._undoing(self._server.call(ProxyServer.delay, links, seconds, jitter))
+        return self._undoing(self._server.call(ProxyServer.delay, [*links], seconds, jitter))
 
     def observe(self, observer: Selector) -> Undo:
         """Report all Raft messages."""
@@ -55,11 +55,13 @@ class Proxies:
         """Apply a rule to the Raft messages for which `where` is true."""
         if where is not any_message:
             rule = replace(rule, selector=self._register(where))
-        return self._undoing(self._server.call(ProxyServer.add_rule, rule))
+        return self._undoing(self._server.call(ProxyServer.add_rule, asdict(rule)))
 
     def message_counts(self) -> Counter[tuple[str, str]]:
         """Return the number of affected messages by fate and kind."""
-        return self._final_counts.copy() if self._server.closed else self._server.call(ProxyServer.message_counts)
+        if self._server.closed:
+            return self._final_counts.copy()
+        return Counter({(fate, kind): count for fate, kind, count in self._server.call(ProxyServer.message_counts)})
 
     def _register(self, function: Selector) -> int:
         number = next(self._numbers)

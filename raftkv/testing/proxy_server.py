@@ -8,7 +8,6 @@ import contextlib
 import itertools
 import random
 import weakref
-from collections import Counter
 from collections.abc import Callable, Collection, Coroutine
 from typing import Any, TypeVar
 
@@ -126,13 +125,14 @@ class ProxyServer:
         """Report all Raft messages to the function of `Callbacks` with this number."""
         return self._add(self._router.observers, observer)
 
-    def add_rule(self, rule: MessageRule) -> int:
-        """Apply a rule to all Raft messages."""
+    def add_rule(self, fields: dict[str, Any]) -> int:
+        """Apply the `MessageRule` with these fields to all Raft messages."""
+        rule = MessageRule(**fields)
         return self._add(self._router.rules, rule, rule.held)
 
-    def message_counts(self) -> Counter[tuple[str, str]]:
-        """Return the number of affected messages by fate and kind."""
-        return self._router.counts.copy()
+    def message_counts(self) -> list[tuple[str, str, int]]:
+        """Return each fate and kind, with the number of affected messages."""
+        return [(fate, kind, count) for (fate, kind), count in self._router.counts.copy().items()]
 
     def _add(self, items: list[T], item: T, afterwards: Collection[Callable[[], None]] = ()) -> int:
         """Add an item to a list. `undo` removes it, calls `afterwards` and lets waiting data pass."""
