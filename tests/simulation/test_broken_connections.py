@@ -2,12 +2,15 @@
 
 import contextlib
 from collections.abc import Callable, Iterator
+from unittest.mock import patch
 
 import pytest
 
+from raftkv.server.recovery.repair import StoreRepair
 from raftkv.store.engine import MANIFEST
 from raftkv.store.engine.files import generations
 from raftkv.system.timeouts import SILENCE_SECONDS
+from raftkv.tools.simulation import transport
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.network import LinkConditions
@@ -151,6 +154,21 @@ def test_a_repair_does_not_wait_long_for_a_sender_that_has_died(stage: Callable[
     outage.cluster.kill(outage.leader.number, power=False)
     outage.cluster.start(outage.leader.number)
     assert outage.cluster.run_until(lambda: outage.cluster.repair_checks.repairs == 1, SILENCE_SECONDS - 5)
+
+
+@pytest.mark.plain_python("replaces methods")
+def test_a_repair_that_has_discarded_a_transfer_ends_it_at_the_sender(stage: Callable[..., Outage]) -> None:
+    """Until then, the sender refuses to send its store to this member again."""
+    outage = stage(held=1, faults=REPAIRS)
+    outage.damage()
+    outage.begin_transfer()
+    outage.cluster.run_for(0.3)
+    # The member asks nobody for a store when the sender calls again.
+    with patch.object(StoreRepair, "_sources", return_value=[]):
+        with patch.object(transport, "SnapshotCall", side_effect=ConnectionRefusedError):
+            assert outage.cluster.run_until(lambda: not outage.has_partial_store(), SILENCE_SECONDS / 2)
+        assert outage.cluster.run_until(lambda: transfers(outage.leader)[1] == 1, 2.0)
+    outage.catch_up()
 
 
 @pytest.mark.parametrize("on_disk", [False, True])

@@ -270,7 +270,8 @@ class StoreRepair:
     async def _admit(self, context: Context) -> NodeId:
         sender, request = self._authenticator.sender(context), self._request
         if request is None or request.source != sender:
-            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not asked for this store")
+            # This status tells a sender that wants to continue a transfer that it must begin a new one.
+            raise StatusError(Code.NOT_FOUND, "raftkv: this member has not asked for this store")
         await request.answered.wait()
         return sender
 

@@ -3,7 +3,9 @@
 A *transfer* has a random ID, and consists of one or more calls. Each call begins with the same header. The receiver
 responds with the number of bytes that it has written, and again after each part. The sender keeps what is not
 acknowledged, so after a broken connection it continues at the receiver's offset without reading the store again. Both
-sides give up after `SILENCE_SECONDS` without progress.
+sides give up after `SILENCE_SECONDS` without progress, except during the installation (`RESPONSE_SECONDS`).
+
+A proxy reports a broken connection as UNAVAILABLE, so the receiver never ends an accepted transfer with that status.
 
 A call has its own connection, so that messages never wait behind it, and a limited rate, so that it does not saturate
 the network. Memory use does not depend on the size of the store.
@@ -41,7 +43,7 @@ CHUNK_BYTES = 256 << 10
 MAX_READ_BYTES = 4 << 20
 """Maximum size of one read from the store. At most twice as much is unacknowledged."""
 MIN_READ_BYTES = 256
-"""Lowest value to which broken connections reduce that limit."""
+"""Lowest value to which broken connections reduce `MAX_READ_BYTES`."""
 RECONNECT_SECONDS = (0.01, 1.0)
 """Pause after a call that has made progress, and longest pause after calls that have not."""
 RESPONSE_SECONDS = 600.0
@@ -141,6 +143,8 @@ class _Sender:
         self._kept: deque[tuple[int, bytes]] = deque()
         """The offset and the data of recent reads."""
         self._acknowledged = self._read_bytes = self._checksum = 0
+        self._connected = False
+        """Whether the connection of the current call has opened."""
         self._began_at = -1
         """The offset in the first response of the current call; -1: there was none yet."""
         self._previous_progress = 4 * MAX_READ_BYTES
@@ -149,15 +153,22 @@ class _Sender:
 
     async def run(self) -> None:
         backoff = Backoff(*RECONNECT_SECONDS)
-        deadline = self._clock() + SILENCE_SECONDS
+        progress_at = self._clock()
+        deadline = progress_at + SILENCE_SECONDS
         while True:
             before = self._acknowledged
             code, details = await self._call()
             if code == Code.OK:
                 return
+            if code == Code.UNAVAILABLE and self._acknowledged:
+                code, details = None, f"UNAVAILABLE: {details}"
             if self._acknowledged > before:
                 backoff.reset()
-                deadline = self._clock() + SILENCE_SECONDS
+                progress_at = self._clock()
+                deadline = progress_at + SILENCE_SECONDS
+            elif self._connected and self._acknowledged == self._head.size:
+                # The offset cannot grow while the receiver installs the store.
+                deadline = min(self._clock() + SILENCE_SECONDS, progress_at + RESPONSE_SECONDS)
             if code is not None or self._clock() >= deadline:
                 break
             level = logging.INFO if self._acknowledged > before else logging.DEBUG
@@ -173,11 +184,12 @@ class _Sender:
 
     async def _call(self) -> tuple[int | None, str]:
         """Send as much as one call allows, and return its outcome."""
-        self._began_at = -1
+        self._connected, self._began_at = False, -1
         try:
             call = await self._connect(self._take_response)
         except OSError as error:
             return None, str(error)
+        self._connected = True
         with closing(call):
             call.ended.add_done_callback(lambda _: self._changed.set())
             self._head.offset = self._acknowledged
@@ -350,7 +362,7 @@ class SnapshotService:
     def abandon(self) -> None:
         """Discard an incomplete transfer."""
         if self._latest is not None:
-            self._latest.abandon(Code.UNAVAILABLE, "raftkv: this member no longer receives snapshots")
+            self._latest.abandon(Code.NOT_FOUND, "raftkv: this member no longer receives snapshots")
 
 
 class _Receiver:
@@ -423,7 +435,8 @@ class _Receiver:
         try:
             await work()
         except StatusError as error:
-            self._end((error.code, error.message))
+            # The sender would take UNAVAILABLE for a broken connection, and call again in vain.
+            self._end((Code.ABORTED if error.code == Code.UNAVAILABLE else error.code, error.message))
         except Exception as error:
             logger.exception("cannot receive a snapshot")
             self._end((Code.INTERNAL, f"raftkv: cannot receive the snapshot: {error}"))

@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from itertools import chain, repeat
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 import google_crc32c
@@ -272,6 +273,76 @@ async def test_a_sender_gives_up_when_its_receiver_stays_away(monkeypatch: pytes
         assert sum(pauses) < 2 * snapshot.SILENCE_SECONDS
 
 
+class Step(NamedTuple):
+    """A call that acknowledges up to an offset (None: no response), and ends with a status after some seconds."""
+
+    offset: int | None
+    code: Code | None
+    seconds: float = 1.0
+
+
+class ScriptedCall:
+    """Responds to each part as its step says."""
+
+    def __init__(self, step: Step, on_response: Callable[[bytes], None]) -> None:
+        self._step, self._on_response = step, on_response
+        loop = asyncio.get_running_loop()
+        self.ended: asyncio.Future[tuple[int | None, str]] = loop.create_future()
+        loop.call_later(step.seconds, self.ended.set_result, (step.code, "scripted"))
+
+    def write(self, message: bytes) -> None:
+        if self._step.offset is not None:
+            self._on_response(peer_pb2.SnapshotProgress(offset=self._step.offset).SerializeToString())
+
+    def close(self) -> None:
+        pass
+
+
+HALF, ALL, DONE = Step(3, None), Step(6, None), Step(None, Code.OK)
+NO_UPSTREAM, LONG_CALL = Step(None, Code.UNAVAILABLE), Step(None, None, 40.0)
+
+
+@pytest.mark.parametrize(
+    ("steps", "error", "seconds"),
+    [
+        pytest.param([HALF, NO_UPSTREAM, Step(6, Code.OK)], None, 3, id="a proxy cannot reconnect at once"),
+        pytest.param([Step(3, Code.UNAVAILABLE), Step(6, Code.OK)], None, 2, id="a proxy reports the break"),
+        pytest.param([HALF, NO_UPSTREAM], TransferInterrupted, 31, id="a proxy never reconnects"),
+        pytest.param([NO_UPSTREAM], ConnectionError, 1, id="the receiver is busy"),
+        pytest.param([HALF, Step(None, Code.ABORTED)], ConnectionError, 2, id="the sink has failed"),
+        pytest.param([ALL, LONG_CALL, None, LONG_CALL, DONE], None, 82, id="a long installation"),
+        pytest.param([ALL, LONG_CALL], TransferInterrupted, 602, id="an endless installation"),
+        pytest.param([ALL, LONG_CALL, None], TransferInterrupted, 71, id="the receiver dies while it installs"),
+        pytest.param([HALF, LONG_CALL], TransferInterrupted, 41, id="no progress before the installation"),
+    ],
+)
+async def test_how_long_a_sender_keeps_calling(
+    monkeypatch: pytest.MonkeyPatch, steps: list[Step | None], error: type[Exception] | None, seconds: float
+) -> None:
+    """The last step repeats. None is a refused connection."""
+    script, loop = chain(steps, repeat(steps[-1])), asyncio.get_running_loop()
+
+    async def connect(on_response: Callable[[bytes], None]) -> snapshot.Call:
+        if (step := next(script)) is None:
+            raise ConnectionRefusedError
+        return ScriptedCall(step, on_response)
+
+    async def read_short(offset: int, length: int) -> bytes:
+        return FILE[offset:6]
+
+    now = started = loop.time()
+    with monkeypatch.context() as patch:
+        patch.setattr(loop, "time", lambda: now)
+        sending = loop.create_task(
+            snapshot.send_snapshot(connect, MESSAGE, 6, read_short, transfer_id=1, bytes_per_second=FAST)
+        )
+        while not sending.done() and now < started + 2 * snapshot.RESPONSE_SECONDS:
+            now += 0.05
+            await asyncio.sleep(0)
+    assert type(sending.exception()) is (error or type(None))
+    assert now - started == pytest.approx(seconds, abs=2, rel=0.05)
+
+
 class Caller:
     """One call to a service, with parts that the test chooses."""
 
@@ -372,6 +443,7 @@ async def test_a_write_that_fails_after_its_call_has_ended_is_not_forgotten(begu
     call.cancel()
     await asyncio.wait((call,))
     broken.set()
-    with pytest.raises(StatusError, match="the disk fails"):
+    with pytest.raises(StatusError, match="the disk fails") as raised:
         await Caller(service, offset=3).open()
+    assert raised.value.code == Code.ABORTED, "the sender would retry UNAVAILABLE"
     assert sinks[0].abandoned
