@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import asdict, replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import yaml
@@ -19,6 +20,7 @@ from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
 from raftkv.server.member.states import State
 from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation import stored
 from raftkv.tools.simulation.deployment.datacenter import Datacenter
 from raftkv.tools.simulation.deployment.profiles import PROFILES
 from raftkv.tools.simulation.deployment.runbooks import Deployment, configure
@@ -187,4 +189,26 @@ def test_a_deployment_beyond_repair_is_checked_for_lost_and_foreign_keys(
     datacenter.stop(*others)
     survivor.process.replica.node.recovering = True
     with pytest.raises(outcome, match=text):
+        sole.check()
+
+
+@pytest.mark.slow
+@pytest.mark.plain_python("replaces a method")
+@pytest.mark.parametrize("history", ["running", "restored", "awaiting its restore"])
+def test_a_deployment_beyond_repair_may_lack_all_logs_only_before_its_restore(sole: Deployment, history: str) -> None:
+    sole.resize(3)
+    sole.check()
+    datacenter, machines, old = sole.datacenter, [*sole.machines], sole.service
+    if history != "running":
+        configure(machines, restore_from="file:///archive")
+        old.machines = []
+        sole.service = Service(datacenter, machines, old)
+    if history == "restored":
+        sole.service.write()
+    survivor, *others = machines
+    datacenter.stop(*others)
+    survivor.process.replica.node.recovering = True
+    # The survivor keeps running, so its log is lost only when the disks are read.
+    outcome, text = (BeyondRepair, "is recovering") if history == "awaiting its restore" else (Violation, "^I50")
+    with patch.object(stored, "read_log", return_value=None), pytest.raises(outcome, match=text):
         sole.check()

@@ -29,6 +29,7 @@ class Service:
         self.acknowledged: set[bytes] = set(origin._replicated if origin else ())
         self._replicated: set[bytes] = set(self.acknowledged)
         """The keys that all members had at the last `check`. A restore or a forced start may lose later ones."""
+        self._inherited = frozenset(self.acknowledged)
         self._writer = datacenter.client.loop.create_task(self._keep_writing())
         datacenter.check_if_beyond_repair(self._check_disks)
 
@@ -109,8 +110,11 @@ class Service:
         for machine, found in keys.items():
             if foreign := found - self._attempted:
                 raise Violation(f"I51: the disk of {label(machine)} has {len(foreign)} keys of another history")
-        # Until its first machine has data, a history may be waiting for its restore.
-        if keys and (lost := self.acknowledged.difference(*keys.values())):
+        unused = not keys and self.acknowledged == self._inherited
+        awaits_restore = unused and any(machine.config.restore_from for machine in self.machines)
+        if not self.machines or awaits_restore:
+            return
+        if lost := self.acknowledged.difference(*keys.values()):
             raise Violation(f"I50: no disk has {len(lost)} of {len(self.acknowledged)} acknowledged keys")
 
     def is_whole(self) -> bool:
