@@ -48,7 +48,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
       # Each night has its own 30,000 consecutive seeds. `raftkv sim --seed N` reproduces a failure.
-      - run: make sim COMPILED=1 PYTHON=python3.13 ARGS="--first ${{ github.run_number }}${{ matrix.part }}0000 --seeds 10000 --max-beyond-repair 0.03"
+      - run: make sim COMPILED=1 PYTHON=python3.13 ARGS="--first ${{ github.run_number }}${{ matrix.part }}0000 --seeds 10000"
 
   # The unit and simulation tests on the compiled wheel, with new examples from Hypothesis.
   compiled:

@@ -159,12 +159,13 @@ command.sim(["--seconds", "1", "--jobs", "1", "--faults", "none", *sys.argv[1:]]
 @pytest.mark.slow
 @pytest.mark.plain_python("replaces a method")
 def test_a_search_that_is_terminated_reports_its_results_and_how_to_continue() -> None:
-    done = python(LONG_SEARCH, "--seeds", "30000")
+    done = python(LONG_SEARCH, "--seeds", "30000", "--max-beyond-repair", "0.5")
     assert done.returncode == 1
     summary = json.loads(done.stdout)
     assert (summary["seeds"], summary["passed_in_a_row"], summary["beyond_repair_seeds"]) == (3, 3, [2])
     assert "2 done, 0 failed, 1 beyond repair" in done.stderr
-    assert "to continue: raftkv sim --first 4 --seeds 29997 --seconds 1.0 --faults none" in done.stderr
+    flags = "--seconds 1.0 --faults none --max-beyond-repair 0.5"
+    assert f"to continue: raftkv sim --first 4 --seeds 29997 {flags}" in done.stderr
 
 
 @pytest.mark.slow

@@ -233,7 +233,8 @@ def _run_many(options: DrawOptions, given: _Arguments) -> int:
         if search.done:
             print(json.dumps(search.summary(), indent=2))
         if rest := search.done and seeds[search.done :]:
-            _tell(f"to continue: raftkv sim --first {rest.start} --seeds {len(rest)}{_flags(given)}")
+            limit = "" if given.max_beyond_repair is None else f" --max-beyond-repair {given.max_beyond_repair}"
+            _tell(f"to continue: raftkv sim --first {rest.start} --seeds {len(rest)}{_flags(given)}{limit}")
     if failed := search.failed:
         again = f"raftkv sim --seed {failed[0]['seed']}{_flags(given)} --trace"
         _tell(f"{len(failed)} of {search.done} seeds fail; to see one: {again}")
