@@ -13,7 +13,7 @@ from typing import Protocol
 from raftkv.client import Client, ClientError, Member, rpcs
 from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
 from raftkv.store.wal import format as fmt
-from raftkv.store.wal.log import Wal
+from raftkv.store.wal.log import Wal, WalContents
 from raftkv.store.wal.reader import Reader
 from raftkv.system.disk import OsDisk
 from raftkv.testing.checkers import guarantees, responses
@@ -294,26 +294,19 @@ def _compacted_entries(directory: Path, last: int) -> dict[int, Entry]:
     A member that falls behind loses the start of its log to a snapshot, whatever its own --snapshot-count is.
     """
     found: dict[int, Entry] = {}
-    tail: list[Entry] = []
-    commit = 0
+    log = WalContents(b"")
     for path in sorted(directory.glob("*.wal")) if last else ():
         with contextlib.closing(OsDisk().open(str(path), writable=False)) as file:
             reader = Reader(file)
             header, offset = fmt.decode_header(str(path), reader)
             for record in fmt.read_records(reader, offset, header.chain):
-                if record.type is fmt.RecordType.ENTRY:
-                    entry = fmt.decode_entry(record)
-                    while tail and tail[-1][1] >= entry[1]:
-                        tail.pop()
-                    tail.append(entry)
-                elif record.type is fmt.RecordType.STATE:
-                    commit = fmt.STATE.unpack(record.fields)[2]
-                elif record.type is fmt.RecordType.RESTORE:
-                    tail.clear()
-                elif record.type is fmt.RecordType.MARKER:
+                if record.type is fmt.RecordType.MARKER:
                     # A commit index precedes the entries of its group, so it counts only at the group's end.
-                    found.update((one[1], one) for one in tail if one[1] <= min(commit, last))
-                    tail = [one for one in tail if one[1] > commit]
+                    commit = log.hard_state[2]
+                    found.update((one[1], one) for one in log.entries if one[1] <= min(commit, last))
+                    log.entries = [one for one in log.entries if one[1] > commit]
+                elif record.type is not fmt.RecordType.SNAPSHOT:
+                    log.add(record)
     return found
 
 
