@@ -35,10 +35,18 @@ def _yielding(facts: Facts) -> list[Observation]:
     return [seen for seen in (*(one.seen for one in facts.members), *facts.strangers) if seen.yields_to]
 
 
+def _may_serve(facts: Facts) -> bool:
+    """Return whether a history runs that is not known to have yielded."""
+    observed = [seen for seen in (*(one.seen for one in facts.members), *facts.strangers) if seen.history]
+    unexamined = {member for seen in observed for member in seen.refused} - {seen.id for seen in observed}
+    return bool(unexamined or {seen.history for seen in observed} - {seen.history for seen in _yielding(facts)})
+
+
 def yielded_histories(facts: Facts) -> Iterator[Finding]:
-    """Report each history that has yielded, with the steps to keep either side."""
+    """Report each history that has yielded, with the steps to keep it, or another one that serves."""
     observed, yielding = [*(one.seen for one in facts.members), *facts.strangers], _yielding(facts)
     names = {one.seen.endpoint: one.name for one in facts.members}
+    keep_other = [Remedy.KEEP_OTHER_HISTORY] if _may_serve(facts) else []
     for history in dict.fromkeys(seen.history for seen in yielding):
         group = [seen for seen in yielding if seen.history == history]
         others = sorted({other for seen in group for other in seen.yields_to})
@@ -46,6 +54,8 @@ def yielded_histories(facts: Facts) -> Iterator[Finding]:
         for other in others:
             places = [seen.endpoint for seen in observed if seen.history == other]
             evidence.append(f"{other} runs at {listed(places)}." if places else f"{other} was not examined.")
+        if not keep_other:
+            evidence.append("No history that serves was found. Each may have writes that the others lack.")
         newest = max(group, key=lambda seen: seen.status.raft_applied_index if seen.status else 0).endpoint
         yield Finding(
             "critical",
@@ -53,7 +63,7 @@ def yielded_histories(facts: Facts) -> Iterator[Finding]:
             [names[seen.endpoint] for seen in group if seen.endpoint in names],
             f"The history {history} has yielded to {listed(others)}, and serves no keys or leases.",
             evidence,
-            advise(Remedy.KEEP_OTHER_HISTORY, Remedy.KEEP_YIELDED_HISTORY, Remedy.ADD_STRANGERS),
+            advise(*keep_other, Remedy.KEEP_YIELDED_HISTORY, Remedy.ADD_STRANGERS),
             [
                 f"raftctl snapshot save yielded.db --endpoints {newest}",
                 "raftctl snapshot salvage DATA_DIR FILE",
@@ -65,11 +75,17 @@ def yielded_histories(facts: Facts) -> Iterator[Finding]:
 def other_histories(facts: Facts) -> Iterator[Finding]:
     """Report strangers that were observed, or that the members have met."""
     refused = {member for one in facts.members for member in one.seen.refused}
-    if (not refused and not facts.strangers) or _yielding(facts):
+    if not refused and not facts.strangers:
         return
     histories: defaultdict[str, list[Observation]] = defaultdict(list)
     for seen in [*(one.seen for one in facts.members if one.seen.history), *facts.strangers]:
         histories[seen.history].append(seen)
+    if yielded := {seen.history for seen in _yielding(facts)}:
+        # `yielded_histories` reports these, and they accept no writes.
+        for history in yielded:
+            histories.pop(history, None)
+        if len(histories) <= 1:
+            return
     led = [history for history, group in histories.items() if any(seen.knows_leader for seen in group)]
     names = {one.seen.endpoint: one.name for one in facts.members}
     evidence = []

@@ -263,6 +263,34 @@ def test_a_history_that_has_yielded_is_no_split_brain_and_needs_no_restore(world
     assert world.found() == ["critical yielded m1 m2" if len(old) == 2 else "critical yielded m3"]
 
 
+@pytest.mark.parametrize("other", ["serves", "is not examined", "yields", "is gone"])
+def test_the_side_that_serves_is_offered_only_if_there_is_one(world: World, other: str) -> None:
+    for n in (1, 2):
+        world.metric(n, 'raftkv_history{id="founded-1"}', 1)
+        world.metric(n, 'raftkv_yields_to{id="forced-1"}', 1)
+        if other != "is gone":
+            world.metric(n, 'raftkv_strangers{member="3"}', 1)
+    world.metric(3, f'raftkv_history{{id="{"founded-2" if other == "yields" else "forced-1"}"}}', 1)
+    if other == "yields":
+        world.metric(3, 'raftkv_yields_to{id="founded-1"}', 1)
+    elif other != "serves":
+        world.kill(3)
+    advice = [one.advice for one in judge(world.facts()).findings if one.code == "yielded"]
+    assert {"the side that serves" in one for one in advice} == {other in ("serves", "is not examined")}
+    assert all("keep-history" in one for one in advice)
+
+
+def test_two_forced_members_beside_a_history_that_has_yielded_are_a_split_brain(world: World) -> None:
+    world.metric(1, 'raftkv_history{id="founded-1"}', 1)
+    world.metric(1, 'raftkv_yields_to{id="forced-2"}', 1)
+    for n in (2, 3):
+        world.metric(n, f'raftkv_history{{id="forced-{n}"}}', 1)
+        world.status(n, leader_id=n)
+    found = {one.code: one.summary for one in judge(world.facts()).findings}
+    assert "yielded" in found
+    assert found["strangers"].startswith("Split brain: 2 histories")
+
+
 def test_a_member_still_counts_if_a_stranger_has_its_id(world: World) -> None:
     world.metric(1, 'raftkv_history{id="restored-1"}', 1)
     world.metric(1, 'raftkv_strangers{member="3"}', 1)
