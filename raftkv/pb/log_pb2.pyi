@@ -195,7 +195,7 @@ class Lineage(_message.Message):
     def __init__(self, member: _Optional[int] = ..., predecessors: _Optional[_Iterable[int]] = ..., promote: bool = ..., attempts: _Optional[int] = ...) -> None: ...
 
 class MemberHistory(_message.Message):
-    __slots__ = ("initial_members", "removed", "points", "introduced", "changed_at", "lineages", "history")
+    __slots__ = ("initial_members", "removed", "points", "introduced", "changed_at", "lineages", "history", "listed")
     INITIAL_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
     POINTS_FIELD_NUMBER: _ClassVar[int]
@@ -203,6 +203,7 @@ class MemberHistory(_message.Message):
     CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
     LINEAGES_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    LISTED_FIELD_NUMBER: _ClassVar[int]
     initial_members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     removed: _containers.RepeatedScalarFieldContainer[int]
     points: _containers.RepeatedCompositeFieldContainer[ConfPoint]
@@ -210,7 +211,16 @@ class MemberHistory(_message.Message):
     changed_at: int
     lineages: _containers.RepeatedCompositeFieldContainer[Lineage]
     history: str
-    def __init__(self, initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., lineages: _Optional[_Iterable[_Union[Lineage, _Mapping]]] = ..., history: _Optional[str] = ...) -> None: ...
+    listed: _containers.RepeatedCompositeFieldContainer[ListedUrl]
+    def __init__(self, initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., lineages: _Optional[_Iterable[_Union[Lineage, _Mapping]]] = ..., history: _Optional[str] = ..., listed: _Optional[_Iterable[_Union[ListedUrl, _Mapping]]] = ...) -> None: ...
+
+class ListedUrl(_message.Message):
+    __slots__ = ("url", "index")
+    URL_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    url: str
+    index: int
+    def __init__(self, url: _Optional[str] = ..., index: _Optional[int] = ...) -> None: ...
 
 class ConfPoint(_message.Message):
     __slots__ = ("index", "conf_state")

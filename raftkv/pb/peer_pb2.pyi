@@ -149,14 +149,16 @@ class DescribeRequest(_message.Message):
     def __init__(self, caller: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., leading: bool = ..., listed: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., facts: _Optional[_Iterable[_Union[HistoryFact, _Mapping]]] = ...) -> None: ...
 
 class HistoryFact(_message.Message):
-    __slots__ = ("history", "kept", "member")
+    __slots__ = ("history", "kept", "url", "listed_at")
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     KEPT_FIELD_NUMBER: _ClassVar[int]
-    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    LISTED_AT_FIELD_NUMBER: _ClassVar[int]
     history: str
     kept: bool
-    member: int
-    def __init__(self, history: _Optional[str] = ..., kept: bool = ..., member: _Optional[int] = ...) -> None: ...
+    url: int
+    listed_at: int
+    def __init__(self, history: _Optional[str] = ..., kept: bool = ..., url: _Optional[int] = ..., listed_at: _Optional[int] = ...) -> None: ...
 
 class Description(_message.Message):
     __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore", "facts")

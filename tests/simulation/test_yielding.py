@@ -8,10 +8,12 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.pb.members_pb2 import KeepHistoryRequest
+from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.states import State
+from raftkv.server.recovery import markers
 from raftkv.tools.simulation.deployment.datacenter import Datacenter
 from raftkv.tools.simulation.deployment.profiles import PROFILES
-from raftkv.tools.simulation.deployment.runbooks import Deployment, force
+from raftkv.tools.simulation.deployment.runbooks import Deployment, configure, force
 from raftkv.tools.simulation.deployment.service import Service, serves
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import Options
@@ -51,7 +53,7 @@ def force_one(site: Deployment) -> tuple[Machine, list[Machine]]:
 def describe(site: Deployment, machine: Machine, **request: object) -> None:
     """Call a member's peer port as an outsider with its cluster ID."""
     client, message = site.datacenter.client, peer_pb2.DescribeRequest(**request)
-    message.caller.cluster_id = machine.process.identity.cluster_id
+    message.caller.cluster_id, message.caller.member_id = machine.process.identity.cluster_id, 0xABC
     task = client.loop.create_task(PeerClient(machine.call_url(client)).describe(machine.url, message, timeout=1))
     site.datacenter.run_for(2)
     task.result()
@@ -146,6 +148,79 @@ def test_a_lagging_member_does_not_stop_its_cluster_for_a_removed_one(site: Depl
     site.check()
 
 
+def move(site: Deployment, machine: Machine, url: str) -> None:
+    """Give a member another peer URL, and restart it there."""
+    update = rpc_pb2.MemberUpdateRequest(ID=machine.process.identity.member_id, peerURLs=[url])
+    site.service.call("/etcdserverpb.Cluster/MemberUpdate", update, machine)
+    site.datacenter.run_for(1)
+    site.datacenter.stop(machine)
+    machine.move(url)
+    configure([machine], initial_advertise_peer_urls=(url,))
+    site.datacenter.start(machine)
+    site.datacenter.require(lambda: serves(machine), "the moved member does not serve")
+
+
+def test_a_lagging_member_does_not_stop_its_cluster_for_a_moved_one_even_if_that_moves_back(site: Deployment) -> None:
+    site.resize(5)
+    datacenter, (moved, lagging, *others) = site.datacenter, site.machines
+    # The flag would be ignored beside a healthy majority, so the copy is forced while all members are down.
+    datacenter.stop(*site.machines)
+    leftover = datacenter.create(moved.config)
+    leftover.disk = moved.disk.image("leftover")
+    force(datacenter, leftover)
+    datacenter.stop(leftover)
+    datacenter.start(moved, *others)
+    datacenter.require(lambda: all(map(serves, (moved, *others))), "the members do not serve")
+    move(site, moved, site.new_url())
+    datacenter.start(leftover)
+    datacenter.start(lagging)
+    datacenter.run_for(5)
+    assert State.YIELDED in lagging.states
+    assert not any(State.YIELDED in one.states for one in (moved, *others))
+    site.check()
+
+    datacenter.stop(leftover)
+    move(site, moved, leftover.url)
+    datacenter.stop(lagging)
+    datacenter.start(lagging)
+    datacenter.run_for(5)
+    assert not any(State.YIELDED in one.states for one in (moved, *others))
+    site.check()
+
+
+def test_a_lagging_member_yields_for_a_url_that_it_does_not_list_yet(site: Deployment) -> None:
+    """Two of five members have no quorum, so the list stays old."""
+    site.resize(5)
+    datacenter, (moved, lagging, other, *_) = site.datacenter, site.machines
+    datacenter.stop(lagging)
+    move(site, moved, site.new_url())
+    datacenter.run_for(10)
+    site.service.close()
+    force(datacenter, moved)
+    datacenter.start(other)
+    assert datacenter.run_until(lambda: yielded(other), 1)
+    datacenter.stop(moved)
+    datacenter.start(lagging)
+    datacenter.run_for(10)
+    assert yielded(lagging, other)
+    assert moved.url not in lagging.process.replica.state.membership.listed_at
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_markers_that_a_forced_start_has_left_behind_do_not_apply_to_its_history(
+    site: Deployment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    datacenter, (founder,) = site.datacenter, site.machines
+    describe(site, founder, caller={"history": f"founded-{OTHER}"}, leading=True, listed={"peerURLs": [founder.url]})
+    assert yielded(founder)
+    # A crash after the write to the log has the same effect.
+    monkeypatch.setattr(markers, "remove_markers", lambda disk, data_dir: None)
+    force(datacenter, founder)
+    datacenter.stop(founder)
+    datacenter.start(founder)
+    assert datacenter.run_until(lambda: serves(founder), 5)
+
+
 def test_no_caller_can_make_a_cluster_yield(site: Deployment) -> None:
     machine = site.machines[0]
     own = machine.process.transport.authenticator
@@ -184,3 +259,38 @@ def test_only_a_founder_that_was_always_alone_yields_to_a_leader_that_lists_it(s
     listed = {"ID": 5, "peerURLs": ["http://other:2380" if obstacle == "not listed" else founder.url]}
     describe(site, founder, caller={"history": f"founded-{OTHER}"}, leading=obstacle != "no leader", listed=listed)
     assert yielded(founder) == (not obstacle)
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_a_caller_that_stops_a_founder_is_logged_and_counted(
+    site: Deployment, caplog: pytest.LogCaptureFixture
+) -> None:
+    (founder,) = site.machines
+    describe(site, founder, caller={"history": f"founded-{OTHER}"}, leading=True, listed={"peerURLs": [founder.url]})
+    assert yielded(founder)
+    assert founder.process.transport.authenticator.refused_strangers == 1
+    assert "member abc, at " in caplog.text
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_a_founder_does_not_yield_before_it_has_replayed_its_members(
+    site: Deployment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    datacenter, (founder,) = site.datacenter, site.machines
+    add = rpc_pb2.MemberAddRequest(peerURLs=[site.new_url()], isLearner=True)
+    site.service.call("/etcdserverpb.Cluster/MemberAdd", add)
+    datacenter.stop(founder)
+    serve, applied_members = PeerPort.serve, []
+
+    async def serve_and_call(port: PeerPort, calls: ReplicaCalls) -> None:
+        await serve(port, calls)
+        applied_members.append(len(calls.replica.state.membership.peers))
+        caller = {"cluster_id": calls.identity.cluster_id, "member_id": 5, "history": f"founded-{OTHER}"}
+        request = peer_pb2.DescribeRequest(caller=caller, leading=True, listed={"peerURLs": [founder.url]})
+        calls.yielding.called(request, "host:1")
+
+    monkeypatch.setattr(PeerPort, "serve", serve_and_call)
+    datacenter.start(founder)
+    datacenter.run_for(3)
+    assert applied_members == [1]
+    assert State.YIELDED not in founder.states

@@ -4,6 +4,7 @@ Both facts are only ever added, so the members of a history agree by merging wha
 `raftkv.server.member.yielding` finds, exchanges and saves them.
 """
 
+import hashlib
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
@@ -22,8 +23,15 @@ class Fact(NamedTuple):
     history: str
     kept: bool = False
     """True: this history never yields to that one. False: it has a reason to."""
-    member: int = 0
-    """The member at whose URL that history has answered; 0: its leader has called, or `kept`."""
+    url: int = 0
+    """The `url_hash` of the peer URL at which that history has answered; 0: its leader has called, or `kept`."""
+    listed_at: int = 0
+    """Log index since which that URL had been in the member list."""
+
+
+def url_hash(url: str) -> int:
+    """Return a hash of 64 bits, which stands for a URL in the name of a file."""
+    return int.from_bytes(hashlib.sha256(url.encode()).digest()[:8], "big")
 
 
 class Standing:
@@ -57,7 +65,7 @@ class Standing:
         return fact not in self.facts and not self._is_outdated(fact)
 
     def add(self, facts: Iterable[Fact] = ()) -> None:
-        """Add facts, and take account of the members that have been removed since the last call."""
+        """Add facts, and take account of the changes to the member list since the last call."""
         news = set(filter(self.is_news, facts))
         self.facts |= news
         kept = {one.history for one in self.facts if one.kept}
@@ -68,10 +76,15 @@ class Standing:
                 listener()
 
     def _is_outdated(self, fact: Fact) -> bool:
-        """Return whether a fact comes from an old member list. A member may be forced freely once it is removed."""
+        """Return whether a fact comes from an old member list. Anything may run at a URL that has left the list.
+
+        A URL that is listed again has another index, so it does not revive the fact. A fact from a newer list than
+        this member's counts until this member can judge it.
+        """
         membership = self._membership
-        is_replaced = any(fact.member in one.predecessors for one in membership.lineages.values())
-        return membership.is_removed(fact.member) and not is_replaced
+        if not fact.url or membership.changed_at < fact.listed_at:
+            return False
+        return all((url_hash(url), index) != (fact.url, fact.listed_at) for url, index in membership.listed_at.items())
 
     async def keep(self) -> tuple[str, ...]:
         """Stop yielding for good, durably. Return the histories to which this one has yielded.

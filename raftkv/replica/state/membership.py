@@ -109,6 +109,8 @@ class Membership:
         """The configurations since the start of the log, each with the index from which it is in force."""
         self.changed_at = 0
         """Log index of the last membership change."""
+        self._listed_at: dict[str, int] = {}
+        """The part of `listed_at` that is not 0."""
         self.history = ""
         """The history ID as of the applied entries. Until it is agreed, it is empty or the hash of a restore."""
         self.versions = Versions(store)
@@ -127,6 +129,7 @@ class Membership:
         self.removed = set(history.removed)
         self.lineages = {lineage.member: lineage for lineage in history.lineages}
         self.changed_at = history.changed_at
+        self._listed_at = {one.url: one.index for one in history.listed}
         self.history = history.history
         self.points = [(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
         self.versions.load(self._members)
@@ -144,6 +147,7 @@ class Membership:
         self.removed = set()
         self.lineages = {}
         self.changed_at = 0
+        self._listed_at = {}
         self.history = ""
         self.points = [(0, ConfState(voters=tuple(sorted(self._members))))]
         self.versions.set_members(self._members, anew=True)
@@ -163,6 +167,7 @@ class Membership:
             removed=sorted(self.removed),
             lineages=[self.lineages[member] for member in sorted(self.lineages)],
             changed_at=self.changed_at,
+            listed=[log_pb2.ListedUrl(url=url, index=index) for url, index in sorted(self._listed_at.items())],
             history=self.history,
             points=[log_pb2.ConfPoint(index=index, conf_state=asdict(conf)) for index, conf in self.points],
         )
@@ -183,6 +188,11 @@ class Membership:
         # The members received on joining take precedence: they are newer than the applied part of the log.
         known = [*self._members.values(), *self._introduced]
         return {member.ID: member.peerURLs for member in known if member.ID not in self.removed}
+
+    @property
+    def listed_at(self) -> dict[str, int]:
+        """For each applied peer URL, the log index since which it has been listed; 0: from the start."""
+        return {url: self._listed_at.get(url, 0) for member in self._members.values() for url in member.peerURLs}
 
     @property
     def latest_voters(self) -> set[NodeId]:
@@ -283,6 +293,7 @@ class Membership:
         Raises:
             EtcdError: the change is refused; nothing has changed.
         """
+        before = self.listed_at
         try:
             conf_state = self._changed(change)
         except ChangeRefused as error:
@@ -290,6 +301,7 @@ class Membership:
         if conf_state != self.conf_state:
             self.points.append((index, conf_state))
         self.changed_at = index
+        self._listed_at = {url: since for url in self.listed_at if (since := before.get(url, index))}
         self.history = change.history or self.history
         self.versions.set_members(self._members)
         self._save()

@@ -64,7 +64,7 @@ class ReplicaCalls(NamedTuple):
         """Answer a survey, or a member that asks whether the majority is healthy or its history must yield."""
         if claimed_sender(context):
             self.network.authenticator.sender(context)
-        self.yielding.called(decode(peer_pb2.DescribeRequest, request))
+        self.yielding.called(decode(peer_pb2.DescribeRequest, request), context.peer)
         return peer_pb2.Description(
             identity=replace(self.identity, history=self.network.authenticator.history).message(),
             empty=self.replica.empty,

@@ -265,7 +265,8 @@ class Starter:
             markers.remove_markers(disk, self._data_dir)
             # This comes last, so that a crash repeats the forced start. Nothing has been served in between.
             markers.use_up_force(disk, self._data_dir)
-        identity, facts = Identity.decode(contents.identity), markers.read_facts(disk, self._data_dir)
+        identity = Identity.decode(contents.identity)
+        facts = markers.read_facts(disk, self._data_dir, identity.history)
         return OpenData(identity, wal, contents, store, membership, known_peers, self._data_dir, facts)
 
     async def _create(self, directory: Directory, files: Files, identity: Identity, known: KnownMembers) -> None:

@@ -13,9 +13,10 @@ from functools import partial
 
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
-from raftkv.raft import NodeId, Role
+from raftkv.protocol.status import StatusError
+from raftkv.raft import EntryKind, NodeId, Role
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.standing import Fact
+from raftkv.replica.requests.standing import Fact, url_hash
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.member.host import Host
 from raftkv.server.recovery import markers
@@ -75,21 +76,37 @@ class Yielding:
 
     # Calls of other members
 
-    def called(self, request: peer_pb2.DescribeRequest) -> None:
-        """Take note of a call of `Peer.Describe`, whose sender may be anybody."""
+    def called(self, request: peer_pb2.DescribeRequest, address: str) -> None:
+        """Take note of a call of `Peer.Describe` from `address`. Its sender may be anybody."""
         caller, own, standing = request.caller, self._authenticator, self._standing
-        if caller.cluster_id != own.cluster_id or not AGREED_ID.fullmatch(caller.history):
+        if caller.cluster_id != own.cluster_id or not caller.member_id or not AGREED_ID.fullmatch(caller.history):
             return
         if caller.history == own.history:
             if any(map(standing.is_news, _decoded(request.facts))):
                 self._ask_now.set()
-        elif request.leading and not standing.yields_to and self._is_sole_founder_at(request.listed):
+            return
+        # This counts and logs the stranger. It still gets its answer, from which it may learn that it must yield.
+        with contextlib.suppress(StatusError):
+            own.check_history(caller.history, caller.member_id, address)
+        if request.leading and not standing.yields_to and self._is_sole_founder_at(request.listed):
+            logger.warning(
+                "member %x, at %s, says that it leads the history %s, which lists this member",
+                caller.member_id,
+                address,
+                caller.history,
+            )
             standing.add([Fact(caller.history)])
 
     def _is_sole_founder_at(self, listed: rpc_pb2.Member) -> bool:
         """Return whether this member has founded its history alone, has always been alone, and is the `listed` one."""
         own, membership = self._authenticator, self._replica.state.membership
         if not own.history.startswith(FOUNDED) or membership.removed or len(membership.peers) > 1:
+            return False
+        # The peer port is served before the log is replayed, so the other members may not be applied yet.
+        log, applied = self._replica.node.log, self._replica.state.index
+        if applied < log.snapshot_index:
+            return False
+        if any(entry.kind is EntryKind.CONF_CHANGE for entry in log.slice(applied + 1, log.last_index + 1)):
             return False
         return own.member_id == listed.ID or not {*listed.peerURLs}.isdisjoint(membership.peers.get(own.member_id, ()))
 
@@ -121,7 +138,7 @@ class Yielding:
                 call.cancel()
 
     async def _ask_at(self, member: NodeId, url: str) -> None:
-        own = self._authenticator
+        own, listed_at = self._authenticator, self._replica.state.membership.listed_at.get(url, 0)
         request = peer_pb2.DescribeRequest(
             caller=log_pb2.Identity(cluster_id=own.cluster_id, member_id=own.member_id, history=own.history),
             leading=self._replica.node.role is Role.LEADER,
@@ -138,7 +155,7 @@ class Yielding:
         if found.history == own.history:
             self._standing.add(_decoded(answer.facts))
         elif own.history in found.ancestors and AGREED_ID.fullmatch(found.history):
-            self._standing.add([Fact(found.history, member=member)])
+            self._standing.add([Fact(found.history, url=url_hash(url), listed_at=listed_at)])
 
     # The disk
 
@@ -149,8 +166,11 @@ class Yielding:
             await self._save_now.wait()
             self._save_now.clear()
             while facts := self._standing.unsaved:
+                write = partial(
+                    markers.write_facts, self._host.disk, self._data_dir, self._authenticator.history, facts
+                )
                 try:
-                    await self._host.blocking(partial(markers.write_facts, self._host.disk, self._data_dir, facts))
+                    await self._host.blocking(write)
                 except OSError as error:
                     if not failed:
                         logger.error("cannot record whether this member yields, and will retry: %s", error)
@@ -162,4 +182,4 @@ class Yielding:
 
 def _decoded(facts: Iterable[peer_pb2.HistoryFact]) -> list[Fact]:
     # The ID becomes part of a file's name.
-    return [Fact(one.history, one.kept, one.member) for one in facts if AGREED_ID.fullmatch(one.history)]
+    return [Fact(one.history, one.kept, one.url, one.listed_at) for one in facts if AGREED_ID.fullmatch(one.history)]

@@ -9,7 +9,7 @@ or repairs itself.
     member/store/differs     the state in the store differs from that of a majority
     member/took-part         there is no log, but another member knows that this one has run before
     member/force-used        a start has decided on --force-new-cluster, and all later ones had the flag too
-    member/wal/yields-…      this history has a reason to yield to the one in the name
+    member/wal/yields-…      the first history in the name has a reason to yield to the second
     member/wal/kept-…        an operator has decided that it never does
 
 The marker file of a log or a store is in its directory, so it is moved or replaced together with it. Only the name of a
@@ -28,13 +28,14 @@ from raftkv.replica.runtime.failures import StateDiffers, replacement
 from raftkv.server.datadir.data_dir import FORCE_USED, TOOK_PART, DataDir
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.system.disk import Disk
+from raftkv.transport.peer.histories import same_history
 
 logger = logging.getLogger(__name__)
 
 ROLLED_BACK = "rolled-back"
 CONFLICTS = "conflicts"
 DIFFERS = "differs"
-_FACT = re.compile(r"(yields|kept)-(.+)-([0-9a-f]{16})")
+_FACT = re.compile(r"(yields|kept)-([^.]+)\.([^.]+)\.([0-9a-f]{16})\.([0-9]+)")
 
 
 def needs_marker(error: BaseException) -> bool:
@@ -62,24 +63,36 @@ def _write(disk: Disk, directory: str, name: str, text: str) -> None:
             file.sync()
 
 
-def write_facts(disk: Disk, data_dir: DataDir, facts: Iterable[Fact]) -> None:
-    """Durably record what this member knows about other histories."""
+def write_facts(disk: Disk, data_dir: DataDir, history: str, facts: Iterable[Fact]) -> None:
+    """Durably record what this member knows about other histories.
+
+    Args:
+        disk: the file system.
+        data_dir: the locked data directory.
+        history: the ID of this member's own history, to which the facts apply.
+        facts: one marker file is written for each.
+    """
     for fact in facts:
-        _write(disk, data_dir.wal, _name(fact), "see `raftctl member keep-history --help`")
+        _write(disk, data_dir.wal, _name(history, fact), "see `raftctl member keep-history --help`")
 
 
-def read_facts(disk: Disk, data_dir: DataDir) -> list[Fact]:
-    """Return the facts that `write_facts` has recorded."""
+def read_facts(disk: Disk, data_dir: DataDir, history: str) -> list[Fact]:
+    """Return the facts that `write_facts` has recorded for `history`, the ID in the log.
+
+    A crash during a forced start can leave those of the previous history behind.
+    """
     found = filter(None, map(_FACT.fullmatch, disk.list(data_dir.wal)))
-    facts = [Fact(one[2], one[1] == "kept", int(one[3], 16)) for one in found]
+    facts = [
+        Fact(one[3], one[1] == "kept", int(one[4], 16), int(one[5])) for one in found if same_history(one[2], history)
+    ]
     if facts:
         # A process that was killed may have created a file, but not synced the directory.
         disk.sync_directory(data_dir.wal)
     return facts
 
 
-def _name(fact: Fact) -> str:
-    return f"{'kept' if fact.kept else 'yields'}-{fact.history}-{fact.member:016x}"
+def _name(history: str, fact: Fact) -> str:
+    return f"{'kept' if fact.kept else 'yields'}-{history}.{fact.history}.{fact.url:016x}.{fact.listed_at}"
 
 
 def rollback(disk: Disk, data_dir: DataDir, identity: Identity) -> DataLost | None:
@@ -122,7 +135,7 @@ def remove_markers(disk: Disk, data_dir: DataDir) -> None:
 
     This is safe only for the sole member of a new history, whose data no other member can contradict.
     """
-    of_log = (ROLLED_BACK, CONFLICTS, *map(_name, read_facts(disk, data_dir)))
+    of_log = (ROLLED_BACK, CONFLICTS, *filter(_FACT.fullmatch, disk.list(data_dir.wal)))
     for directory, name in (*((data_dir.wal, name) for name in of_log), (data_dir.store, DIFFERS)):
         if name in disk.list(directory):
             disk.remove(os.path.join(directory, name))

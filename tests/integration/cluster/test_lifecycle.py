@@ -141,6 +141,7 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
         for one in three.members:
             wait_log(one, "compacted the log")
         observe(State.SERVING)
+        history = get(member, "/metrics")[1].split('raftkv_history{id="')[1].split('"')[0]
 
         with paused(others):
             observe(State.DRAINING)
@@ -151,7 +152,7 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
             observe(State.CATCHING_UP)
             member.kill()
 
-            marker = member.data / f"member/wal/yields-forced-{'1' * 16}-{'0' * 16}"
+            marker = member.data / f"member/wal/yields-{history}.forced-{'1' * 16}.{'0' * 16}.0"
             marker.touch()
             member.start()
             observe(State.YIELDED)

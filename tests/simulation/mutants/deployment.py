@@ -85,14 +85,14 @@ def hides_its_ancestors(original: Any) -> Any:
 @replaces(Yielding, "called")
 def founder_ignores_its_leader(original: Any) -> Any:
     """A sole founder keeps serving, although the leader of a cluster with its ID lists it."""
-    return lambda self, request: None
+    return lambda self, request, address: None
 
 
 @searched("I57", seeds=10, seconds=1, faults="deployment/returning-majority")
 @replaces(markers, "read_facts")
 def forgets_that_it_yields(original: Any) -> Any:
     """A member that has yielded serves again after a restart."""
-    return lambda disk, data_dir: []
+    return lambda disk, data_dir, history: []
 
 
 @searched("I50", "I51", "I52", "I53", "I24", seeds=20, seconds=1, faults="deployment/repeated-restore")
