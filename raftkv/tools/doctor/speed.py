@@ -143,7 +143,8 @@ def lag(facts: Facts) -> Iterator[Finding]:
             ]
             advice = advise(Remedy.WAIT_FOR_CATCH_UP, Remedy.FIND_BOTTLENECK)
             commands = ["raftctl endpoint status --cluster -w table"]
-            summary = f"{one.name} lags behind: its watches and serializable reads are stale."
+            effect = "wait" if one.seen.catching_up else "are stale"
+            summary = f"{one.name} lags behind: its watches and serializable reads {effect}."
             yield Finding("warning", "lagging", [one.name], summary, evidence, advice, commands)
 
 
