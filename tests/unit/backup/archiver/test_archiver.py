@@ -92,7 +92,7 @@ async def test_the_backup_is_old_until_a_base_backup_is_complete(tmp_path: Path)
         if operation == "put" and "-2of" in name:
             raise ArchiveError("full")
 
-    world = World(tmp_path, object_bytes=200, block_bytes=64)
+    world = World(tmp_path, object_bytes=100, block_bytes=64)
     world.bucket.fault = refuse_second_parts
     async with world:
         await world.write(60)

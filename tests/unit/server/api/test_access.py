@@ -37,7 +37,9 @@ class World:
         self.node.leader = 1
         self.replica.api.authenticator.identify = self._identify  # type: ignore[method-assign]
 
-    async def _identify(self, metadata: Mapping[str, str], certificate_user: str = "") -> Caller | None:
+    async def _identify(
+        self, metadata: Mapping[str, str], certificate_user: str = "", *, wait: bool = True
+    ) -> Caller | None:
         self.identified += 1
         token = metadata.get("token")
         return Caller(token, self.stale or self.auth.revision) if token else None
