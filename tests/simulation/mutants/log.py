@@ -233,7 +233,7 @@ def recovering_members_never_vote(original: Any) -> Any:
     )
 
 
-@searched("I4", seeds=30, faults="forgotten-change", first=3)
+@searched("I4", seeds=30, faults="forgotten-change", first=7)
 @replaces(RaftNode, "electorate")
 def elects_without_added_voters(original: Any) -> Any:
     """The votes of all voters elect a leader, although an unapplied entry adds another one."""
