@@ -177,6 +177,9 @@ def test_a_lagging_member_does_not_stop_its_cluster_for_a_moved_one_even_if_that
     datacenter.run_for(5)
     assert State.YIELDED in lagging.states
     assert not any(State.YIELDED in one.states for one in (moved, *others))
+    # A member with an older list would believe the fact, so it is no longer passed on.
+    standing = lagging.process.replica.api.standing
+    assert (len(standing.facts), standing.current) == (1, [])
     site.check()
 
     datacenter.stop(leftover)

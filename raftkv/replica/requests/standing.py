@@ -52,6 +52,11 @@ class Standing:
         self._listeners.append(listener)
 
     @property
+    def current(self) -> list[Fact]:
+        """The facts that no later member list has made void, sorted."""
+        return sorted(one for one in self.facts if not self._is_outdated(one))
+
+    @property
     def unsaved(self) -> list[Fact]:
         """The facts that are not durable yet, sorted."""
         return sorted(self.facts - self._saved)
@@ -69,7 +74,7 @@ class Standing:
         news = set(filter(self.is_news, facts))
         self.facts |= news
         kept = {one.history for one in self.facts if one.kept}
-        yields_to = tuple(sorted({one.history for one in self.facts if not self._is_outdated(one)} - kept))
+        yields_to = tuple(sorted({one.history for one in self.current} - kept))
         if news or yields_to != self.yields_to:
             self.yields_to = yields_to
             for listener in self._listeners:

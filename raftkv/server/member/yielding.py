@@ -72,7 +72,7 @@ class Yielding:
 
     def facts(self) -> list[peer_pb2.HistoryFact]:
         """Return what this member knows about other histories, as it is sent to the members of its own."""
-        return [peer_pb2.HistoryFact(**one._asdict()) for one in sorted(self._standing.facts)]
+        return [peer_pb2.HistoryFact(**one._asdict()) for one in self._standing.current]
 
     # Calls of other members
 
@@ -88,14 +88,20 @@ class Yielding:
         # This counts and logs the stranger. It still gets its answer, from which it may learn that it must yield.
         with contextlib.suppress(StatusError):
             own.check_history(caller.history, caller.member_id, address)
-        if request.leading and not standing.yields_to and self._is_sole_founder_at(request.listed):
+        fact = Fact(caller.history)
+        if (
+            request.leading
+            and not standing.yields_to
+            and standing.is_news(fact)
+            and self._is_sole_founder_at(request.listed)
+        ):
             logger.warning(
                 "member %x, at %s, says that it leads the history %s, which lists this member",
                 caller.member_id,
                 address,
                 caller.history,
             )
-            standing.add([Fact(caller.history)])
+            standing.add([fact])
 
     def _is_sole_founder_at(self, listed: rpc_pb2.Member) -> bool:
         """Return whether this member has founded its history alone, has always been alone, and is the `listed` one."""
