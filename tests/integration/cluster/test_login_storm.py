@@ -37,10 +37,12 @@ def test_thousands_of_logins_at_once_succeed_while_other_clients_continue(tmp_pa
 
 def test_without_a_quorum_neither_a_login_nor_a_new_watcher_fails_for_good(tmp_path: Path) -> None:
     """etcd's Go client gives up a watch if its login fails with one of etcd's messages, or if it is rejected."""
-    with cluster(tmp_path, 3, *CHEAP) as running:
+    # The logins must arrive while the member still knows a leader. A follower notices the leader's death at once, but
+    # the leader steps down only after an election timeout.
+    with cluster(tmp_path, 3, *CHEAP, "--election-timeout", "5000") as running:
+        member = running.leader()
         with client_of(running) as client:
             set_up(client)
-        member = running.members[0]
         # After this login, the member has certainly applied the setup.
         assert call(member.endpoint, AUTHENTICATE, "", LOGIN)[0] is grpc.StatusCode.OK
         for other in running.serving_members(member):
