@@ -60,6 +60,9 @@ def steps_of(pair: Pair, first: int, second: int) -> int:
 
     with (
         patch("raftkv.testing.in_process.LoopThread", return_value=thread),
+        # A batch of history that runs out of time is shared by fewer watchers, and counting lines is slow.
+        patch("raftkv.store.watch.hub.BATCH_SECONDS", 3600.0),
+        patch("raftkv.store.watch.history.BATCH_SECONDS", 3600.0),
         InProcessMember(flags=[*FLAGS, *PATIENT_FLAGS]) as member,
         World(f"http://{member.endpoints}", measure) as world,
     ):
