@@ -297,3 +297,29 @@ def test_a_founder_does_not_yield_before_it_has_replayed_its_members(
     datacenter.run_for(3)
     assert applied_members == [1]
     assert State.YIELDED not in founder.states
+
+
+def test_a_member_with_a_leader_does_not_keep_its_history_by_old_access_rules(site: Deployment) -> None:
+    datacenter, (_, current, lagging) = site.datacenter, site.machines
+    datacenter.stop(lagging)
+    for method, request in (
+        ("UserAdd", rpc_pb2.AuthUserAddRequest(name="root", options={"no_password": True})),
+        ("UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
+        ("AuthEnable", rpc_pb2.AuthEnableRequest()),
+    ):
+        site.service.call(f"/etcdserverpb.Auth/{method}", request, current)
+    force_one(site)
+    datacenter.start(lagging)
+    assert datacenter.run_until(lambda: yielded(lagging), 3)
+    replica = lagging.process.replica
+    datacenter.start(current)
+    for _ in range(20_000):
+        if not replica.node.leader:
+            datacenter.run_for(0.0005)
+    lagging.stall(0.5)
+    assert replica.node.leader
+    assert not replica.state.auth.enabled
+    assert datacenter.call(lagging, KEEP, KeepHistoryRequest()) is None
+    datacenter.run_for(2)
+    assert replica.state.auth.enabled
+    assert yielded(current, lagging)

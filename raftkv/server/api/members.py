@@ -4,6 +4,7 @@ from raftkv.pb.members_pb2 import KeepHistoryResponse, ReconcileRequest, RelayRe
 from raftkv.pb.rpc_pb2 import MemberListResponse
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import relay
+from raftkv.server.api.access import Rule, authorize
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context
 
@@ -29,7 +30,25 @@ class MembersService:
         return [self._replica.status.header(revision=0), RelayResponse(response=response).SerializeToString()]
 
     async def keep_history(self, request: bytes, context: Context) -> list[bytes]:
-        """Let this member's history serve again after it has yielded."""
+        """Let this member's history serve again after it has yielded.
+
+        Raises:
+            StatusError: the caller lacks the role root, this member does not yield, or its leader has not answered.
+        """
+        await self._catch_up_with_leader()
+        # A member yields even before it has caught up, so the interceptor may have used old access rules.
+        if self._replica.state.auth.enabled:
+            await authorize(self._replica, Rule.ROOT, context)
         others = await self._replica.standing.keep()
         response = KeepHistoryResponse(history=self._replica.state.membership.history, others=others)
         return [self._replica.status.header(revision=0), response.SerializeToString()]
+
+    async def _catch_up_with_leader(self) -> None:
+        """Wait for a read index for as long as there is a leader. A history without a quorum can still be kept."""
+        read = self._replica.consensus.linearizable()
+        try:
+            await self._replica.until(lambda: read.done() or not self._replica.status.leader)
+            if read.done():
+                read.result()
+        finally:
+            read.cancel()
