@@ -199,10 +199,11 @@ def test_root_can_log_in_to_save_and_keep_a_history(tmp_path: Path) -> None:
         for member in old:
             member.start()
         wait_yielded(*old)
-        until(lambda: "etcd_server_has_leader 1" in get(old[0], "/metrics")[1], "the old members have a leader")
         at = f"--endpoints {old[0].endpoint}"
-        assert attempt(running, f"raftctl member keep-history {at}").status
-        run(running, f"raftctl snapshot save {tmp_path}/saved.db {at} --user root:s3cret")
+        # The login needs a leader. After it, the member has certainly applied `auth enable`.
+        save = f"raftctl snapshot save {tmp_path}/saved.db {at} --user root:s3cret"
+        until(lambda: attempt(running, save).status == 0, "root has saved a snapshot")
+        assert "user name is empty" in attempt(running, f"raftctl member keep-history {at}").stderr
         run(running, f"raftctl member keep-history {at} --user root:s3cret")
         with old[1].client(user="root", password="s3cret") as client:
             until(lambda: client.put("a", "b"), "the history serves")
