@@ -7,6 +7,7 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 - `sockets`: socket options, Unix sockets and port reservation.
 - `signals`: signal numbers and handlers.
 - `processes`: fork hooks, child processes and thread names.
+- `process_tree`: a command and its descendants.
 - `resources`: limits on open files and memory.
 - `memory`: the limit of the control group, and the memory that is used and left.
 - `terminal`: broken pipes, and whether there is a terminal or a desktop.

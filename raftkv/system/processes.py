@@ -121,6 +121,24 @@ def reset_signals() -> None:
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
 
 
+def inherited_environment() -> dict[str, str]:
+    """Return `os.environ` without the LC_CTYPE that Python sets if it starts in the C locale (PEP 538)."""
+    environment = dict(os.environ)
+    if environment.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
+        try:
+            with open("/proc/self/environ", "rb") as file:
+                original = [one[9:] for one in file.read().split(b"\0") if one.startswith(b"LC_CTYPE=")]
+        except OSError:
+            # The C locale also enables the UTF-8 mode (PEP 540).
+            if not sys.flags.utf8_mode or "PYTHONUTF8" in environment:
+                return environment
+            original = []
+        del environment["LC_CTYPE"]
+        if original:
+            environment["LC_CTYPE"] = os.fsdecode(original[0])
+    return environment
+
+
 def user_id() -> int:
     """Return the effective user ID of this process."""
     if sys.platform == "win32":

@@ -1,0 +1,152 @@
+"""A child process and its descendants, which can be ended together although they share the caller's process group.
+
+On Linux this process adopts orphans (PR_SET_CHILD_SUBREAPER in prctl(2)), so no descendant leaves the tree. On macOS a
+process leaves it if its parent exits before the first signal. On Windows the tree is only the child.
+"""
+
+import contextlib
+import functools
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from raftkv.system.processes import output_of
+from raftkv.system.signals import SIGCONT, SIGKILL, SIGSTOP
+
+_PR_SET_CHILD_SUBREAPER = 36
+_MAX_SCANS = 20
+"""Maximum searches for new processes before a signal. A process of another user cannot be stopped from forking."""
+
+
+class _Process(NamedTuple):
+    pid: int
+    parent: int
+    start: tuple[int, int] = (0, 0)
+    """On Linux, the clock tick of its start and its ID. This orders processes by age."""
+
+
+class ProcessTree:
+    """A running command. On Linux, it reaps all children of this process, so nothing else may wait for one."""
+
+    def __init__(
+        self, command: Sequence[str], environment: Mapping[str, str], stdin: int | None, on_exit: Callable[[], None]
+    ) -> None:
+        """Start a command, which gets all files that this process has inherited.
+
+        Args:
+            command, environment, stdin: as for `subprocess.Popen`.
+            on_exit: called in another thread when `status` is set.
+
+        Raises:
+            OSError: the command could not be started.
+        """
+        _adopt_orphans()
+        # Python and gRPC open their own files with close-on-exec.
+        self._child = subprocess.Popen(command, env=environment, stdin=stdin, close_fds=False)
+        self._first = _read_process(self._child.pid) if sys.platform == "linux" else None
+        self._known: list[int] = []
+        """The result of the latest search. Without adoption, nothing else leads to an orphan."""
+        self.status: int | None = None
+        """The child's exit status, or the negative number of the signal that killed it; None: it is running."""
+        threading.Thread(target=self._wait, args=(on_exit,), daemon=True).start()
+
+    def _wait(self, on_exit: Callable[[], None]) -> None:
+        if sys.platform == "linux":
+            while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)) and ended.si_pid != self._child.pid:
+                os.waitpid(ended.si_pid, 0)
+        self.status = self._child.wait()
+        on_exit()
+
+    def terminate(self) -> None:
+        """Send SIGTERM to all processes, but not to those that they start in response, such as a script's cleanup."""
+        self._signal_all(signal.SIGTERM)
+
+    def kill(self) -> None:
+        """Send SIGKILL to all processes."""
+        self._signal_all(SIGKILL)
+
+    def remains(self) -> bool:
+        """Return whether any of the processes has not ended yet."""
+        if self.status is None:
+            return True
+        if sys.platform == "linux":
+            # Reap only before the search. A process that forks and exits during it is then still found, as a zombie.
+            with contextlib.suppress(ChildProcessError):
+                while os.waitpid(-1, os.WNOHANG)[0]:
+                    pass
+        return sys.platform != "win32" and bool(self._search())
+
+    def _signal_all(self, number: int) -> None:
+        if sys.platform == "win32":
+            self._child.terminate()
+        else:
+            # Stop the processes first, because one that is forked after the search would miss the signal.
+            stopped: dict[int, None] = {}
+            for _ in range(_MAX_SCANS):
+                if not (new := [pid for pid in self._search() if pid not in stopped]):
+                    break
+                _send(new, SIGSTOP)
+                stopped |= dict.fromkeys(new)
+            _send(stopped, number)
+            # Continue children before their parents, so that a shell with job control sees no stopped job.
+            _send(reversed(stopped), SIGCONT)
+
+    def _search(self) -> list[int]:
+        """Return the IDs of the processes, parents first."""
+        table = _all_processes()
+        if self._first is not None:
+            # Older children are not the command's: an earlier command or the caller of `exec` has left them.
+            found = [one.pid for one in table if one.parent == os.getpid() and one.start >= self._first.start]
+        else:
+            found = [self._child.pid] if self.status is None else []
+            existing = {one.pid for one in table}
+            found += [pid for pid in self._known if pid in existing and pid != self._child.pid]
+        children = defaultdict(list)
+        for one in table:
+            children[one.parent].append(one.pid)
+        for pid in found:
+            found += children.pop(pid, ())
+        self._known = list(dict.fromkeys(found))
+        return self._known
+
+
+def _send(pids: Iterable[int], number: int) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)
+
+
+@functools.cache
+def _adopt_orphans() -> None:
+    if sys.platform == "linux":
+        import ctypes
+
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+
+
+def _all_processes() -> list[_Process]:
+    """Return the processes of the system. Only Linux includes zombies."""
+    if sys.platform == "linux":
+        try:
+            names = os.listdir("/proc")
+        except OSError:
+            names = []
+        return [one for name in names if name.isdigit() and (one := _read_process(int(name)))]
+    else:
+        rows = map(str.split, output_of("ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "state=").splitlines())
+        return [_Process(int(pid), int(parent)) for pid, parent, state in rows if not state.startswith("Z")]
+
+
+def _read_process(pid: int) -> _Process | None:
+    """Return a process as proc_pid_stat(5) describes it; None: it is gone or hidden."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as stat:
+            fields = stat.read().rpartition(b")")[2].split()
+        return _Process(pid, int(fields[1]), (int(fields[19]), pid))
+    except (OSError, IndexError):
+        return None
