@@ -1,6 +1,6 @@
 """raftctl: etcdctl's commands, flags, output and exit codes, for raftkv and etcd alike.
 
-main            the entry point, and the table that names the module of each command
+main            runs a command line, and has the table that names the module of each command
 flags           click commands that parse flags as etcdctl does
 session         the global flags, and the client and printer that they configure
 failure         exit statuses; `client_errors` maps the client's errors to them
@@ -19,4 +19,6 @@ discovery       finds endpoints in DNS
 golang          Go's text forms of numbers and strings
 progress        progress bars for slow calls
 signals         cleanup on termination
+supervisor      the signals and child processes of lock, elect and watch
+read_ahead      keeps the events that a slow reader has not taken yet
 """

@@ -337,7 +337,7 @@ def make_decoder(identity: str | None) -> "BlockDecoder":
 
 @contextlib.contextmanager
 def _working() -> Iterator[Callable[[str, int, int], None]]:
-    """Yield a progress callback. During the block, signals raise SystemExit, so temporary files are removed."""
+    """Yield a progress callback. During the block, signals raise an exception, so temporary files are removed."""
     with unwinding_on_signals(), progress_bars() as bars:
         yield byte_progress(bars)
 

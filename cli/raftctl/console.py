@@ -10,6 +10,7 @@ from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, 
 from raftctl.kubernetes.schema import RELEASE
 from raftctl.kubernetes.yaml import dump, load
 from raftctl.session import session
+from raftctl.signals import Interrupted
 from raftkv.tools.console import connect, console_pages
 from raftkv.tools.console.site import bind, run_until_signal, serve
 from raftkv.tools.console.values import ObjectFormat
@@ -44,7 +45,8 @@ def console(*, listen: str, no_browser: bool) -> None:
             await list_members(client)
             await serve(site, listener, browser=not no_browser)
 
-    run_until_signal(run)
+    if number := run_until_signal(run):
+        raise Interrupted(number)
 
 
 def _to_yaml(value: bytes) -> str | None:

@@ -1,4 +1,4 @@
-"""Errors that end a command, and exit statuses: those of etcdctl, two for `doctor`, and one for a salvage."""
+"""Errors that end a command, and exit statuses: those of etcdctl, and some for `doctor`, a salvage and `lock`."""
 
 ERROR = 1
 BAD_CONNECTION = 2
@@ -9,8 +9,9 @@ NOT_SAVED = 5
 FOUND_WARNING = 6
 FOUND_CRITICAL = 7
 INCOMPLETE = 8
+LOCK_BUSY = 75
+"""EX_TEMPFAIL of sysexits.h. It is unlikely to be mistaken for the status of the lock's COMMAND."""
 BAD_ARGUMENTS = 128
-INTERRUPTED = 130
 
 
 class Failure(Exception):
@@ -18,7 +19,7 @@ class Failure(Exception):
 
     Args:
         message: what went wrong and, if possible, what to do.
-        status: exit status of the process.
+        status: exit status of the process, or the negative number of a signal to die of.
         notes: lines to print before the message.
         command: command whose --help is suggested after the message; empty: none.
     """

@@ -5,14 +5,14 @@ import gc
 import importlib
 import os
 import sys
-import traceback
 from typing import NamedTuple
 
 import click
 
-from raftctl.failure import BAD_ARGUMENTS, INTERRUPTED, Failure
+from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import GLOBAL_OPTIONS, CommandGroup, program_name
 from raftctl.session import Session
+from raftctl.signals import interruptible, signal_behind
 from raftkv import ETCD_API_VERSION, __version__
 from raftkv.system.stdio import run_command
 
@@ -71,6 +71,17 @@ class Commands(CommandGroup):
             place = PLACES[cmd_name]
             self.add_command(getattr(importlib.import_module(f"raftctl.{place.module}"), place.name))
         return super().get_command(ctx, cmd_name)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Import the command, and then end the start-up mode of `raftctl.__main__`."""
+        found = super().resolve_command(ctx, args)
+        if not gc.isenabled():
+            gc.freeze()
+            gc.enable()
+        ctx.with_resource(interruptible())
+        return found
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands without importing them."""
@@ -167,13 +178,12 @@ def completion(*, shell: str) -> None:
 
 
 def main() -> None:
-    """Run raftctl and exit."""
-    # Silence gRPC's log on stderr. The variable must be set before gRPC is imported.
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-    status = run_command(_run, prefix="Error: ")
-    # Exempt all objects from the garbage collection at exit, which would add a fifth to the time of a short command.
-    gc.freeze()
-    sys.exit(status)
+    """Run raftctl, and exit or die of the signal that has ended it."""
+    # Silence gRPC's log on stderr. The variable must be set before gRPC is imported. `putenv` keeps it out of
+    # `os.environ`, which the COMMAND of `lock` and `watch` inherits.
+    if "GRPC_VERBOSITY" not in os.environ:
+        os.putenv("GRPC_VERBOSITY", "NONE")
+    sys.exit(run_command(_run, prefix="Error: "))
 
 
 def _run() -> int:
@@ -187,19 +197,23 @@ def _run() -> int:
         return 0
     except click.exceptions.Exit as error:
         return error.exit_code
-    except KeyboardInterrupt:
-        return INTERRUPTED
     except Failure as error:
         # Ignore an invalid environment variable for --debug, so that the original error is still printed.
         with contextlib.suppress(Failure):
             if session["debug"]:
+                import traceback
+
                 traceback.print_exception(error)
         for note in error.notes:
             print(note, file=sys.stderr)
         print(f"Error: {error}", file=sys.stderr)
         if error.command:
             print(f"Run '{error.command} --help' for usage.", file=sys.stderr)
-        return error.status
+        return -signal_behind(error) or error.status
+    except BaseException as error:
+        if number := signal_behind(error):
+            return -number
+        raise
 
 
 def _invoke(context: click.Context) -> None:
@@ -217,7 +231,3 @@ def _invoke(context: click.Context) -> None:
         from raftctl.client_errors import failure
 
         raise failure(error) from error
-
-
-if __name__ == "__main__":
-    main()

@@ -6,7 +6,6 @@ else writes these keys, so repeating one has no further effect.
 """
 
 import contextlib
-import signal
 import sys
 import threading
 import time
@@ -22,6 +21,7 @@ from raftctl.golang import raw
 from raftctl.mirror_leases import ROUND_SECONDS, MirrorLeases
 from raftctl.ranges import fetch
 from raftctl.session import session
+from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
 from raftkv.client import Client, ClientError, Delete, Event, Put, Watch
 from raftkv.client.errors import concerns_member
@@ -30,7 +30,6 @@ from raftkv.errors import LeaseNotFound, PermissionDenied
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
 from raftkv.protocol.status import Code
-from raftkv.system import signals
 from raftkv.system.progress_bars import progress_bars
 from raftkv.system.stdio import StreamError
 
@@ -104,9 +103,8 @@ def make_mirror(
         _run(Mirror(source, sink, raw(prefix), target, max(1, max_txn_ops)), rev)
 
 
+@unwinding_on_signals()
 def _run(mirror: "Mirror", rev: int) -> None:
-    for number in signals.termination_signals():
-        signal.signal(number, signal.default_int_handler)
     ended = threading.Event()
     try:
         with progress_bars(transient=True) as bars:

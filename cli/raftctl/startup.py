@@ -4,7 +4,8 @@ Start-up scripts and sidecars rely on that. Each attempt still has a time limit,
 """
 
 import sys
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Callable
 from typing import TypeVar
 
 from raftctl.client_errors import text
@@ -36,13 +37,15 @@ def without_limit(operation: Callable[[], T]) -> T:
             wait.after(error)
 
 
-async def await_without_limit(operation: Callable[[], Awaitable[T]]) -> T:
-    """Do what `without_limit` does, with asyncio."""
-    wait = _Wait((Unavailable, errors.NoLeader))
+def within(seconds: float, operation: Callable[[float], T]) -> T:
+    """Retry an operation as `without_limit` does, but only for `seconds`. It receives the seconds that remain."""
+    wait, deadline = _Wait((Unavailable, errors.NoLeader)), time.monotonic() + seconds
     while True:
         try:
-            return await operation()
+            return operation(seconds)
         except ClientError as error:
+            if (seconds := deadline - time.monotonic()) <= 0:
+                raise
             wait.after(error)
 
 

@@ -16,13 +16,17 @@ from raftctl.flags import INT, Command, Line, switch
 from raftctl.golang import raw
 from raftctl.messages import compacted_response, watch_response
 from raftctl.printers import Printer, write_line
+from raftctl.read_ahead import read_ahead
 from raftctl.session import MESSAGE_FORMATS, session
+from raftctl.signals import Interrupted
 from raftctl.startup import without_limit
+from raftctl.supervisor import Supervisor, supervising
 from raftctl.txn import split_words
 from raftkv.client import Client, ClientError, Closed, Refused, Watch, WatchCompacted
 from raftkv.errors import NotSupportedForLearner
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.enum_names import enum_name
+from raftkv.system.signals import exit_now
 
 
 def _variable(name: str) -> str:
@@ -58,6 +62,9 @@ def watch(*words: str, interactive: bool, **flags: Any) -> None:
     COMMAND runs once per change, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE
     in its environment. KEY and RANGE_END can also be set as RAFTCTL_WATCH_KEY and RAFTCTL_WATCH_RANGE_END.
 
+    Changes that the reader or COMMAND has not taken yet wait in a temporary file of up to 1 GiB, so a compaction does
+    not lose them. ETCD_WATCH_REVISION is the revision of the store, which can be later than that of the change.
+
     \b
     Examples:
       raftctl watch /registry --prefix
@@ -68,12 +75,12 @@ def watch(*words: str, interactive: bool, **flags: Any) -> None:
     if _variable("WATCH_RANGE_END") and not _variable("WATCH_KEY"):
         raise Failure("RAFTCTL_WATCH_RANGE_END is set without RAFTCTL_WATCH_KEY", BAD_ARGUMENTS)
     printer = session().printer(*MESSAGE_FORMATS, "yaml")
-    with session().client() as client:
+    with supervising() as supervisor, session().client() as client:
         if interactive:
-            _Interactive(client, printer).run()
+            _Interactive(client, printer, supervisor).run()
         command = flags["command"]
         if (watching := _begin(client, printer, words, **flags)) is not None:
-            _show(watching, printer, command, threading.Lock())
+            _show(watching, printer, command, supervisor, threading.Lock())
     raise Failure("the server canceled the watch", WATCH_CANCELED)
 
 
@@ -122,17 +129,23 @@ def _begin(
         return None
 
 
-def _show(watching: Watch[bytes], printer: Printer, command: Sequence[str] | None, lock: threading.Lock) -> None:
+def _show(
+    watching: Watch[bytes],
+    printer: Printer,
+    command: Sequence[str] | None,
+    supervisor: Supervisor,
+    lock: threading.Lock,
+) -> None:
     """Print changes, and run the command for each, until the server cancels the watch or it is closed."""
     try:
-        while True:
-            response = watch_response(watching.next_batch())
+        for record in read_ahead(lambda: watch_response(watching.next_batch()).SerializeToString()):
+            response = rpc_pb2.WatchResponse.FromString(record)
             with lock:
                 if not response.events:
                     write_line(f"progress notify: {response.header.revision}")
                 printer.keys(response)
                 for event in response.events if command else ():
-                    _run(command or (), response, event)
+                    _run(supervisor, command or (), response, event)
     except Closed:
         return
     except Refused as error:
@@ -146,7 +159,7 @@ def _print_cancellation(error: ClientError, printer: Printer) -> None:
         printer.keys(compacted_response(error))
 
 
-def _run(command: Sequence[str], response: rpc_pb2.WatchResponse, event: kv_pb2.Event) -> None:
+def _run(supervisor: Supervisor, command: Sequence[str], response: rpc_pb2.WatchResponse, event: kv_pb2.Event) -> None:
     variables = {
         "ETCD_WATCH_REVISION": str(response.header.revision),
         "ETCD_WATCH_EVENT_TYPE": golang.quote(enum_name(kv_pb2.Event.EventType.DESCRIPTOR, event.type).encode()),
@@ -154,23 +167,21 @@ def _run(command: Sequence[str], response: rpc_pb2.WatchResponse, event: kv_pb2.
         "ETCD_WATCH_VALUE": golang.quote(event.kv.value),
     }
     try:
-        status = subprocess.run(command, env=os.environ | variables, check=False, stdin=subprocess.DEVNULL).returncode
-    except OSError:
-        problem = ": command not found"
-    else:
-        if not status:
-            return
-        problem = f" exited with status {status}" if status > 0 else f" was killed by signal {-status}"
-    print(f"Error: {command[0]}{problem}", file=sys.stderr)
-    # Exit the process directly: with --interactive, an exception would end only the thread of this watch.
-    os._exit(ERROR)
+        supervisor.run(command, variables, stdin=subprocess.DEVNULL)
+    except Failure as failure:
+        # As in etcdctl, the status of COMMAND is not passed on.
+        if failure.status > 0:
+            failure.status = ERROR
+        raise
+    supervisor.check()
 
 
 class _Interactive:
     """Reads commands from standard input. Each watch has its own thread."""
 
-    def __init__(self, client: Client, printer: Printer) -> None:
+    def __init__(self, client: Client, printer: Printer, supervisor: Supervisor) -> None:
         self._client = client
+        self._supervisor = supervisor
         self._printer = printer
         self._lock = threading.Lock()
         self._watches: list[Watch[bytes]] = []
@@ -183,7 +194,9 @@ class _Interactive:
             Failure: standard input ended.
         """
         try:
-            for line in sys.stdin.buffer:
+            # Read in another thread. If a signal is delivered to the thread of a watch, it does not interrupt a read
+            # in this one, where its handler has to run.
+            for line in read_ahead(sys.stdin.buffer.readline):
                 self._execute(line.decode("utf-8", "surrogateescape").removesuffix("\n"))
         finally:
             for watching in self._watches:
@@ -214,4 +227,14 @@ class _Interactive:
         if watching is None:
             return
         self._watches.append(watching)
-        threading.Thread(target=_show, args=(watching, self._printer, command, self._lock), daemon=True).start()
+        threading.Thread(target=self._show, args=(watching, command), daemon=True).start()
+
+    def _show(self, watching: Watch[bytes], command: Sequence[str] | None) -> None:
+        # Exit from this thread, because the main thread is waiting for input.
+        try:
+            _show(watching, self._printer, command, self._supervisor, self._lock)
+        except Interrupted as interrupt:
+            exit_now(-interrupt.number)
+        except Failure as failure:
+            print(f"Error: {failure}", file=sys.stderr)
+            exit_now(failure.status)

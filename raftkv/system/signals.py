@@ -1,10 +1,11 @@
 """Signal numbers and handlers that work on Windows too."""
 
 import contextlib
+import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from raftkv.system.terminal import has_terminal
 
@@ -16,9 +17,14 @@ if sys.platform == "win32":
     # Never sent. The names exist so that `raftkv.testing` can be imported.
     SIGKILL = SIGSTOP = SIGCONT = SIGUSR1 = signal.SIGTERM
     _HANG_UP = signal.SIGBREAK
+    SIGPIPE = 13
+    STOP_REQUESTS = (signal.SIGINT, signal.SIGTERM, signal.SIGBREAK)
 else:
     SIGKILL, SIGSTOP, SIGCONT, SIGUSR1 = signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGUSR1
     _HANG_UP = signal.SIGHUP
+    SIGPIPE = signal.SIGPIPE
+    STOP_REQUESTS = (signal.SIGINT, signal.SIGTERM)
+    """The signals that ask for an orderly stop."""
 
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, SIGUSR1)
 _SIGNAL_POLL_SECONDS = 0.1
@@ -29,6 +35,24 @@ _TERMINAL_SECONDS = 1.0
 def termination_signals() -> list[signal.Signals]:
     """Return SIGTERM and SIGHUP, or on Windows SIGTERM and SIGBREAK. SIGHUP is left out if nohup has ignored it."""
     return [signal.SIGTERM] if signal.getsignal(_HANG_UP) is signal.SIG_IGN else [signal.SIGTERM, _HANG_UP]
+
+
+def exit_now(status: int) -> NoReturn:
+    """End the process from any thread, without cleanup. A negative status is the number of a signal to die of.
+
+    Windows, and the first process of a container, cannot die that way. They exit with 128 plus the number.
+    """
+    if status < 0 and sys.platform != "win32":
+        try:
+            signal.signal(-status, signal.SIG_DFL)
+        except ValueError:
+            # Only the main thread may call that function.
+            import ctypes
+
+            ctypes.pythonapi.PyOS_setsig(-status, None)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [-status])
+        signal.raise_signal(-status)
+    os._exit(128 - status if status < 0 else status)
 
 
 def ignore_hang_up() -> None:

@@ -16,10 +16,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, TextIO
 
-from raftkv.system import terminal
+from raftkv.system import signals, terminal
 
-BROKEN_PIPE = 141
-"""Exit status after the reader of the output has exited, as if SIGPIPE had killed the process."""
 _POLL_SECONDS = 0.01
 
 
@@ -101,7 +99,8 @@ def run_command(command: Callable[[], int], *, prefix: str) -> int:
 
     That is the result of `command` or the code of its `SystemExit`, unless it is 0 although a stream has failed. A
     `StreamError` ends the command, also in another thread. It is reported in one line that begins with `prefix`, and
-    the status is 1. If the reader has exited, nothing is reported and the status is `BROKEN_PIPE`.
+    the status is 1. If the reader has exited, nothing is reported and the process dies of SIGPIPE. It also dies of a
+    signal if `command` returns its negative number.
 
     Text on standard input and output is UTF-8, regardless of the locale. Other bytes pass as surrogate escapes.
     """
@@ -112,7 +111,7 @@ def run_command(command: Callable[[], int], *, prefix: str) -> int:
 
     def failure_status() -> int:
         error = source.error or output.error or diagnostics.error
-        return 0 if error is None else BROKEN_PIPE if terminal.is_broken_pipe(error) else 1
+        return 0 if error is None else -signals.SIGPIPE if terminal.is_broken_pipe(error) else 1
 
     def report(error: BaseException) -> int:
         if not terminal.is_broken_pipe(error.__cause__):
@@ -122,7 +121,7 @@ def run_command(command: Callable[[], int], *, prefix: str) -> int:
     def thread_failed(failure: threading.ExceptHookArgs) -> None:
         if isinstance(failure.exc_value, StreamError):
             # Exit from this thread, because the main thread may be blocked in a call that nothing can interrupt.
-            os._exit(report(failure.exc_value))
+            signals.exit_now(report(failure.exc_value))
         previous_hook(failure)
 
     previous_hook = threading.excepthook
@@ -140,7 +139,9 @@ def run_command(command: Callable[[], int], *, prefix: str) -> int:
         except* StreamError as errors:
             status = report(_first(errors))
         stderr.flush()
-    return status or failure_status()
+    if (status := status or failure_status()) < 0:
+        signals.exit_now(status)
+    return status
 
 
 def _status(command: Callable[[], int]) -> int:

@@ -202,7 +202,7 @@ def interrupted(here: str, there: str, revision: int, ours: Client, theirs: Clie
             while data := os.read(terminal, 65536):
                 output += data.decode(errors="replace")
         os.close(terminal)
-        assert running.wait(SECONDS) == 130
+        assert running.wait(SECONDS) == -number
     return output
 
 

@@ -1,6 +1,7 @@
 """Runs `raftctl make-mirror`, and reads what it has copied."""
 
 import contextlib
+import signal
 import subprocess
 import sys
 import time
@@ -23,7 +24,7 @@ def mirror(
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True, env=variables) as running:
         try:
             yield running
-            assert running.poll() in (None, 130)
+            assert running.poll() in (None, -signal.SIGINT, -signal.SIGTERM, -signal.SIGHUP)
         finally:
             running.kill()
 

@@ -18,6 +18,7 @@ import sys
 import threading
 import webbrowser
 from collections.abc import AsyncGenerator, Callable
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -239,16 +240,27 @@ async def serve(site: Site, listener: socket.socket, *, browser: bool) -> None:
         await server.stop()
 
 
-def run_until_signal(main: Callable[[], Any]) -> None:
-    """Run a coroutine function. The first SIGINT, SIGTERM or SIGHUP cancels it, so that it can clean up."""
+def run_until_signal(main: Callable[[], Any]) -> int:
+    """Run a coroutine function. The first SIGINT, SIGTERM or SIGHUP cancels it, so that it can clean up.
+
+    Return the number of that signal, or 0.
+    """
+    received = 0
+
+    def cancel(task: asyncio.Task[Any], number: int) -> None:
+        nonlocal received
+        if not received:
+            received = number
+            task.cancel()
 
     async def run() -> None:
         task = asyncio.create_task(main())
         for number in (signal.SIGINT, *signals.termination_signals()):
-            signals.on_signal(asyncio.get_running_loop(), number, lambda: task.cancelling() or task.cancel())
+            signals.on_signal(asyncio.get_running_loop(), number, partial(cancel, task, number))
         with contextlib.suppress(asyncio.CancelledError):
             await task
 
     # The default loop of Windows lacks `add_reader`, with which the server accepts connections.
     with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
         runner.run(run())
+    return received

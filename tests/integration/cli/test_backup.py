@@ -561,7 +561,7 @@ main()
 def test_a_signal_leaves_no_file(archive: Archive, file: Path, command: str, stage: str, number: int) -> None:
     arguments = ["backup", command, archive.url, *([str(file)] if command == "export" else [])]
     done = run([sys.executable, "-c", SIGNALLED, *arguments, stage, str(int(number))], TMPDIR=str(file.parent))
-    assert done == (128 + number, b"True\n", "")
+    assert done == (-number, b"True\n", "")
     assert list(file.parent.iterdir()) == []
 
 

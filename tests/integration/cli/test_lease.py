@@ -93,7 +93,7 @@ def test_keep_alive_stops_immediately_when_interrupted(endpoint: str) -> None:
                 assert running.stdout is not None
                 assert b"keepalived" in running.stdout.readline()
                 running.send_signal(signal.SIGINT)
-                assert running.wait(BOUND_SECONDS) == 130
+                assert running.wait(BOUND_SECONDS) == -signal.SIGINT
             finally:
                 running.kill()
         assert client.lease_info(LEASE).remaining > 0

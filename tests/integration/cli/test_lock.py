@@ -10,7 +10,7 @@ import pytest
 from raftkv.client import Client
 from tests.integration.cli.locking import ETCDCTL, RAFTCTL, running, wait_queued
 from tests.support.etcd_programs import required
-from tests.support.raftctl import BOUND_SECONDS, Result
+from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result
 from tests.support.servers import serve
 from tests.support.zygote import raftctl
 
@@ -96,18 +96,18 @@ def test_an_interrupted_command_leaves_the_queue(number: signal.Signals, endpoin
     for arguments in (["lock", "queue"], ["lock", "queue", "true"], ["elect", "queue", "me"]):
         with client.lock("queue"), running(endpoint, *arguments) as waiting:
             wait_queued(client, "queue", 2)
-            assert waiting.end(number) == Result(1, b"", "Error: interrupted while waiting\n")
+            assert waiting.end(number) == Result(-number, b"", "")
             wait_queued(client, "queue", 1)
     assert leases(client) <= before
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_the_command_ends_before_the_lock_is_released(number: signal.Signals, endpoint: str, client: Client) -> None:
-    script = "trap 'echo terminated; exit 3' TERM; echo runs; while :; do sleep 0.05; done"
+    script = "trap 'echo terminated; exit 3' TERM; echo runs; while :; do sleep 0.05 & wait; done"
     with running(endpoint, "lock", "runs", "--", "sh", "-c", script) as holder:
         assert holder.line() == b"runs\n"
         wait_queued(client, "runs", 1)
-        assert holder.end(number) == Result(3, b"terminated\n", "Error: sh exited with status 3\n")
+        assert holder.end(number) == Result(-number, b"terminated\n", "Error: sh exited with status 3\n")
     assert client.count("runs/") == 0
 
 
@@ -117,12 +117,31 @@ def test_an_unsupported_output_format_is_reported_before_the_lock_is_acquired(ar
     assert refused == Result(4, b"", "Error: --write-out table is not supported by this command: use simple or json\n")
 
 
-def test_an_interrupt_is_handled_by_the_command(endpoint: str, client: Client) -> None:
-    """A terminal sends the signal to both processes."""
-    with running(endpoint, "lock", "tty", "--", "sh", "-c", "echo runs; read line; exit 5") as holder:
-        assert holder.line() == b"runs\n"
-        assert holder.end(signal.SIGINT).status == 5
-    assert client.count("tty/") == 0
+@pytest.mark.parametrize("limit", ["0", "300ms"])
+def test_a_timeout_leaves_the_queue_without_running_the_command(limit: str, endpoint: str, client: Client) -> None:
+    arguments = ("--endpoints", endpoint, *LONG_TIMEOUTS, "lock", "busy")
+    with client.lock("busy"):
+        before = leases(client)
+        refused = raftctl(*arguments, "--timeout", limit, "echo", "ran")
+        assert (refused.status, refused.stdout, client.count("busy/")) == (75, b"", 1)
+        assert "held by another client" in refused.stderr
+        assert leases(client) <= before
+    assert raftctl(*arguments, "--timeout", limit, "echo", "ran") == Result(0, b"ran\n", "")
+
+
+def test_a_timeout_limits_only_the_wait(endpoint: str, client: Client) -> None:
+    held = client.lock("soon").acquire()
+    with running(endpoint, "lock", "soon", "--timeout", "3m", "echo", "ran") as waiting:
+        wait_queued(client, "soon", 2)
+        held.release()
+        assert waiting.end() == Result(0, b"ran\n", "")
+    assert raftctl("--endpoints", endpoint, "lock", "soon", "--timeout", "100ms", "sleep", "0.3").status == 0
+
+
+def test_a_timeout_also_ends_the_wait_for_a_server() -> None:
+    refused = raftctl("--endpoints", "localhost:1", "--command-timeout", "100ms", "lock", "n", "--timeout", "300ms")
+    assert (refused.status, refused.stderr.splitlines()[-1]) == (1, "Error: could not connect to localhost:1")
+    assert raftctl("lock", "n", "--timeout", "-1s").status == 128
 
 
 def test_the_command_is_terminated_when_the_lock_is_lost(endpoint: str, client: Client) -> None:

@@ -410,7 +410,7 @@ def test_a_closed_pipe_ends_a_command_without_an_error(live: str) -> None:
         process.stdout.close()
         process.stdout = None
         _, errors = process.communicate(timeout=BOUND_SECONDS)
-    assert (process.returncode, errors) == (141, b"")
+    assert (process.returncode, errors) == (-signal.SIGPIPE, b"")
 
 
 def test_an_interrupt_ends_a_command(live: str) -> None:
@@ -420,7 +420,7 @@ def test_an_interrupt_ends_a_command(live: str) -> None:
     assert process.stdout.readline() == b"compares:\n"
     process.send_signal(signal.SIGINT)
     _, errors = process.communicate(timeout=BOUND_SECONDS)
-    assert process.returncode == 130
+    assert process.returncode == -signal.SIGINT
     assert b"Traceback" not in errors
 
 
@@ -432,7 +432,7 @@ def test_an_interrupt_ends_a_health_check_without_output() -> None:
         with listener.accept()[0]:
             process.send_signal(signal.SIGINT)
             assert process.communicate(timeout=BOUND_SECONDS) == (b"", b"")
-        assert process.returncode == 130
+        assert process.returncode == -signal.SIGINT
 
 
 def test_interactive_txn_prompts_for_each_part(live: str) -> None:

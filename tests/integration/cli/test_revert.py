@@ -282,7 +282,7 @@ def test_it_can_be_repeated_after_an_interruption(keys: Keys) -> None:
             [sys.executable, "-m", "raftctl", *arguments], stderr=subprocess.PIPE, text=True, env=environment()
         ) as process:
             stderr = process.communicate(timeout=BOUND_SECONDS)[1]
-    assert (process.returncode, stderr.partition(";")[0]) == (130, "Interrupted. 2 of 3 keys reverted")
+    assert (process.returncode, stderr.partition(";")[0]) == (-signal.SIGINT, "Interrupted. 2 of 3 keys reverted")
     assert keys.lines(keys.revert(then, "--yes"))[-2].endswith(": 1 to create, 2 unchanged.")
     assert keys.values() == before
 

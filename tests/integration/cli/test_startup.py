@@ -18,7 +18,7 @@ finally:
     print(*sys.modules, file=sys.stderr)
 """
 NEEDED = {
-    "raftctl": "failure flags golang kv main printers progress ranges session",
+    "raftctl": "failure flags golang kv main printers progress ranges session signals",
     "raftctl.printers": "formats simple",
     "raftkv": "client errors pb protocol system",
     "raftkv.client": "_core _process _results _sync codecs errors rpcs",

@@ -4,6 +4,7 @@ import asyncio
 import io
 import os
 import select
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -66,7 +67,7 @@ def test_a_closed_pipe_ends_a_command_that_writes_in_a_thread(variables: dict[st
         process.stdout.close()
         process.stdin.write(b"watch large --rev 1\n")
         process.stdin.flush()
-        assert (process.wait(BOUND_SECONDS), process.stderr.read()) == (141, b"")
+        assert (process.wait(BOUND_SECONDS), process.stderr.read()) == (-signal.SIGPIPE, b"")
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])

@@ -129,7 +129,7 @@ def test_an_interrupt_ends_a_watch_without_output(live: str) -> None:
         running.until(rb"(progress notify: \d+\n){20}")
         running.process.send_signal(signal.SIGINT)
         _, errors = running.process.communicate()
-        assert (running.process.returncode, errors) == (130, b"")
+        assert (running.process.returncode, errors) == (-signal.SIGINT, b"")
 
 
 def test_keys_can_be_set_in_the_environment(live: str) -> None:

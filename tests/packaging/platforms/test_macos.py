@@ -180,7 +180,7 @@ def test_the_console_works(raftkv: HostedMember) -> None:
         url = read_until(console, r"^Open (\S+)")[1]
         assert json.loads(fetch(f"{url}api/value", key="key"))["text"] == "value"
         console.send_signal(signal.SIGINT)
-        assert console.wait(BOUND_SECONDS) == 0
+        assert console.wait(BOUND_SECONDS) == -signal.SIGINT
 
 
 def test_the_simulation_has_the_same_results_as_on_linux() -> None:

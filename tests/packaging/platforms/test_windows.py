@@ -129,7 +129,7 @@ def test_the_console_works(flags: tuple[str, ...], raftkv: HostedMember) -> None
         assert fetch(url).lower().startswith(b"<!doctype html>")
         assert json.loads(fetch(f"{url}api/value", key="key"))["text"] == "value"
         console.send_signal(signal.SIGINT)
-        assert console.wait(BOUND_SECONDS) == 0
+        assert console.wait(BOUND_SECONDS) == 130
 
 
 @pytest.mark.parametrize("arguments", ["", "cluster", "lab", "sim", "wal dump data"])

@@ -5,6 +5,7 @@ import contextlib
 import json
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
@@ -94,7 +95,7 @@ def serving(*command: str, **variables: str) -> Iterator[str]:
             yield next(line.split()[1] for line in process.stdout if line.startswith("Open "))
         finally:
             process.terminate()
-    assert process.returncode == 0
+    assert process.returncode == (-signal.SIGTERM if command[0] == "raftctl" else 0)
 
 
 def console(endpoints: str, *flags: str, **variables: str) -> contextlib.AbstractContextManager[str]:
