@@ -31,15 +31,7 @@ STATUS_HEADINGS = (
     *("DOWNGRADE TARGET VERSION", "DOWNGRADE ENABLED"),
 )
 
-
-class EndpointGroup(CommandGroup):
-    """Accepts --cluster before the name of the command as well, as etcdctl does."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, sorted(args, key=lambda word: word.partition("=")[0] == "--cluster"))
-
-
-endpoint = EndpointGroup(
+endpoint = CommandGroup(
     "endpoint",
     help="""Print the status, health or hash of endpoints.
 
@@ -193,7 +185,8 @@ def health(*_: str, cluster: bool) -> None:
         records = [{"endpoint": one, "health": not error, "took": took, "error": error} for one, took, error in found]
         printer.table(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), rows, records)
     if unhealthy:
-        raise Failure(f"{unhealthy} of {len(found)} endpoints unhealthy")
+        # Scripts search for etcdctl's words "unhealthy cluster".
+        raise Failure(f"unhealthy cluster: {unhealthy} of {len(found)} endpoints failed")
 
 
 async def _check_all(client: AsyncClient, targets: Sequence[Target]) -> list[tuple[str, str, str]]:

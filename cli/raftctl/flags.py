@@ -215,6 +215,47 @@ class CommandGroup(click.Group, Command):
         matches = [name for name in names if name.startswith(word)]
         return matches[0] if len(matches) == 1 and word not in names else word
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, self._with_name_first(ctx, args))
+
+    def _with_name_first(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Move the flags that are not the group's own to after the name of the command, as etcdctl does."""
+        params = self.get_params(ctx)
+        own = {name: one for one in params if isinstance(one, click.Option) for name in one.opts}
+        wanted = 1 + sum(isinstance(one, click.Argument) for one in params)
+        kept: list[str] = []
+        moved: list[str] = []
+        words: list[str] = []
+        rest = list(args)
+        while rest and rest[0] != "--" and len(words) < wanted:
+            word = rest.pop(0)
+            if not word.startswith("-") or word == "-":
+                words.append(word)
+                continue
+            name = word.partition("=")[0] if word.startswith("--") else word[:2]
+            flag = [word]
+            if word == name and rest:
+                option = own.get(name)
+                if _takes_value(option) if option else self._is_value(ctx, name, rest[0]):
+                    flag.append(rest.pop(0))
+                elif not option and not rest[0].startswith("-"):
+                    # It is about to precede another word, which a nested group could take for its value.
+                    flag = [f"{word}=true"]
+            (kept if name in own else moved).extend(flag)
+        if len(words) < wanted or (moved and self.get_command(ctx, self.full_name(ctx, words[-1])) is None):
+            return args
+        return [*kept, *words, *moved, *rest]
+
+    def _is_value(self, ctx: click.Context, flag: str, word: str) -> bool:
+        """Return whether `word` is the value of a flag whose command is not known yet.
+
+        etcdctl always assumes so, and therefore refuses `--prefix get KEY`. A value may well be the name of a command,
+        as in `--data-dir backup`, so that counts only if the command has such a flag without a value.
+        """
+        if word.startswith("-"):
+            return not word.lstrip("-")[:1].isalpha()
+        return not _has_switch(ctx, self.get_command(ctx, self.full_name(ctx, word)), flag)
+
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
@@ -222,6 +263,21 @@ class CommandGroup(click.Group, Command):
         if not ctx.resilient_parsing and self.get_command(ctx, args[0]) is None:
             raise UsageFailure(f"unknown command {args[0]}", command=ctx.command_path)
         return super().resolve_command(ctx, args)
+
+
+def _takes_value(option: click.Option) -> bool:
+    return not option.is_flag and option.type is not BOOL
+
+
+def _has_switch(ctx: click.Context, command: click.Command | None, flag: str) -> bool:
+    """Return whether a command, or any below it, has a flag of this name that takes no value."""
+    if command is None:
+        return False
+    if any(isinstance(one, click.Option) and flag in one.opts and not _takes_value(one) for one in command.params):
+        return True
+    return isinstance(command, click.Group) and any(
+        _has_switch(ctx, command.get_command(ctx, name), flag) for name in command.list_commands(ctx)
+    )
 
 
 def _print_help() -> None:

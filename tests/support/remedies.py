@@ -20,6 +20,7 @@ from tests.support.raftctl import Result
 from tests.support.zygote import raftctl
 
 KEY, VALUE = "acknowledged", b"before the trouble"
+_REFUSED_FOR_NOW = "etcdserver: unhealthy cluster|not enough started members|in sync with leader"
 
 
 @pytest.fixture
@@ -67,7 +68,7 @@ def run(running: MemberGroup, command: str) -> str:
 
     def succeeded() -> Result | None:
         done = attempt(running, command)
-        if done.status and re.search("unhealthy cluster|not enough started members|in sync with leader", done.stderr):
+        if done.status and re.search(_REFUSED_FOR_NOW, done.stderr):
             return None
         assert done.status == 0, f"{command}: {done.stderr}"
         return done

@@ -76,7 +76,10 @@ def target(endpoint: str, *, tls: bool = False) -> str:
         raise ValueError(f"endpoint {endpoint} has no port: write host:port or http://host:port")
     if not 0 < int(port) < 1 << 16:
         raise ValueError(f"endpoint {endpoint} is not valid: a port must be between 1 and 65535")
-    if host in ("", "[]", "[::]"):
+    if host.startswith("[") and host.endswith("]") and ":" not in host:
+        # Go accepts brackets around any host, but gRPC only around an IPv6 address.
+        host = host[1:-1]
+    if host in ("", "[::]"):
         host = "localhost"
     return f"{HTTPS if scheme.lower() == 'https' else ''}{host}:{port}"
 
