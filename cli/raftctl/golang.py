@@ -5,7 +5,13 @@ import re
 JSON_ESCAPES = str.maketrans({"&": "\\u0026", "<": "\\u003c", ">": "\\u003e", "\u2028": "\\u2028", "\u2029": "\\u2029"})
 """Table for `str.translate` with the characters that Go escapes so that JSON can be embedded in HTML."""
 _ESCAPES = {"a": 0x07, "b": 0x08, "t": 0x09, "n": 0x0A, "v": 0x0B, "f": 0x0C, "r": 0x0D, "\\": 0x5C, '"': 0x22}
-_NAMES = {chr(code): "\\" + name for name, code in _ESCAPES.items()}
+_FROM_REPR = (
+    *((rb"\\", b"\0"), (rb"\'", b"'"), (b'"', rb"\"")),
+    *((rb"\x07", rb"\a"), (rb"\x08", rb"\b"), (rb"\x0b", rb"\v"), (rb"\x0c", rb"\f")),
+    *((rb"\x8", rb"\u008"), (rb"\x9", rb"\u009"), (rb"\xa", rb"\u00a"), (rb"\udc", rb"\x")),
+    (b"\0", rb"\\"),
+)
+"""Replacements, in their order, that turn Python's escapes into Go's."""
 _NUMERIC = re.compile(r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})")
 
 
@@ -88,20 +94,15 @@ def quote(data: bytes) -> str:
     >>> print(quote(b'a"\\\\\\n\\xff'), quote("é\\u2028".encode()))
     "a\\"\\\\\\n\\xff" "é\\u2028"
     """
-    out = []
-    for char in data.decode("utf-8", "surrogateescape"):
-        code = ord(char)
-        if char in _NAMES:
-            out.append(_NAMES[char])
-        elif 0xDC80 <= code <= 0xDCFF:
-            out.append(f"\\x{code - 0xDC00:02x}")
-        elif char.isprintable():
-            out.append(char)
-        elif code < 0x80:
-            out.append(f"\\x{code:02x}")
-        else:
-            out.append(f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}")
-    return '"' + "".join(out) + '"'
+    # `repr` escapes the same characters as Go, and is much faster than a loop. The added quotes make it always choose
+    # single ones. NUL stands for an escaped backslash until the end, so that any other backslash begins an escape.
+    text = repr("'\"" + data.decode("utf-8", "surrogateescape"))[4:-1]
+    if "\\" not in text:
+        return '"' + text.replace('"', '\\"') + '"'
+    quoted = text.encode()
+    for python, go in _FROM_REPR:
+        quoted = quoted.replace(python, go)
+    return f'"{quoted.decode()}"'
 
 
 def scan_quoted(text: str) -> tuple[bytes, str]:
@@ -148,7 +149,7 @@ def _escape(text: str, at: int) -> tuple[bytes, int]:
 
 def hexadecimal(data: bytes) -> bytes:
     """Return bytes as \\x00 escapes (--hex)."""
-    return "".join(f"\\x{byte:02x}" for byte in data).encode()
+    return ("\\x" + data.hex(" ").replace(" ", "\\x")).encode() if data else b""
 
 
 def humanize(size: int) -> str:

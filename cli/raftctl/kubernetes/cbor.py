@@ -61,6 +61,8 @@ def _to_json(value: Any) -> Any:
         found = {_to_json(key): _to_json(item) for key, item in value.items()}
         if len(found) < len(value):
             raise ValueError("a name occurs twice")
+        if not all(isinstance(key, str) for key in found):
+            raise ValueError("a name is not a string")
         return found
     return value if isinstance(value, str) else _scalar(value)
 

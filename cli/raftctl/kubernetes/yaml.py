@@ -6,17 +6,23 @@ kubectl's.
 """
 
 import functools
+import io
 import math
 import re
-from typing import Any
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 import yaml
 from yaml.representer import SafeRepresenter
+from yaml.resolver import Resolver
 
 try:
     from yaml import CSafeDumper as FastestSafeDumper
 except ImportError:  # PyYAML was built without libyaml.
     from yaml import SafeDumper as FastestSafeDumper  # type: ignore[assignment]
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 _CONSTANTS = {".nan": math.nan, ".NaN": math.nan, ".NAN": math.nan} | {
     form: value
@@ -46,44 +52,104 @@ _FLOAT = re.compile(r"[+-]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][+-]?[0-9]+)?"
 _TIME = re.compile(r"[0-9]{4}(-[0-9]{1,2}){2}([Tt ][0-9:.,+Z -]+)?|[+-]?[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?")
 """Text that a parser of YAML 1.1 may read as a date, or as a number in base 60."""
 
-
-class _Representer(SafeRepresenter):
-    """Chooses the quotes, the numbers and the order of keys as kubectl does."""
-
-    def ignore_aliases(self, data: Any) -> bool:
-        return True
-
-    def represent_str(self, data: str) -> yaml.ScalarNode:
-        # PyYAML adds quotes or escapes if the style that we ask for cannot express the text.
-        style = None
-        if not data or _ESCAPED.search(data):
-            style = '"'
-        elif "\n" in data:
-            style = "|"
-        elif data in _CONSTANTS or _parse_number(data) is not None or _TIME.fullmatch(data):
-            style = '"'
-        return self.represent_scalar("tag:yaml.org,2002:str", _SURROGATE.sub("\ufffd", data), style)
-
-    def represent_float(self, data: float) -> yaml.ScalarNode:
-        whole = data.is_integer() and -(2**63) <= data < 2**64
-        return self.represent_int(int(data)) if whole else super().represent_float(data)
-
-    def represent_sorted(self, data: dict[str, Any]) -> yaml.MappingNode:
-        return self.represent_mapping("tag:yaml.org,2002:map", [(key, data[key]) for key in sorted(data, key=_ORDER)])
+_CACHE_BYTES = 4 << 20
+_ENTRY_BYTES = 300
+"""Approximate memory of a cached event, without its text."""
+_STRING_TAG = "tag:yaml.org,2002:str"
+_MAPPING = yaml.MappingStartEvent(None, None, True, flow_style=False), yaml.MappingEndEvent()
+_SEQUENCE = yaml.SequenceStartEvent(None, None, True, flow_style=False), yaml.SequenceEndEvent()
+_START = yaml.StreamStartEvent(), yaml.DocumentStartEvent()
+_END = yaml.DocumentEndEvent(), yaml.StreamEndEvent()
+_REPRESENTER, _RESOLVER = SafeRepresenter(), Resolver()
 
 
-_Representer.add_representer(str, _Representer.represent_str)
-_Representer.add_representer(float, _Representer.represent_float)
-_Representer.add_representer(dict, _Representer.represent_sorted)
+class _Cache(dict[K, V]):
+    """The results of a function, which are all dropped when they exceed `_CACHE_BYTES`. `size` estimates an entry."""
+
+    def __init__(self, compute: Callable[[K], V], size: Callable[[K], int]) -> None:
+        self._compute = compute
+        self._size = size
+        self._bytes = 0
+
+    def __missing__(self, key: K) -> V:
+        self._bytes += self._size(key)
+        if self._bytes > _CACHE_BYTES:
+            self.clear()
+            self._bytes = self._size(key)
+        value = self[key] = self._compute(key)
+        return value
 
 
-class _Dumper(_Representer, FastestSafeDumper):
-    """Writes with libyaml, of which go-yaml is a port, or in Python if PyYAML was built without it."""
+def _event(tag: str, text: str, style: str | None) -> yaml.ScalarEvent:
+    """Return the event of a scalar. The emitter omits the tag in the styles from which a parser would infer it."""
+    plain = tag == _RESOLVER.resolve(yaml.ScalarNode, text, (True, False))  # type: ignore[no-untyped-call]
+    return yaml.ScalarEvent(None, tag, (plain, tag == _STRING_TAG), text, style=style)
+
+
+def _string(text: str) -> yaml.ScalarEvent:
+    """Choose the quotes as kubectl does. The emitter adds quotes or escapes if that style cannot express the text."""
+    style = None
+    if not text or _ESCAPED.search(text):
+        style = '"'
+    elif "\n" in text:
+        style = "|"
+    elif text in _CONSTANTS or _parse_number(text) is not None or _TIME.fullmatch(text):
+        style = '"'
+    return _event(_STRING_TAG, _SURROGATE.sub("\ufffd", text), style)
+
+
+def _other_scalar(value: Any) -> yaml.ScalarEvent:
+    if isinstance(value, float) and value.is_integer() and -(2**63) <= value < 2**64:
+        value = int(value)
+    node = _REPRESENTER.represent_data(value)
+    assert isinstance(node, yaml.ScalarNode)
+    return _event(node.tag, node.value, node.style)
+
+
+_strings: _Cache[str, yaml.ScalarEvent] = _Cache(_string, lambda text: _ENTRY_BYTES + len(text))
+_orders: _Cache[tuple[str, ...], list[tuple[str, yaml.ScalarEvent]]] = _Cache(
+    lambda keys: [(key, _strings[key]) for key in sorted(keys, key=_ORDER)],
+    lambda keys: sum(_ENTRY_BYTES + len(key) for key in keys),
+)
+_small_scalar = functools.lru_cache(maxsize=1024, typed=True)(_other_scalar)
+
+
+def _emit(value: Any, emit: Callable[[yaml.Event], None]) -> None:
+    if isinstance(value, dict):
+        emit(_MAPPING[0])
+        for key, event in _orders[tuple(value)]:
+            emit(event)
+            inner = value[key]
+            if type(inner) is str:
+                emit(_strings[inner])
+            else:
+                _emit(inner, emit)
+        emit(_MAPPING[1])
+    elif isinstance(value, list):
+        emit(_SEQUENCE[0])
+        for inner in value:
+            _emit(inner, emit)
+        emit(_SEQUENCE[1])
+    elif isinstance(value, str):
+        emit(_strings[value])
+    else:
+        emit(_other_scalar(value) if isinstance(value, bytes) else _small_scalar(value))
 
 
 def dump(value: Any) -> str:
-    """Return a JSON value, or bytes, as a YAML document without the markers of its start and end."""
-    text = yaml.dump(value, Dumper=_Dumper, allow_unicode=True)
+    """Return a JSON value, or bytes, as a YAML document without the markers of its start and end.
+
+    libyaml writes it, of which go-yaml is a port. It gets cached events, because objects repeat most of their names and
+    values, and PyYAML's own conversion of them takes several times as long as libyaml.
+    """
+    stream = io.StringIO()
+    emit = FastestSafeDumper(stream, allow_unicode=True).emit
+    for event in _START:
+        emit(event)
+    _emit(value, emit)
+    for last in _END:
+        emit(last)
+    text = stream.getvalue()
     # Remove the end-of-document marker that PyYAML adds after some scalars. It would cut short a list that is printed
     # item by item.
     return text.removesuffix("...\n") if text.endswith("\n...\n") else text
@@ -158,7 +224,7 @@ def _leading_number(text: str, value: int) -> tuple[int, int]:
     return (value + 2**63) % 2**64 - 2**63, length
 
 
-_ORDER = functools.cmp_to_key(_compare)
+_ORDER: Callable[[str], Any] = functools.cmp_to_key(_compare)
 
 
 def _parse_number(text: str) -> int | float | None:

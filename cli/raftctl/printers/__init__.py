@@ -1,7 +1,7 @@
 """The output formats of --write-out.
 
-`formats` selects a subclass of `Printer` from `simple`, `json`, `fields`, `protobuf`, `table` or `yaml`. `columns`
-aligns text for the commands that etcdctl does not have.
+`formats` selects a subclass of `Printer` from `simple`, `json`, `fields`, `protobuf`, `table`, `yaml`, `decoded` or
+`terminal`. `columns` aligns text for the commands that etcdctl does not have, and `values` renders values and diffs.
 """
 
 import sys
@@ -13,6 +13,7 @@ from raftctl.golang import raw
 from raftkv.pb import rpc_pb2
 
 Row = tuple[str, ...]
+_WRITE_BYTES = 64 << 10
 
 
 class Printer:
@@ -42,6 +43,14 @@ class Printer:
         for page in pages:
             self.keys(page)
 
+    def key_pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse]) -> None:
+        """Print `pages` whose values were not requested."""
+        self.pages(summary, pages, one_key=False)
+
+    def progress(self, revision: int) -> None:
+        """Print a progress notification of a watch. etcdctl prints this text in every format."""
+        write_line(f"progress notify: {revision}")
+
     def table(self, headings: Row, rows: Sequence[Row], records: object) -> None:
         """Print a list as a table (table) or as comma-separated lines (simple).
 
@@ -58,6 +67,17 @@ def shown(data: bytes) -> str:
 def write(data: bytes) -> None:
     """Write bytes to stdout. Values need not be valid UTF-8."""
     sys.stdout.buffer.write(data)
+
+
+def write_all(pieces: Iterable[bytes]) -> None:
+    """Write pieces to stdout, which has no buffer, with few system calls and little memory."""
+    batch = bytearray()
+    for piece in pieces:
+        batch += piece
+        if len(batch) >= _WRITE_BYTES:
+            write(bytes(batch))
+            batch.clear()
+    write(bytes(batch))
 
 
 def write_line(text: str) -> None:

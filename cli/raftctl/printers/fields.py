@@ -8,8 +8,8 @@ from google.protobuf.message import Message
 
 from raftctl import golang
 from raftctl.golang import raw
-from raftctl.printers import Printer, write, write_line
-from raftkv.pb import rpc_pb2
+from raftctl.printers import Printer, write, write_all, write_line
+from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.pb.descriptors import is_repeated
 from raftkv.protocol.enum_names import enum_name
 
@@ -53,9 +53,7 @@ class FieldsPrinter(Printer):
 
     def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
         self.answer(summary.header)
-        for page in pages:
-            for kv in page.kvs:
-                self.answer(kv)
+        write_all(self._key_value(kv).encode() for page in pages for kv in page.kvs)
         write_line(f'"More" : {_text(summary.more)}\n"Count" : {summary.count}')
 
     def table(self, headings: object, rows: object, records: Any) -> None:
@@ -71,6 +69,14 @@ class FieldsPrinter(Printer):
                     write_line(f'"{_label(name)}" : {value if name in _UNQUOTED else _text(value)}')
             if record is not records:
                 write_line("")
+
+    def _key_value(self, kv: kv_pb2.KeyValue) -> str:
+        """Return the `_lines` of a key of a range, many times faster."""
+        return (
+            f'"Key" : {golang.quote(kv.key)}\n"CreateRevision" : {kv.create_revision}\n'
+            f'"ModRevision" : {kv.mod_revision}\n"Version" : {kv.version}\n"Value" : {golang.quote(kv.value)}\n'
+            f'"Lease" : {kv.lease:{"016x" if self.hexadecimal else "d"}}\n'
+        )
 
     def _lines(self, message: Message, prefix: str = "", endpoint: str = "") -> Iterator[str]:
         for name in _ORDER.get(message.DESCRIPTOR.name, " ".join(message.DESCRIPTOR.fields_by_name)).split():

@@ -3,8 +3,8 @@
 Names are those of the .proto files, bytes are base64, and zero values are omitted.
 """
 
-import base64
 import json
+from binascii import b2a_base64
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 
 from raftctl.golang import JSON_ESCAPES
 from raftctl.printers import Printer, write, write_line
-from raftkv.pb import rpc_pb2
+from raftkv.pb import kv_pb2, rpc_pb2
 
 
 class JsonPrinter(Printer):
@@ -31,7 +31,8 @@ class JsonPrinter(Printer):
         started = False
         for page in pages:
             if page.kvs:
-                write((("," if started else before + "[") + _text(render(page.kvs))[1:-1]).encode())
+                write(b"," if started else f"{before}[".encode())
+                write(b",".join(map(_key_value, page.kvs)))
                 started = True
         if started:
             write_line("]" + after)
@@ -44,6 +45,23 @@ class JsonPrinter(Printer):
             self.answer(records)
         else:
             _print(render(records))
+
+
+def _key_value(kv: kv_pb2.KeyValue) -> bytes:
+    """Return the JSON of a key of a range. Its usual forms bypass `render`, which is many times slower."""
+    key, created, modified, version, value, lease = (
+        kv.key, kv.create_revision, kv.mod_revision, kv.version, kv.value, kv.lease
+    )  # fmt: skip
+    if not (key and created and modified and version):
+        return _text(render(kv)).encode()
+    return b'{"key":"%b","create_revision":%d,"mod_revision":%d,"version":%d%b%b}' % (
+        b2a_base64(key, newline=False),
+        created,
+        modified,
+        version,
+        b',"value":"%b"' % b2a_base64(value, newline=False) if value else b"",
+        b',"lease":%d' % lease if lease else b"",
+    )
 
 
 def _print(value: object) -> None:
@@ -62,7 +80,7 @@ def render(value: Any) -> Any:
         struct = _STRUCTS.get(type(value))
         return struct(value, fields) if struct else fields
     if isinstance(value, bytes):
-        return base64.b64encode(value).decode()
+        return b2a_base64(value, newline=False).decode()
     if isinstance(value, dict):
         return {name: render(item) for name, item in value.items() if (name, item) != ("error", "")}
     return value if isinstance(value, str | int | None) else [render(item) for item in value]
