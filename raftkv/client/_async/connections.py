@@ -275,7 +275,8 @@ class AsyncConnections:
             except (OSError, ValueError) as error:
                 return causes.explain_exception(target, error)
         self.check()
-        await self._transport.configure(target, ChannelSettings(address, tls, handshake_seconds))
+        channel = ChannelSettings(address, tls, handshake_seconds, self.settings.max_response_bytes)
+        await self._transport.configure(target, channel)
         self._working.add(target)
         return ""
 

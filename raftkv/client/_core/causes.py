@@ -50,7 +50,9 @@ def was_reset(message: str) -> bool:
 
 def is_broken(code: Code, message: str) -> bool:
     """Return whether a stream was reset or lost. grpcio reports that with several codes, which servers also use."""
-    return code is not Code.DEADLINE_EXCEEDED and message.startswith(("Stream removed", "Received RST_STREAM"))
+    if code is Code.DEADLINE_EXCEEDED or "CLIENT: Received message larger than max" in message:
+        return False
+    return message.startswith(("Stream removed", "Received RST_STREAM"))
 
 
 def is_response(code: Code, message: str) -> bool:

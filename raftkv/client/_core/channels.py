@@ -16,7 +16,6 @@ MAX_TIMEOUT_SECONDS = 1e7
 FORKING = "the process is forking"
 
 _OPTIONS = (
-    ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
     # Without a service config, grpcio retries only calls that no server has started, for example after a GOAWAY.
     # `failover` decides about all others.
@@ -47,6 +46,7 @@ class ChannelSettings:
     tls: Credentials | None
     handshake_seconds: float
     """Time limit of one attempt to connect, including TLS."""
+    max_response_bytes: int
 
     @property
     def options(self) -> list[tuple[str, int | str]]:
@@ -54,7 +54,7 @@ class ChannelSettings:
         # Despite its name, this option is the time limit of an attempt to connect.
         limit = ("grpc.min_reconnect_backoff_ms", int(self.handshake_seconds * 1000))
         name = [("grpc.ssl_target_name_override", self.tls.server_name)] if self.tls and self.tls.server_name else []
-        return [*_OPTIONS, limit, *name]
+        return [*_OPTIONS, ("grpc.max_receive_message_length", self.max_response_bytes), limit, *name]
 
     def credentials(self) -> grpc.ChannelCredentials | None:
         """Return gRPC's credentials; None: the channel does not use TLS."""

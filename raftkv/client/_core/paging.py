@@ -17,7 +17,8 @@ class Pages:
     """Read a range in key order in pages, all at the revision of the first.
 
     Send `request` and pass the response to `take`, until that returns False. The first page is limited to a few keys.
-    The sizes of their values determine how many keys fill the next page of about `page_bytes`.
+    The sizes of their values determine how many keys fill the next page of about `page_bytes`. Later values may
+    be much larger, so a page has at most twice as many keys as the previous one, and `shrink` reduces it.
     """
 
     FIRST_KEYS = 64
@@ -55,8 +56,15 @@ class Pages:
             return False
         self.request.key = response.kvs[-1].key + b"\0"
         self.request.revision = max(self.request.revision, 0) or response.header.revision
-        self._set_limit(keys * self._page_bytes // max(response.ByteSize(), 1))
+        self._set_limit(min(keys * self._page_bytes // max(response.ByteSize(), 1), 2 * keys))
         return True
+
+    def shrink(self) -> bool:
+        """Set `request` to fewer keys, because its response was too large; return False if it has only one."""
+        keys = self.request.limit
+        # A server assembles even a page that is then refused, so go far down at once instead of halving.
+        self._set_limit(min(keys, self.FIRST_KEYS) // 8)
+        return keys > 1
 
     def _set_limit(self, keys: int) -> None:
         keys = min(max(keys, 1), self.MAX_KEYS)

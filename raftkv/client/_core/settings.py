@@ -25,6 +25,8 @@ class Settings:
     follow_members: bool
     from_environment: bool = False
     """Whether the program has left the choice of the endpoints to the environment."""
+    max_response_bytes: int = -1
+    """Size above which a response is refused with RESOURCE_EXHAUSTED; -1: no limit."""
 
     @property
     def handshake_seconds(self) -> float:

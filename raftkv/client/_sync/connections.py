@@ -276,7 +276,8 @@ class Connections:
             except (OSError, ValueError) as error:
                 return causes.explain_exception(target, error)
         self.check()
-        self._transport.configure(target, ChannelSettings(address, tls, handshake_seconds))
+        channel = ChannelSettings(address, tls, handshake_seconds, self.settings.max_response_bytes)
+        self._transport.configure(target, channel)
         self._working.add(target)
         return ""
 

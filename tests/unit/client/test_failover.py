@@ -31,6 +31,8 @@ def test_key_range() -> None:
         ("[::]:2379", "localhost:2379"),
         ("http://:2379", "localhost:2379"),
         ("https://:2379", "https://localhost:2379"),
+        ("https://[127.0.0.1]:2379", "https://127.0.0.1:2379"),
+        ("[localhost]:1", "localhost:1"),
         ("HTTPS://a:1", "https://a:1"),
         ("http://a:1/v3?x", "a:1"),
         ("http://[fe80::1%25eth0]:1", "[fe80::1%eth0]:1"),
@@ -115,9 +117,17 @@ def test_the_size_of_values_determines_the_keys_per_page() -> None:
     pages.take(answer([b"a"] * 10, more=True, size=5_000))
     assert pages.request.limit == 1
     pages.take(answer([b"a"], more=True, size=10))
+    assert pages.request.limit == 2, "later values may be large again"
+    pages.take(answer([b"a"] * 1000, more=True, size=10))
     assert 100 < pages.request.limit <= 10_000 // 10
     pages.take(answer([], more=True))
     assert not pages.take(answer([], more=True)), "an empty page must be the last one"
+
+
+def test_a_page_shrinks_down_to_one_key() -> None:
+    pages = Pages(rpc_pb2.RangeRequest(key=b"a", range_end=b"c"))
+    pages.take(answer([b"a"] * 1000, more=True))
+    assert [(pages.shrink(), pages.request.limit) for _ in range(3)] == [(True, 8), (True, 1), (False, 1)]
 
 
 def test_the_limit_applies_to_all_pages_together() -> None:
