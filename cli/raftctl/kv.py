@@ -1,10 +1,8 @@
 """put, get, del, compaction."""
 
-import contextlib
 import sys
 import time
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Callable
 from typing import Any, BinaryIO
 
 import click
@@ -15,10 +13,9 @@ from raftctl.flags import INT, Command, switch
 from raftctl.golang import raw
 from raftctl.printers import Printer
 from raftctl.progress import waiting
-from raftctl.ranges import Range, fetch
-from raftctl.session import MESSAGE_FORMATS, session
-from raftkv.client._sync.connections import Connections
-from raftkv.client.rpcs import COMPACT, DELETE_RANGE, PUT, RANGE_STREAM, range_rpc
+from raftctl.ranges import Range, read
+from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
+from raftkv.client.rpcs import COMPACT, DELETE_RANGE, PUT
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.prefix import prefix_end
 
@@ -220,25 +217,21 @@ def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None
     A range includes KEY and excludes RANGE_END. It is read at one revision. A large range is kept in a temporary file
     until it has been printed.
 
+    In a terminal and without -w, Kubernetes objects are shown as YAML, and control bytes are escaped. Pipes, files and
+    -w simple get the stored bytes. -w yaml prints objects as kubectl does, and -w decoded as lines of JSON, for jq.
+
     \b
     Examples:
       raftctl get /registry/hello
       raftctl get /registry --prefix --keys-only
       raftctl get a c --sort-by MODIFY --order DESCEND --limit 10 -w json
       raftctl get /registry --prefix --count-only
+      raftctl get /registry/pods/ --prefix -w decoded
     """
     request = range_request(*words, **flags)
     printer = range_printer(request, value_only=print_value_only)
-    with contextlib.ExitStack() as stack:
-        with session().connections() as connections:
-            chunks = partial(_chunks, connections) if stream else None
-            found = stack.enter_context(fetch(partial(connections.call, range_rpc(request)), request, chunks))
+    with read(request, stream=stream) as found:
         print_range(printer, request, found)
-
-
-def _chunks(connections: Connections, request: rpc_pb2.RangeRequest) -> Iterator[rpc_pb2.RangeResponse]:
-    for chunk in connections.call_stream(RANGE_STREAM, request, connections.settings.timeout):
-        yield chunk.range_response
 
 
 def range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer:
@@ -247,7 +240,7 @@ def range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer
     Raises:
         Failure: the format cannot print only the values or the number of keys.
     """
-    printer, form = session().printer(*MESSAGE_FORMATS, "yaml", value_only=value_only), session().form
+    printer, form = session().printer(*MESSAGE_FORMATS, *OBJECT_FORMATS, value_only=value_only), session().form
     if request.count_only and form not in ("simple", "fields"):
         raise Failure("--count-only requires --write-out simple or fields", BAD_ARGUMENTS)
     if value_only and form != "simple":
@@ -259,6 +252,8 @@ def print_range(printer: Printer, request: rpc_pb2.RangeRequest, found: Range) -
     """Print the response to a get."""
     if request.count_only:
         printer.answer(found.summary, str(found.summary.count))
+    elif request.keys_only:
+        printer.key_pages(found.summary, found.pages)
     else:
         printer.pages(found.summary, found.pages, one_key=not request.range_end)
 

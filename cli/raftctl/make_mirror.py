@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from itertools import groupby
 from typing import NamedTuple, TypeVar
 
@@ -19,7 +20,7 @@ from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, UINT, Command, switch
 from raftctl.golang import raw
 from raftctl.mirror_leases import ROUND_SECONDS, MirrorLeases
-from raftctl.ranges import fetch
+from raftctl.ranges import Call, Range, fetch, for_pages
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
@@ -100,7 +101,8 @@ def make_mirror(
     with session().client() as source, other.client() as sink:
         when_ready(lambda: sink.get(target or b"\0", serializable=True))
         when_ready(lambda: source.get(raw(prefix) or b"\0"))
-        _run(Mirror(source, sink, raw(prefix), target, max(1, max_txn_ops)), rev)
+        with session().connections() as connections, for_pages(connections) as limited:
+            _run(Mirror(source, sink, raw(prefix), target, max(1, max_txn_ops), partial(limited.call, RANGE)), rev)
 
 
 @unwinding_on_signals()
@@ -141,10 +143,15 @@ class Mirror:
         prefix: prefix of the keys to copy; empty: all keys.
         target: replaces `prefix` in the keys at the destination.
         max_ops: maximum number of operations in one transaction.
+        page: reads a page of the source, and refuses a large one; None: `source` does, without a limit.
     """
 
-    def __init__(self, source: Client, sink: Client, prefix: bytes, target: bytes, max_ops: int) -> None:
+    def __init__(
+        self, source: Client, sink: Client, prefix: bytes, target: bytes, max_ops: int, page: Call | None = None
+    ) -> None:
         self._source = source
+        self._whole: Call = lambda request: source.call(RANGE, request)
+        self._page = page or self._whole
         self._sink = sink
         self._prefix = prefix
         self._target = target
@@ -222,7 +229,7 @@ class Mirror:
 
     def _copy(self, stack: contextlib.ExitStack, show: Callable[[str], None]) -> Watch[bytes]:
         """Copy all keys as of one revision, and return the watch of the later changes, which `stack` closes."""
-        with fetch(self._range, self._all_keys) as found:
+        with self._fetch(retries_first=False) as found:
             following = found.summary.header.revision + 1
             # Open the watch first, because the source may compact this revision while the keys are being written.
             watch = self._watch(stack, following)
@@ -234,18 +241,22 @@ class Mirror:
 
     def _restore(self, leases: set[int] | None = None) -> None:
         """Write the keys of these leases again, which may have expired at the destination; None: of all leases."""
-        with fetch(lambda request: _retry(lambda: self._range(request)), self._all_keys) as found:
+        with self._fetch(retries_first=True) as found:
             for page in found.pages:
                 # Later changes arrive through the watch, in their order.
                 leased = (kv for kv in page.kvs if kv.lease and kv.mod_revision < self._next_revision)
                 self._put(kv for kv in leased if leases is None or kv.lease in leases)
 
-    def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-        """Fetch a page. Retry while the source is unavailable, except for the first page, whose revision is 0."""
-        if not request.revision:
-            return self._source.call(RANGE, request)
-        _retry(self._leases.renew)
-        return _retry(lambda: self._source.call(RANGE, request))
+    def _fetch(self, *, retries_first: bool) -> contextlib.AbstractContextManager[Range]:
+        """Fetch all keys. Retry while the source is unavailable; for the first page, only with `retries_first`."""
+
+        def send(call: Call, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
+            # Only the first page has no revision.
+            if request.revision:
+                _retry(self._leases.renew)
+            return _retry(lambda: call(request)) if request.revision or retries_first else call(request)
+
+        return fetch(partial(send, self._whole), self._all_keys, page=partial(send, self._page))
 
     def _put(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
         # kine lists compact_rev_key twice, and a transaction may change each key only once.

@@ -2,19 +2,31 @@
 
 Pages are read at one revision, which a compaction may remove at any time. So they must not wait for a slow consumer,
 such as the reader of a pipe or the destination of a mirror. They are kept in a temporary file instead.
+
+etcd limits a page by its number of keys, also in RangeStream, and tells the size of no value in advance. So a page is
+bounded by refusing a large response, and asking for fewer keys. grpcio 1.85 refuses it before it receives the content.
 """
 
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+from functools import partial
 from typing import IO, NamedTuple
 
+from raftctl.session import session
 from raftkv.client._core.paging import MissingKeys, Pages
+from raftkv.client._sync.connections import Connections
+from raftkv.client.errors import ClientError
+from raftkv.client.rpcs import RANGE_STREAM, range_rpc
 from raftkv.errors import Compacted
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
+from raftkv.protocol.status import Code
 
 MEMORY_BYTES = 8 << 20
 """Maximum bytes of pages kept in memory, unless the temporary file cannot be written."""
+MAX_PAGE_BYTES = 4 << 20
+"""Maximum size of a page with several keys. Receiving and printing it takes several times as much memory."""
 PAGED_ATTEMPTS = 2
 """Number of times that a compaction may interrupt paging, before the range is fetched with a single request."""
 
@@ -36,24 +48,71 @@ def whole(response: RangeResponse) -> Range:
 
 
 @contextlib.contextmanager
+def read(
+    request: RangeRequest, progress: Callable[[int, int], None] | None = None, *, stream: bool = False
+) -> Iterator[Range]:
+    """Fetch a range from the cluster of the running command, and keep it until the block ends.
+
+    `progress` receives the number of keys so far, and their total. With `stream`, RangeStream is tried before pages.
+
+    Raises:
+        Failure: the global flags are invalid.
+        ClientError: a request failed.
+    """
+    with contextlib.ExitStack() as stack:
+        with session().connections() as connections, for_pages(connections) as limited:
+            rpc, chunks = range_rpc(request), partial(_chunks, limited) if stream else None
+            call, page = partial(connections.call, rpc), partial(limited.call, rpc)
+            found = stack.enter_context(fetch(call, request, chunks, page=page, progress=progress))
+        yield found
+
+
+def for_pages(connections: Connections) -> contextlib.closing[Connections]:
+    """Return other connections to the same cluster, which refuse responses above `MAX_PAGE_BYTES`."""
+    return contextlib.closing(Connections(replace(connections.settings, max_response_bytes=MAX_PAGE_BYTES)))
+
+
+def _chunks(connections: Connections, request: RangeRequest) -> Iterator[RangeResponse]:
+    for chunk in connections.call_stream(RANGE_STREAM, request, connections.settings.timeout):
+        yield chunk.range_response
+
+
+@contextlib.contextmanager
 def fetch(
-    call: Call, request: RangeRequest, stream: Callable[[RangeRequest], Iterable[RangeResponse]] | None = None
+    call: Call,
+    request: RangeRequest,
+    stream: Callable[[RangeRequest], Iterable[RangeResponse]] | None = None,
+    *,
+    page: Call | None = None,
+    progress: Callable[[int, int], None] | None = None,
 ) -> Iterator[Range]:
     """Fetch what `call(request)` would return, and keep it until the block ends.
 
-    `stream` returns the chunks of a RangeStream call, which then replace the pages.
+    Args:
+        call: sends a request, and accepts a response of any size.
+        request: the request for the whole range.
+        stream: returns the chunks of a RangeStream call, which replace the pages unless one is too large.
+        page: sends the request for a page, and refuses a large response; None: `call`, which does not bound the memory.
+        progress: called with the number of keys so far, and their total.
 
     Raises:
         ClientError: a request failed.
     """
-    for _ in range(PAGED_ATTEMPTS if stream or _suits_paging(request) else 0):
+    attempts = PAGED_ATTEMPTS if stream or _suits_paging(request) else 0
+    while attempts:
         with contextlib.closing(_Spool()) as spool:
             try:
-                summary = _collect(stream(request) if stream else _pages(call, request), spool)
+                summary = _collect(stream(request) if stream else _pages(call, page or call, request), spool, progress)
             except Compacted:
+                attempts -= 1
                 continue
             except MissingKeys:
                 break
+            except ClientError as error:
+                if not stream or error.code is not Code.RESOURCE_EXHAUSTED:
+                    raise
+                stream, attempts = None, attempts if _suits_paging(request) else 0
+                continue
             yield Range(summary, spool)
             return
     # Fall back to a single request, which a compaction cannot interrupt. If the caller asked for a compacted revision,
@@ -73,18 +132,29 @@ def _suits_paging(request: RangeRequest) -> bool:
     return bool(request.range_end) and by_key and not filtered and not request.count_only
 
 
-def _pages(call: Call, request: RangeRequest) -> Iterator[RangeResponse]:
+def _pages(call: Call, page: Call, request: RangeRequest) -> Iterator[RangeResponse]:
     pages = Pages(request)
     while True:
-        response = call(pages.request)
+        try:
+            response = page(pages.request)
+        except ClientError as error:
+            # A server may also run out of time while it assembles an enlarged page of unexpectedly large values.
+            late = error.code is Code.DEADLINE_EXCEEDED and pages.request.limit > Pages.FIRST_KEYS
+            if error.code is not Code.RESOURCE_EXHAUSTED and not late:
+                raise
+            if pages.shrink():
+                continue
+            response = call(pages.request)
         yield response
         if not pages.take(response):
             return
 
 
-def _collect(pages: Iterable[RangeResponse], spool: "_Spool") -> RangeResponse:
+def _collect(
+    pages: Iterable[RangeResponse], spool: "_Spool", progress: Callable[[int, int], None] | None
+) -> RangeResponse:
     """Add all pages to `spool`, and return their summary."""
-    summary = RangeResponse()
+    summary, done = RangeResponse(), 0
     for page in pages:
         spool.add(page)
         # The first page describes the whole range. Of the chunks of a stream, only the last one has a header.
@@ -92,6 +162,9 @@ def _collect(pages: Iterable[RangeResponse], spool: "_Spool") -> RangeResponse:
             summary.header.CopyFrom(page.header)
             summary.count = page.count
         summary.more = page.more
+        done += len(page.kvs)
+        if progress is not None:
+            progress(done, max(done, summary.count))
     return summary
 
 

@@ -28,9 +28,11 @@ if TYPE_CHECKING:
 
 C = TypeVar("C")
 
-FORMATS = ("fields", "json", "protobuf", "simple", "table", "yaml")
+FORMATS = ("decoded", "fields", "json", "protobuf", "simple", "table", "yaml")
 MESSAGE_FORMATS = ("fields", "json", "protobuf", "simple")
-"""The formats of most responses. `yaml` is for Kubernetes objects."""
+"""The formats of most responses."""
+OBJECT_FORMATS = ("decoded", "yaml")
+"""The formats that decode Kubernetes objects."""
 TABLE_FORMATS = ("fields", "json", "simple", "table")
 """The formats of lists that are not a single message."""
 
@@ -321,7 +323,7 @@ class Session:
         return form
 
     def printer(self, *formats: str, value_only: bool = False) -> "Printer":
-        """Return the printer for --write-out.
+        """Return the printer for --write-out. Without that flag, a terminal gets a readable form of `simple`.
 
         `formats` are those that the command supports, by default `MESSAGE_FORMATS`. Call this before changing the
         cluster, so that a command with an unsupported format has no effect.
@@ -333,7 +335,8 @@ class Session:
             raise Failure(f"--write-out {self.form} is not supported by this command: use simple or json", BAD_FEATURE)
         from raftctl.printers.formats import make_printer
 
-        return make_printer(self.form, hexadecimal=self["hex"], value_only=value_only)
+        readable = not self.is_set("write-out") and not self["hex"] and sys.stdout.isatty()
+        return make_printer("terminal" if readable else self.form, hexadecimal=self["hex"], value_only=value_only)
 
 
 def session() -> Session:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftctl import golang, kv
-from raftctl.client_errors import failing
+from raftctl.client_errors import failing, text
 from raftctl.failure import BAD_ARGUMENTS, ERROR, INCOMPLETE, NOT_SAVED, Failure
 from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, switch
 from raftctl.ranges import whole
@@ -16,9 +16,11 @@ from raftctl.session import TABLE_FORMATS, session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
 from raftkv.backup.snapshot import EtcdFile, OfflineError, Summary, examine, range_of_file
+from raftkv.client import ClientError
 from raftkv.system.progress_bars import progress_bars
 
 if TYPE_CHECKING:
+    from raftkv.client import Client, Snapshot
     from raftkv.tools.salvage import SalvageReport
 
 snapshot = CommandGroup(
@@ -40,10 +42,15 @@ def save(path: str) -> None:
     snapshot has been verified and synced to disk. --command-timeout does not limit the transfer. A member of raftkv
     without a quorum sends what it has, and a warning is printed.
 
+    If FILE is -, the snapshot is written to standard output, and is complete only if the exit status is 0.
+
     \b
-    Example:
+    Examples:
       raftctl snapshot save backup.db --endpoints localhost:2379
+      raftctl snapshot save - > backup.db
     """
+    if path == "-" and sys.stdout.isatty():
+        raise Failure("standard output is a terminal: redirect it to a file or a pipe, or give FILE", BAD_ARGUMENTS)
     try:
         with failing(NOT_SAVED):
             version = _save(path)
@@ -52,9 +59,10 @@ def save(path: str) -> None:
         if error.status == ERROR:
             raise Failure(str(error), NOT_SAVED, notes=error.notes) from error
         raise
-    print(f"Snapshot saved at {path}")
+    report = sys.stderr if path == "-" else sys.stdout
+    print("Snapshot written to standard output" if path == "-" else f"Snapshot saved at {path}", file=report)
     if version:
-        print(f"Server version {version}")
+        print(f"Server version {version}", file=report)
 
 
 def _save(path: str) -> str:
@@ -65,10 +73,11 @@ def _save(path: str) -> str:
     try:
         with session().client() as client, progress_bars() as bars:
             receiving = bars.counter("receiving", golang.humanize)
-            saved = when_ready(lambda: client.admin.save_snapshot(path, progress=receiving))
+            saved = when_ready(lambda: _receive(client, path, receiving))
     except OSError as error:
         raise Failure(f"could not write {path}: {(error.strerror or str(error)).lower()}") from error
     if saved.may_be_stale:
+        path = "the snapshot" if path == "-" else path
         print(
             f"Warning: {endpoints[0]} could not confirm with a quorum that it is up to date, so {path} may lack "
             "acknowledged writes. If other members are running, save their snapshots too, and keep the one with the "
@@ -76,6 +85,25 @@ def _save(path: str) -> str:
             file=sys.stderr,
         )
     return saved.storage_version
+
+
+def _receive(client: "Client", path: str, progress: Callable[[int, int], None]) -> "Snapshot":
+    if path != "-":
+        return client.admin.save_snapshot(path, progress=progress)
+    written = 0
+
+    def note(done: int, total: int) -> None:
+        nonlocal written
+        written = done
+        progress(done, total)
+
+    try:
+        return client.admin.save_snapshot(sys.stdout.buffer, progress=note)
+    except ClientError as error:
+        if not written:
+            raise
+        # The caller must not try again: it would append a second snapshot to the part that is already out.
+        raise Failure(f"the output is not a complete snapshot: {text(error)}") from error
 
 
 @contextlib.contextmanager

@@ -15,9 +15,9 @@ from raftctl.failure import BAD_ARGUMENTS, ERROR, INVALID_INPUT, WATCH_CANCELED,
 from raftctl.flags import INT, Command, Line, switch
 from raftctl.golang import raw
 from raftctl.messages import compacted_response, watch_response
-from raftctl.printers import Printer, write_line
+from raftctl.printers import Printer
 from raftctl.read_ahead import read_ahead
-from raftctl.session import MESSAGE_FORMATS, session
+from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
 from raftctl.signals import Interrupted
 from raftctl.startup import without_limit
 from raftctl.supervisor import Supervisor, supervising
@@ -74,7 +74,7 @@ def watch(*words: str, interactive: bool, **flags: Any) -> None:
     """
     if _variable("WATCH_RANGE_END") and not _variable("WATCH_KEY"):
         raise Failure("RAFTCTL_WATCH_RANGE_END is set without RAFTCTL_WATCH_KEY", BAD_ARGUMENTS)
-    printer = session().printer(*MESSAGE_FORMATS, "yaml")
+    printer = session().printer(*MESSAGE_FORMATS, *OBJECT_FORMATS)
     with supervising() as supervisor, session().client() as client:
         if interactive:
             _Interactive(client, printer, supervisor).run()
@@ -142,7 +142,7 @@ def _show(
             response = rpc_pb2.WatchResponse.FromString(record)
             with lock:
                 if not response.events:
-                    write_line(f"progress notify: {response.header.revision}")
+                    printer.progress(response.header.revision)
                 printer.keys(response)
                 for event in response.events if command else ():
                     _run(supervisor, command or (), response, event)

@@ -2,6 +2,7 @@
 
 schema       the protobuf types of the built-in kinds
 objects      decodes a stored value to an object
+documents    shows a stored value as a YAML document
 encode       encodes an object to a stored value
 edit         `put --filename`, which writes an edited object back
 yaml         YAML as kubectl prints and reads it

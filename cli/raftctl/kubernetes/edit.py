@@ -1,5 +1,6 @@
 """put --filename: write a changed object back to the key that it was read from."""
 
+import shlex
 import sys
 from typing import BinaryIO
 
@@ -42,7 +43,11 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResp
     key = key or storage_key(shown)
     stored = client.get(raw(key))
     if stored is None:
-        raise Failure(f"{key} does not exist. If the object is stored elsewhere, name its key: raftctl put KEY -f FILE")
+        raise Failure(
+            f"{key} does not exist. If it was deleted, bring it back with "
+            f"`raftctl revert {shlex.quote(key)} --rev {metadata['resourceVersion']}`. "
+            "If the object is stored elsewhere, name its key: raftctl put KEY -f FILE"
+        )
     try:
         if identity(shown) != identity(decode(stored.value)):
             raise Failure(f"{key} holds a different object than {file.name}")

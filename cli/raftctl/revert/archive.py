@@ -66,7 +66,7 @@ def from_archive(
         cluster = _ask(client)
         if (warning := _doubt(bucket, catalog, cluster, done)) is not None and not named:
             raise Failure(f"{warning}: to read it anyway, use --timeline {done.timeline}")
-        keys = from_file(path, selection, done.point.revision, bars)
+        keys, _ = from_file(path, selection, done.point.revision, bars)
     if warning is None and done.timeline == cluster.timeline and cluster.url != bucket.url:
         warning = f"the cluster archives to {cluster.url}: check that {bucket.url} is that archive, or a copy of it"
     for note in done.notes:

@@ -34,7 +34,7 @@ _POSITIVE = click.IntRange(min=1)
 @click.option(
     "--match", "globs", multiple=True, metavar="GLOB", help="Only keys that match a GLOB; * also matches slashes."
 )
-@click.option("--rev", type=INT, metavar="N", help="Revision to go back to.")
+@click.option("--rev", type=INT, metavar="N", help="Revision to go back to.  [default: that of a snapshot file]")
 @click.option(
     "--time",
     type=GoType("time", parse_time),
@@ -96,11 +96,11 @@ def revert(
     Examples:
       raftctl revert /app/config --rev 1200
       raftctl revert /app/ --prefix --match '*.json' --rev 1200 --dry-run
-      raftctl revert /app/ --prefix --rev 1200 --from backup.db --delete-new --yes
+      raftctl revert /app/ --prefix --from backup.db --delete-new --yes
       raftctl revert /app/ --prefix --time "10m ago" --from s3://backups/production --identity backup.key
       raftctl revert /app/config --rev 1200 --from file:///mnt/backup --timeline 69a446e0e4d17386
     """
-    _check_restore_point(rev, time)
+    _check_restore_point(rev, time, has_default=source is not None and "://" not in source)
     url = _archive_url(source, time=time, timeline=timeline, identity=identity)
     if not (dry_run or yes or sys.stdin.isatty()):
         raise Failure("cannot ask, because standard input is not a terminal: use --dry-run or --yes", BAD_ARGUMENTS)
@@ -122,12 +122,11 @@ def revert(
                     # Suggest the exact revision, because "10m ago" would select a different restore point in the next
                     # run.
                     repeat += f" (with --rev {rev} --timeline {timeline} instead of --time)"
+            elif source is not None:
+                past, rev = sources.from_file(source, selection, rev, bars)
             else:
                 assert rev is not None
-                if source is None:
-                    past = stack.enter_context(sources.from_cluster(client, selection, rev, bars))
-                else:
-                    past = sources.from_file(source, selection, rev, bars)
+                past = stack.enter_context(sources.from_cluster(client, selection, rev, bars))
             present = stack.enter_context(sources.from_cluster(client, selection, 0, bars))
             plan = make_plan(past, present, delete_new=delete_new)
         batches = split(plan.writes, max_ops=max_txn_ops, max_bytes=max_txn_bytes)
@@ -146,10 +145,10 @@ def revert(
             write_line(f"Reverted {keys} at revision {write(client, batches, repeat=repeat)}.")
 
 
-def _check_restore_point(revision: int | None, time_us: int | None) -> None:
+def _check_restore_point(revision: int | None, time_us: int | None, *, has_default: bool) -> None:
     if revision is not None and time_us is not None:
         raise Failure("--rev and --time cannot be used together", BAD_ARGUMENTS)
-    if time_us is None and (revision is None or revision < 1):
+    if time_us is None and (not has_default if revision is None else revision < 1):
         raise Failure("give the restore point: --rev with a revision of 1 or more, or --time", BAD_ARGUMENTS)
 
 

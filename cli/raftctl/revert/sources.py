@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from raftctl import golang
 from raftctl.failure import Failure
-from raftctl.ranges import fetch
+from raftctl.ranges import read
 from raftctl.revert.plan import Selection
 from raftkv import errors
 from raftkv.backup.snapshot import EtcdFile, OfflineError
@@ -56,19 +56,9 @@ def from_cluster(
     end = prefix_end(selection.key) if selection.prefix else b""
     request = RangeRequest(key=_first(selection), range_end=end, revision=revision)
     show = bars.counter(f"reading revision {revision}" if revision else "reading the current keys")
-    total = 0
-
-    def call(page: RangeRequest) -> RangeResponse:
-        nonlocal total
-        response = client.call(RANGE, page)
-        # The `count` of a page includes the keys of all later pages, so the first page has the total.
-        total = max(total, response.count)
-        show(total - response.count + len(response.kvs), total)
-        return response
-
     with contextlib.ExitStack() as stack:
         try:
-            found = stack.enter_context(fetch(call, request))
+            found = stack.enter_context(read(request, show))
         except errors.FutureRev as error:
             newest = current_revision(client, selection)
             raise Failure(f"--rev {revision} is in the future: the cluster is at revision {newest}") from error
@@ -92,13 +82,13 @@ def _oldest_revision(client: Client, selection: Selection) -> int:
     return bisect.bisect_left(range(current_revision(client, selection)), True, lo=1, key=is_readable)
 
 
-def from_file(path: str, selection: Selection, revision: int, bars: ProgressBars) -> list[KeyValue]:
-    """Return the keys at a revision of a snapshot. Other keys and other versions are not kept in memory.
+def from_file(path: str, selection: Selection, revision: int | None, bars: ProgressBars) -> tuple[list[KeyValue], int]:
+    """Return the keys at a revision of a snapshot, and that revision. Other keys and versions are not kept in memory.
 
     Args:
         path: snapshot file in etcd's format.
         selection: the keys to read.
-        revision: revision to read at.
+        revision: revision to read at; None: the newest.
         bars: shows the progress.
 
     Raises:
@@ -116,7 +106,7 @@ def from_file(path: str, selection: Selection, revision: int, bars: ProgressBars
                 if number % _PROGRESS_RECORDS == 0:
                     reading(done, file.size_bytes)
                 # A restore with --bump-revision leaves a record without a key.
-                if main > revision or not kv.key or not selection.contains(kv.key):
+                if (revision is not None and main > revision) or not kv.key or not selection.contains(kv.key):
                     continue
                 if deleted:
                     found.pop(kv.key, None)
@@ -124,9 +114,10 @@ def from_file(path: str, selection: Selection, revision: int, bars: ProgressBars
                     found[kv.key] = kv
     except OfflineError as error:
         raise Failure(str(error)) from error
+    revision = newest if revision is None else revision
     if not oldest <= revision <= newest:
         nearest = min(max(revision, oldest), newest)
         raise Failure(
             f"{path} has revisions {oldest} to {newest}, but not {revision}: use --rev {nearest}, or another backup"
         )
-    return [found[key] for key in sorted(found)]
+    return [found[key] for key in sorted(found)], revision

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from raftctl.client_errors import failure
 from raftctl.failure import Failure
-from raftctl.revert.diff import name
+from raftctl.printers.values import name
 from raftctl.revert.plan import Change, check, transaction
 from raftkv import errors
 from raftkv.client import Client, ClientError, NotConnected, Refused

@@ -3,6 +3,7 @@
 import contextlib
 import hashlib
 import math
+import os
 import time
 from collections.abc import Callable, Iterable
 from typing import IO
@@ -224,7 +225,7 @@ class AsyncAdmin:
 
     async def save_snapshot(
         self,
-        path: File,
+        path: File | IO[bytes],
         endpoint: str | None = None,
         *,
         progress: Callable[[int, int], None] | None = None,
@@ -235,7 +236,7 @@ class AsyncAdmin:
         etcd RPC: `Maintenance.Snapshot`.
 
         Args:
-            path: the file to write.
+            path: the file to write. An open binary file receives the bytes at once, before they are verified.
             endpoint: the member to ask; None: any that responds.
             progress: called with the bytes received so far and the expected total.
             timeout: the time limit of the transfer in seconds; None: no limit.
@@ -244,6 +245,8 @@ class AsyncAdmin:
             Unavailable: the transfer broke off, or the snapshot does not match its checksum.
             OSError: the file cannot be written.
         """
+        if not isinstance(path, str | os.PathLike):
+            return await self._receive(path, endpoint, progress, timeout)
         with contextlib.ExitStack() as stack:
             file = stack.enter_context(files.replacing(path))
             snapshot = await self._receive(file, endpoint, progress, timeout)
@@ -253,7 +256,7 @@ class AsyncAdmin:
     async def _receive(
         self, file: IO[bytes], endpoint: str | None, progress: Callable[[int, int], None] | None, timeout: float | None
     ) -> Snapshot:
-        digest, last = hashlib.sha256(), pb.SnapshotResponse()
+        digest, last, size = hashlib.sha256(), pb.SnapshotResponse(), 0
         chunks = self._session.connections.call_stream(rpcs.SNAPSHOT, pb.SnapshotRequest(), timeout, endpoint)
         # Use `finally`, not `with`, for the same reason as in `Connections.call_stream`.
         try:
@@ -262,13 +265,14 @@ class AsyncAdmin:
                 digest.update(last.blob)
                 last = chunk
                 file.write(chunk.blob)
+                size += len(chunk.blob)
                 if progress is not None:
-                    progress(file.tell(), file.tell() + chunk.remaining_bytes)
+                    progress(size, size + chunk.remaining_bytes)
         finally:
             await chunks.aclose()
         if last.blob != digest.digest():
             raise Unavailable(Code.DATA_LOSS, "the snapshot does not match its SHA-256 checksum: save it again")
-        return Snapshot(file.tell(), last.version, may_be_stale=last.HasField("header"))
+        return Snapshot(size, last.version, may_be_stale=last.HasField("header"))
 
     async def _call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None, endpoint: str | None = None) -> A:
         return await self._session.connections.call(rpc, request, timeout, endpoint)

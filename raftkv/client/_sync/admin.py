@@ -4,6 +4,7 @@
 import contextlib
 import hashlib
 import math
+import os
 import time
 from collections.abc import Callable, Iterable
 from typing import IO
@@ -221,7 +222,7 @@ class Admin:
 
     def save_snapshot(
         self,
-        path: File,
+        path: File | IO[bytes],
         endpoint: str | None = None,
         *,
         progress: Callable[[int, int], None] | None = None,
@@ -232,7 +233,7 @@ class Admin:
         etcd RPC: `Maintenance.Snapshot`.
 
         Args:
-            path: the file to write.
+            path: the file to write. An open binary file receives the bytes at once, before they are verified.
             endpoint: the member to ask; None: any that responds.
             progress: called with the bytes received so far and the expected total.
             timeout: the time limit of the transfer in seconds; None: no limit.
@@ -241,6 +242,8 @@ class Admin:
             Unavailable: the transfer broke off, or the snapshot does not match its checksum.
             OSError: the file cannot be written.
         """
+        if not isinstance(path, str | os.PathLike):
+            return self._receive(path, endpoint, progress, timeout)
         with contextlib.ExitStack() as stack:
             file = stack.enter_context(files.replacing(path))
             snapshot = self._receive(file, endpoint, progress, timeout)
@@ -250,7 +253,7 @@ class Admin:
     def _receive(
         self, file: IO[bytes], endpoint: str | None, progress: Callable[[int, int], None] | None, timeout: float | None
     ) -> Snapshot:
-        digest, last = hashlib.sha256(), pb.SnapshotResponse()
+        digest, last, size = hashlib.sha256(), pb.SnapshotResponse(), 0
         chunks = self._session.connections.call_stream(rpcs.SNAPSHOT, pb.SnapshotRequest(), timeout, endpoint)
         # Use `finally`, not `with`, for the same reason as in `Connections.call_stream`.
         try:
@@ -259,13 +262,14 @@ class Admin:
                 digest.update(last.blob)
                 last = chunk
                 file.write(chunk.blob)
+                size += len(chunk.blob)
                 if progress is not None:
-                    progress(file.tell(), file.tell() + chunk.remaining_bytes)
+                    progress(size, size + chunk.remaining_bytes)
         finally:
             chunks.close()
         if last.blob != digest.digest():
             raise Unavailable(Code.DATA_LOSS, "the snapshot does not match its SHA-256 checksum: save it again")
-        return Snapshot(file.tell(), last.version, may_be_stale=last.HasField("header"))
+        return Snapshot(size, last.version, may_be_stale=last.HasField("header"))
 
     def _call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None, endpoint: str | None = None) -> A:
         return self._session.connections.call(rpc, request, timeout, endpoint)
