@@ -16,6 +16,7 @@ from benchmarks.commands import (
     outage,
     pairs,
     run,
+    shell,
 )
 
 PROGRAM = "python -m benchmarks"
@@ -28,6 +29,7 @@ COMMANDS = {
     "outage": outage,
     "cloud": cloud,
     "kubernetes": kubernetes,
+    "shell": shell,
     "backup-cost": backup_cost,
     "idle-workers": idle_workers,
 }

@@ -56,6 +56,15 @@ def test_a_pair_is_measured_on_both_servers(capfd: pytest.CaptureFixture[str]) -
 
 @needs_h2load
 @pytest.mark.etcd
+@pytest.mark.soak
+def test_every_output_format_is_measured(capfd: pytest.CaptureFixture[str]) -> None:
+    assert python("-m", "benchmarks", "shell", "--forms=plain", "--objects=100", "--rounds=1", "--baseline=.") == 0
+    _, _, *rows = (line for line in capfd.readouterr().out.splitlines() if line.startswith("|"))
+    assert [float(row.split(" | ")[4]) > 0 for row in rows] == [True] * 6
+
+
+@needs_h2load
+@pytest.mark.etcd
 @pytest.mark.parametrize(
     "flags", [["--scenarios=regions,disks"], pytest.param([], marks=pytest.mark.soak)], ids=["two", "all"]
 )
