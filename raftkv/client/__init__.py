@@ -31,13 +31,15 @@ if TYPE_CHECKING:
     from raftkv.client._async.recipes.mirror import AsyncMirror
     from raftkv.client._async.recipes.queue import AsyncQueue
     from raftkv.client._async.recipes.registration import AsyncRegistration
-    from raftkv.client._async.recipes.schedule import AsyncRun, AsyncSchedule, AsyncWorker
+    from raftkv.client._async.recipes.schedule import AsyncRun, AsyncSchedule
+    from raftkv.client._async.recipes.worker import AsyncWorker
     from raftkv.client._async.stm import AsyncTransaction
     from raftkv.client._async.watch import AsyncWatch
     from raftkv.client._core.cluster import Alarm, AuthStatus, KeyHash, Member, Permission, Snapshot, Status
     from raftkv.client._core.conditions import BoundKey, Condition, Key
     from raftkv.client._core.jobs import JobInfo
     from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn, TxnResult
+    from raftkv.client._core.schedule_status import RunInfo, ScheduleStatus
     from raftkv.client._core.scope import NO_END
     from raftkv.client._core.tls import ClientTls
     from raftkv.client._core.view import MirrorView
@@ -53,7 +55,8 @@ if TYPE_CHECKING:
     from raftkv.client._sync.recipes.mirror import Mirror
     from raftkv.client._sync.recipes.queue import Queue
     from raftkv.client._sync.recipes.registration import Registration
-    from raftkv.client._sync.recipes.schedule import Run, Schedule, Worker
+    from raftkv.client._sync.recipes.schedule import Run, Schedule
+    from raftkv.client._sync.recipes.worker import Worker
     from raftkv.client._sync.stm import Transaction
     from raftkv.client._sync.watch import Watch
     from raftkv.client.codecs import Codec
@@ -142,7 +145,9 @@ __all__ = [
     "Refused",
     "Registration",
     "Run",
+    "RunInfo",
     "Schedule",
+    "ScheduleStatus",
     "Snapshot",
     "Status",
     "Term",
@@ -168,13 +173,15 @@ _MODULES = {
     "_async.recipes.mirror": "AsyncMirror",
     "_async.recipes.queue": "AsyncQueue",
     "_async.recipes.registration": "AsyncRegistration",
-    "_async.recipes.schedule": "AsyncRun AsyncSchedule AsyncWorker",
+    "_async.recipes.schedule": "AsyncRun AsyncSchedule",
+    "_async.recipes.worker": "AsyncWorker",
     "_async.stm": "AsyncTransaction",
     "_async.watch": "AsyncWatch",
     "_core.cluster": "Alarm AuthStatus KeyHash Member Permission Snapshot Status",
     "_core.conditions": "BoundKey Condition Key",
     "_core.jobs": "JobInfo",
     "_core.operations": "Delete Get GetRange Operation Put Txn TxnResult",
+    "_core.schedule_status": "RunInfo ScheduleStatus",
     "_core.scope": "NO_END",
     "_core.tls": "ClientTls",
     "_core.view": "MirrorView",
@@ -190,7 +197,8 @@ _MODULES = {
     "_sync.recipes.mirror": "Mirror",
     "_sync.recipes.queue": "Queue",
     "_sync.recipes.registration": "Registration",
-    "_sync.recipes.schedule": "Run Schedule Worker",
+    "_sync.recipes.schedule": "Run Schedule",
+    "_sync.recipes.worker": "Worker",
     "_sync.stm": "Transaction",
     "_sync.watch": "Watch",
     "codecs": "Codec",

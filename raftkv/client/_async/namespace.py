@@ -1,5 +1,6 @@
 """Namespaces: a keyspace with the recipes that are built on it."""
 
+from datetime import timedelta
 from typing import Any, TypeVar, overload
 
 from raftkv.client._async.keyspace import AsyncKeyspace
@@ -8,11 +9,12 @@ from raftkv.client._async.recipes.lock import AsyncLock
 from raftkv.client._async.recipes.mirror import AsyncMirror
 from raftkv.client._async.recipes.queue import AsyncQueue
 from raftkv.client._async.recipes.registration import AsyncRegistration
-from raftkv.client._async.recipes.schedule import AsyncSchedule
+from raftkv.client._async.recipes.schedule import AsyncSchedule, ScheduleSpec
 from raftkv.client._async.runtime import opens
-from raftkv.client._core.jobs import Retries
+from raftkv.client._core.deadline import in_seconds
+from raftkv.client._core.jobs import QueueSpec, Retries
 from raftkv.client._core.schedules import MissedRuns
-from raftkv.client._core.scope import AnyKey, Scope
+from raftkv.client._core.scope import AnyKey, Scope, key_bytes
 from raftkv.client._core.timetable import Timetable
 from raftkv.client.codecs import Codec, Value
 
@@ -83,45 +85,63 @@ class AsyncNamespace(AsyncKeyspace[V]):
         return await AsyncRegistration.start(self._session, self._scope, key, value, ttl, timeout)
 
     def queue(
-        self, name: AnyKey, *, max_attempts: int | None = 10, backoff: float = 2, max_backoff: float = 3600
+        self,
+        name: AnyKey,
+        *,
+        max_attempts: int | None = 12,
+        backoff: float | timedelta = 2,
+        max_backoff: float | timedelta = 3600,
     ) -> AsyncQueue[V]:
         """Return a work queue. The limits are not stored, so give the same ones to all its workers.
 
+        By default, a job that fails is retried for 68 minutes.
+
         Args:
-            name: the name of the queue. Its keys begin with it and a slash.
+            name: the name of the queue. Its keys begin with it and `.raftkv-queue/`.
             max_attempts: the number of claims after which a job that fails is dead; None: no limit.
             backoff: the seconds for which a job is delayed after its first failure. Each further failure doubles them.
             max_backoff: the longest such delay in seconds.
         """
-        return AsyncQueue(self._session, self._scope, name, Retries(max_attempts, backoff, max_backoff))
+        retries = Retries(max_attempts, in_seconds(backoff), in_seconds(max_backoff))
+        return AsyncQueue(self._session, QueueSpec(self._scope, key_bytes(name), retries))
 
     def schedule(
         self,
         name: AnyKey,
         *,
-        every: int | None = None,
+        every: int | timedelta | None = None,
         cron: str | None = None,
         timezone: str = "UTC",
         catch_up: int = 1,
-        max_late: float | None = None,
-        max_attempts: int | None = 5,
-        backoff: float = 2,
+        max_late: float | timedelta | None = None,
+        max_attempts: int | None = 12,
+        backoff: float | timedelta = 2,
+        max_backoff: float | timedelta = 3600,
     ) -> AsyncSchedule[V]:
-        """Return a periodic job that runs once among all its workers. Give the same arguments to all of them.
+        """Return a periodic job that runs once among all its workers.
+
+        `start` and `claim` store the timetable: `every`, `cron` and `timezone`. The other methods need only the name.
+        The limits are not stored, so give the same ones to all workers. By default, a run that fails is retried for 68
+        minutes, or until the next one is due.
 
         Args:
-            name: the name of the schedule. Its keys begin with it and a slash.
-            every: the seconds between due times, which are counted from 1970 in UTC.
-            cron: instead of `every`, an expression of Debian's cron. A sixth field, in front, gives the seconds.
+            name: the name of the schedule. Its keys begin with it and `.raftkv-schedule/`.
+            every: the seconds or the `timedelta` between due times, which are counted from 1970 in UTC.
+            cron: instead of `every`, an expression of Debian's cron, such as "0 3 * * *" or "@daily". A sixth field, in
+                front, gives the seconds.
             timezone: the IANA name of the time zone for `cron`, such as "Europe/Berlin".
-            catch_up: how many of the latest due times are run, the oldest first, if several have passed.
+            catch_up: how many of the latest due times are run, the oldest first, if several have passed. With 1, a
+                run that has failed is given up when the next one is due. Otherwise, later due times wait for it.
             max_late: the seconds after which a due time is skipped, unless its run has begun; None: no limit.
             max_attempts: the number of claims after which a run that fails is given up; None: no limit.
-            backoff: the seconds between a failed attempt and the next one. Later due times wait meanwhile.
+            backoff: the seconds for which a run is delayed after its first failure. Each further failure doubles them.
+            max_backoff: the longest such delay in seconds.
 
         Raises:
-            TypeError: neither `every` nor `cron` is given, or both are.
+            TypeError: both `every` and `cron` are given.
             ValueError: the expression, the time zone or a number is invalid.
         """
-        times, missed = Timetable(every, cron, timezone), MissedRuns(catch_up, max_late)
-        return AsyncSchedule(self._session, self._scope, name, times, missed, Retries(max_attempts, backoff, backoff))
+        times = None if every is None and cron is None else Timetable(every, cron, timezone)
+        retries = Retries(max_attempts, in_seconds(backoff), in_seconds(max_backoff))
+        spec = ScheduleSpec(self._scope, key_bytes(name), retries)
+        return AsyncSchedule(self._session, spec, times, MissedRuns(catch_up, in_seconds(max_late)))

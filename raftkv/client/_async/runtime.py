@@ -4,6 +4,9 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import inspect
+import signal
+import threading
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
@@ -92,6 +95,53 @@ class Background:
         """Wait until the function has returned, if it was started."""
         if self._task is not None and not self._task.done():
             await asyncio.wait([self._task])
+
+
+class Executor:
+    """Calls the program's functions one at a time, each in a new task, and catches whatever they raise."""
+
+    GRACE_SECONDS = 1.0
+    """Time that a function gets to end after `abandon`."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._task: asyncio.Task[BaseException | None] | None = None
+
+    def submit(self, function: Callable[[], object], done: Callable[[BaseException | None], None]) -> None:
+        """Call `function` and await its result. Then pass its exception, or None, to `done`."""
+
+        def report(task: asyncio.Task[BaseException | None]) -> None:
+            try:
+                error = task.result()
+            except BaseException as raised:
+                error = raised
+            done(error)
+
+        self._task = asyncio.create_task(_catch(function), name=self._name)
+        self._task.add_done_callback(report)
+
+    def abandon(self) -> None:
+        """Cancel the current function, if there is one."""
+        task, self._task = self._task, None
+        if task is not None and not task.get_loop().is_closed():
+            task.cancel()
+
+
+async def _catch(function: Callable[[], object]) -> BaseException | None:
+    """Return the exception of a function. If SystemExit left its task, it would stop the event loop."""
+    try:
+        if inspect.isawaitable(result := function()):
+            await result
+    except BaseException as error:
+        # Without a handler such as that of `asyncio.run`, Ctrl-C raises its exception in whichever task is running.
+        if (
+            isinstance(error, KeyboardInterrupt)
+            and threading.current_thread() is threading.main_thread()
+            and signal.getsignal(signal.SIGINT) is signal.default_int_handler
+        ):
+            raise
+        return error
+    return None
 
 
 class Opening(Coroutine[Any, Any, C], Generic[C]):

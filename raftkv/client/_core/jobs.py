@@ -1,6 +1,6 @@
 """The states of a job, and the keys that record them. Without I/O.
 
-The keys of a queue begin with its name and `/.raftkv/`:
+The keys of a queue begin with its name and `.raftkv-queue/`:
 
     jobs/ID              the value, from the put until the completion
     waiting/PLACE/ID     the `Record` of a job that can be claimed
@@ -14,18 +14,22 @@ The keys of a queue begin with its name and `/.raftkv/`:
 PLACE is a revision that was read before the job joined the waiting ones, so the order of the keys is the order of the
 jobs. An ID begins with such a revision as well.
 
-A reservation ends with its lease, so only the cluster measures time, and the clocks of workers do not matter. If there
-are fewer owners than reserved jobs, a delay is over or a worker has failed. The next worker to claim moves that job on.
+A reservation ends with its lease, so the cluster measures the time. If there are fewer owners than reserved jobs, a
+delay is over or a worker has failed. The next worker to claim moves that job on. The clock of a worker decides only
+whether the backoff after a dead worker has passed already.
 """
 
 import json
+import logging
 import math
 import secrets
-from dataclasses import asdict, dataclass, field
-from typing import Generic, Literal, TypeVar
+import time
+from dataclasses import asdict, dataclass, field, replace
+from typing import ClassVar, Generic, Literal, TypeVar
 
+from raftkv.client import codecs
 from raftkv.client._core.operations import Put
-from raftkv.client._core.scope import Scope
+from raftkv.client._core.scope import QUEUE_MARK, Scope, key_text, queue_of
 
 V = TypeVar("V")
 
@@ -34,6 +38,8 @@ JobState = Literal["waiting", "delayed", "running", "dead"]
 FOLDERS: dict[JobState, str] = {"waiting": "waiting/", "delayed": "reserved/", "running": "reserved/", "dead": "dead/"}
 """The prefix of the records of each state."""
 MAX_ERROR_CHARACTERS = 1000
+
+log = logging.getLogger("raftkv.client")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,19 +50,27 @@ class Record:
     attempts: int = 0
     error: str = ""
     owner: str = ""
+    time: float = 0
+    """When the last attempt began or, if it has failed, ended: seconds since 1970 on the clock of a worker."""
 
-    def encode(self) -> bytes:
-        """Return the record as JSON."""
-        return json.dumps(asdict(self), separators=(",", ":")).encode()
+    def encode(self, **more: str) -> bytes:
+        """Return the record as JSON, with any further fields."""
+        return json.dumps(asdict(self) | more, separators=(",", ":")).encode()
 
     @classmethod
     def decode(cls, stored: bytes) -> "Record":
         """Return a stored record. A damaged one counts as new, because an error would stop every worker."""
         try:
             fields = json.loads(stored)
-            return cls(fields["state"], int(fields["attempts"]), str(fields["error"]), str(fields["owner"]))
+            error, owner = str(fields["error"]), str(fields["owner"])
+            return cls(fields["state"], int(fields["attempts"]), error, owner, float(fields["time"]))
         except (ValueError, TypeError, KeyError):
             return cls()
+
+    @property
+    def abandoned(self) -> str:
+        """The error of a running job whose claim has ended without a result."""
+        return f"its worker {self.owner} has died, or lost its lease"
 
     def writes(self, job: str, *, revision: int = 0, lease: int = 0) -> list[Put[bytes]]:
         """Return the writes that store this. A waiting job needs a recent `revision`, a reserved one a `lease`."""
@@ -104,14 +118,91 @@ class Retries:
         delay_seconds("backoff", self.backoff)
         delay_seconds("max_backoff", self.max_backoff)
 
-    def after(self, attempts: int, error: str, delay: int | None = None) -> tuple[Record, int]:
-        """Return the record of a job whose attempt has failed, and its delay in seconds; by default, the backoff."""
-        error = error[:MAX_ERROR_CHARACTERS]
-        if self.max_attempts is not None and attempts >= self.max_attempts:
-            return Record("dead", attempts, error), 0
-        if delay is None:
-            delay = math.ceil(min(self.backoff * 2.0 ** min(attempts - 1, 64), self.max_backoff))
-        return Record("delayed" if delay else "waiting", attempts, error), delay
+    def delay(self, attempts: int) -> int:
+        """Return the backoff in seconds after this many attempts."""
+        return math.ceil(min(self.backoff * 2.0 ** min(attempts - 1, 64), self.max_backoff))
+
+
+@dataclass(frozen=True)
+class QueueSpec(Generic[V]):
+    """Where a queue keeps its jobs, and how it records and logs their outcomes. A schedule has a subclass.
+
+    Raises:
+        ValueError: the name lies within the keys of another queue or schedule.
+    """
+
+    MARK: ClassVar[bytes] = QUEUE_MARK
+    NOUN: ClassVar[str] = "queue"
+
+    scope: Scope[V]
+    """The namespace."""
+    name: bytes
+    retries: Retries
+
+    def __post_init__(self) -> None:
+        if other := queue_of(self.scope.key(self.name)):
+            raise ValueError(f"the name of {self} contains {key_text(other[1])}, which is reserved: choose another")
+
+    def __str__(self) -> str:
+        return f"{self.NOUN} {key_text(self.name)!r}"
+
+    @property
+    def keys(self) -> Scope[bytes]:
+        """The scope of the queue's own keys."""
+        return Scope(self.scope.key(self.name + self.MARK), codecs.BYTES)
+
+    def now(self) -> float:
+        """Return the seconds since 1970."""
+        return time.time()
+
+    def describe(self, job: str) -> str:
+        """Return how the log names a job."""
+        return f"job {job} of {self}"
+
+    def outcome(self, job: str, record: Record) -> list[Put[bytes]]:
+        """Return further writes for the end of an attempt. The record of a completed job is still that of its claim."""
+        return []
+
+    def failed(self, attempts: int, error: str, delay: int | None = None, *, final: bool = False) -> tuple[Record, int]:
+        """Return the record of a job whose attempt has failed, and its delay in seconds.
+
+        Args:
+            attempts: the number of that attempt.
+            error: why it has failed.
+            delay: the seconds until the next attempt; None: the backoff.
+            final: whether the job is given up even if it has attempts left.
+        """
+        record = Record("dead", attempts, error[:MAX_ERROR_CHARACTERS], "", self.now())
+        limit = self.retries.max_attempts
+        if final or (limit is not None and attempts >= limit):
+            return record, 0
+        delay = self.retries.delay(attempts) if delay is None else delay
+        return replace(record, state="delayed" if delay else "waiting"), delay
+
+    def abandoned(self, running: Record) -> tuple[Record, int]:
+        """Return the result of `failed` for a job whose worker has died."""
+        # That may be long ago. A script that does not wait would only start the backoff, and run nothing.
+        over = self.now() - running.time >= self.retries.delay(running.attempts)
+        return self.failed(running.attempts, running.abandoned, 0 if over else None)
+
+    def log_failure(self, job: str, attempt: int, error: str, cause: BaseException | None = None) -> None:
+        """Log that an attempt has failed.
+
+        Args:
+            job: the ID of the job.
+            attempt: the number of the attempt.
+            error: why it has failed.
+            cause: the exception whose traceback is logged, if there is one.
+        """
+        log.error("attempt %d of %s failed: %s", attempt, self.describe(job), error, exc_info=cause)
+
+    def log_decision(self, job: str, record: Record, delay: int) -> None:
+        """Log a result of `failed`, after it was stored."""
+        if record.state == "dead":
+            attempts = f"{record.attempts} attempt{'' if record.attempts == 1 else 's'}"
+            log.error("gave up %s after %s: %s", self.describe(job), attempts, record.error)
+        else:
+            log.warning("%s is tried again in %d s: %s", self.describe(job), delay, record.error)
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,12 @@ AnyKey = str | bytes
 NO_END = b"\0"
 """The end of a range that includes all keys from the first one on."""
 RECIPE_MARK = b"/.raftkv/"
-"""What follows the name of a recipe in its keys. Locks and elections with the codec `BYTES` keep etcd's names."""
+"""What follows the name of a lock or election in its keys. With the codec `BYTES`, they keep etcd's names."""
+QUEUE_MARK = b".raftkv-queue/"
+SCHEDULE_MARK = b".raftkv-schedule/"
+"""What follows the name of a queue or schedule in its keys. The name comes first, so that a role for a prefix covers
+them. No slash follows it, because all keys under NAME/ belong to the lock of that name."""
+_QUEUE_MARKS = re.compile(b"%b|%b" % (re.escape(QUEUE_MARK), re.escape(SCHEDULE_MARK)))
 _ENDS_WITH_LEASE_ID = re.compile(rb"/[1-9a-f][0-9a-f]{10,15}\Z")
 """Matches nearly all IDs that etcd, raftkv and this client choose, but few other names."""
 
@@ -40,6 +45,18 @@ def key_bytes(key: AnyKey) -> bytes:
 def key_text(key: bytes) -> str:
     """Return a key as text. `key_bytes` restores it exactly, even if it is not UTF-8."""
     return key.decode("utf-8", "surrogateescape")
+
+
+def queue_of(stored: bytes) -> tuple[bytes, bytes] | None:
+    """Return the name and the mark of the queue or schedule that a key belongs to, if there is one."""
+    return (stored[: found.start()], found[0]) if (found := _QUEUE_MARKS.search(stored)) else None
+
+
+def recipe_mark(stored: bytes) -> bytes:
+    """Return the mark of a recipe that a key contains; empty if there is none."""
+    if b".raftkv" not in stored:
+        return b""
+    return queue[1] if (queue := queue_of(stored)) else RECIPE_MARK if RECIPE_MARK in stored else b""
 
 
 def key_range(
@@ -96,14 +113,14 @@ class Scope(Generic[V]):
         """Return whether ranges leave out a stored key. `value` is None if it was not read."""
         if not self.hides_recipes:
             return False
-        if RECIPE_MARK in stored:
+        if recipe_mark(stored):
             return True
         # Other locks and elections name their keys after their leases. So do some service registries, which are data.
         return lease != 0 and value is not None and stored.endswith(b"/%x" % lease) and not self._is_value(value)
 
     def may_hide(self, stored: bytes) -> bool:
         """Return whether `hides` needs a key's value and lease. etcd 3.7 omits both when it lists only keys."""
-        return self.hides_recipes and RECIPE_MARK not in stored and _ENDS_WITH_LEASE_ID.search(stored) is not None
+        return self.hides_recipes and not recipe_mark(stored) and _ENDS_WITH_LEASE_ID.search(stored) is not None
 
     def hides_event(self, event: kv_pb2.Event) -> bool:
         """Return whether watches of a range leave out an event. Only `prev_kv` has the lease of a deleted key."""
@@ -135,7 +152,7 @@ class Scope(Generic[V]):
         """
         stored = self.key(key)
         if self.hides(stored):
-            mark = key_text(RECIPE_MARK)
+            mark = key_text(recipe_mark(stored))
             raise ValueError(
                 f"the key {key_text(stored)!r} contains {mark}, which marks the keys of locks, elections and queues, "
                 "so scans would leave it out: choose another name, or use the codec BYTES"

@@ -18,7 +18,7 @@ from raftkv.client import codecs, rpcs
 from raftkv.client._core.conditions import Condition, Key
 from raftkv.client._core.deadline import MIN_REQUEST_SECONDS, Deadline
 from raftkv.client._core.operations import Get, GetRange, Put, Txn, Unbound
-from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
+from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text, queue_of, recipe_mark
 from raftkv.client._sync.lease import Lease
 from raftkv.client._sync.session import Session
 from raftkv.client._sync.watch import Watch
@@ -70,7 +70,7 @@ class Holder(Generic[V]):
         self._connections = session.connections
         self._scope = scope
         self._name = key_bytes(name)
-        marked = scope.hides_recipes and RECIPE_MARK not in self._name
+        marked = scope.hides_recipes and not recipe_mark(self._name)
         self._key = self._name + (RECIPE_MARK if marked else b"/") + b"%x" % lease.id
         self._released = False
         self._deleted = False
@@ -297,6 +297,9 @@ class Holder(Generic[V]):
             raise self.rejected()
         self._seen = response.header.revision
         older = response.responses[0].response_range.kvs
+        if older and (queue := queue_of(older[0].key)):
+            blocked = f"{self.NOUN} {key_text(self._name)!r} is blocked by the keys of {self._scope.name(queue[0])!r}"
+            raise Refused(Code.FAILED_PRECONDITION, f"{blocked}: use a name without a queue or schedule under it")
         if older and not older[0].lease:
             blocked = f"{self.NOUN} {key_text(self._name)!r} is blocked by the key {self._scope.name(older[0].key)!r}"
             raise Refused(Code.FAILED_PRECONDITION, f"{blocked}, which has no lease: use a name without data under it")

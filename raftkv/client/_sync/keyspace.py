@@ -59,7 +59,7 @@ class Keyspace(Generic[V]):
     the errors that are common to all methods.
 
     With any codec but `BYTES`, reads and watches of a range leave out the keys of locks, elections and queues.
-    Those contain `/.raftkv/`, so writing a key that does raises `ValueError`.
+    Those contain `/.raftkv/`, `.raftkv-queue/` or `.raftkv-schedule/`, so writing a key that does raises `ValueError`.
     """
 
     def __init__(self, session: Session, scope: Scope[V]) -> None:

@@ -5,7 +5,9 @@ A signal handler can raise an exception in the main thread after almost any inst
 """
 
 import contextlib
+import inspect
 import math
+import os
 import queue
 import sys
 import threading
@@ -13,7 +15,7 @@ import time
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar
 
-from raftkv.client._process.threads import spawn
+from raftkv.client._process.threads import are_greenlets, spawn
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -105,3 +107,57 @@ class Background:
         # While the interpreter exits, daemon threads no longer run.
         if self._claimed.locked() and not sys.is_finalizing():
             self._changed.wait_for(lambda: self._finished, math.inf)
+
+
+class Executor:
+    """Calls the program's functions one at a time in another thread, and catches whatever they raise.
+
+    The thread is reused, because libraries such as Django keep a database connection for each thread.
+    """
+
+    GRACE_SECONDS = 0.0
+    """Time that a function gets to end after `abandon`: none, because a thread cannot be cancelled."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._calls: queue.SimpleQueue[Callable[[], None] | None] | None = None
+
+    def submit(self, function: Callable[[], object], done: Callable[[BaseException | None], None]) -> None:
+        """Call `function`. Then pass its exception, or None, to `done`.
+
+        Raises:
+            RuntimeError: no thread can be started.
+        """
+        if self._calls is None:
+            calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+            if are_greenlets():
+                spawn(self._name, lambda: _serve(calls))
+            else:
+                # Unlike `spawn`, this reports a failure. Otherwise the caller would wait for ever.
+                threading.Thread(target=_serve, args=(calls,), name=self._name, daemon=True).start()
+            self._calls = calls
+        self._calls.put(lambda: done(_catch(function)))
+
+    def abandon(self) -> None:
+        """Let the thread end after its current function, if there is one. The next function gets a new thread."""
+        calls, self._calls = self._calls, None
+        if calls is not None:
+            calls.put(None)
+
+
+def _serve(calls: "queue.SimpleQueue[Callable[[], None] | None]") -> None:
+    pid = os.getpid()
+    # If a function forks, nobody submits another one in the child.
+    while pid == os.getpid() and (call := calls.get()):
+        call()
+        del call
+
+
+def _catch(function: Callable[[], object]) -> BaseException | None:
+    try:
+        if inspect.iscoroutine(result := function()):
+            result.close()
+            raise TypeError(f"the function returned {result!r}, which never ran: use the client for asyncio")
+    except BaseException as error:
+        return error
+    return None

@@ -51,4 +51,4 @@ def connect(
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
     site.add_calls(diagnosis.doctor, diagnosis.usage)
     queues = Queues(client)
-    site.add_calls(queues.queue_names, queues.queue)
+    site.add_calls(queues.queue_names, queues.queue, queues.schedule)

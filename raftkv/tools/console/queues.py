@@ -1,12 +1,8 @@
 """The calls that find and describe the queues and schedules of the Python client."""
 
-import re
-
 from raftkv.client import AsyncClient, GetRange, rpcs
 from raftkv.client._core.jobs import Record, job_id
-from raftkv.client._core.operations import Get
-from raftkv.client._core.schedules import PROGRESS_KEY, Progress
-from raftkv.client._core.scope import RECIPE_MARK, key_range
+from raftkv.client._core.scope import QUEUE_MARK, key_range, queue_of
 from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.prefix import prefix_end
 from raftkv.tools.console.site import Json
@@ -19,12 +15,6 @@ SEARCH_REQUESTS = 25
 QUEUE_PAGE = 50
 READ_RECORDS = 200
 """Maximum number of reserved jobs that are read to find the workers."""
-_QUEUE_KEY = re.compile(rb"(.*?)%b(?:[a-z]+/|%b\Z)" % (re.escape(RECIPE_MARK), PROGRESS_KEY.encode()), re.DOTALL)
-
-
-def queue_name(key: bytes) -> bytes | None:
-    """Return the name of the queue or schedule that a key belongs to, if there is one."""
-    return match[1] if (match := _QUEUE_KEY.match(key)) else None
 
 
 class Queues:
@@ -34,10 +24,10 @@ class Queues:
         self._client = client
 
     async def queue_names(self, prefix: str = "", start: str = "") -> Json:
-        """Return a page of the names with a prefix, from the key `start` on, and the start of the next page, if any."""
+        """Return a page of names and kinds with a prefix, from the key `start` on, and the start of the next page."""
         key, end = key_range(None, prefix=key_bytes(prefix))
         key = max(key, key_bytes(start))
-        names: list[str] = []
+        names: list[Json] = []
         for _ in range(SEARCH_REQUESTS):
             request = RangeRequest(key=key, range_end=end, limit=SEARCHED_KEYS, keys_only=True)
             response = await self._client.call(rpcs.RANGE, request)
@@ -46,17 +36,18 @@ class Queues:
                     continue
                 if len(names) == QUEUE_PAGE:
                     return {"names": names, "next": key_text(key)}
-                if (name := queue_name(kv.key)) is None:
+                if (queue := queue_of(kv.key)) is None:
                     key = kv.key + b"\0"
                 else:
-                    names.append(key_text(name))
-                    key = prefix_end(name + RECIPE_MARK)
+                    name, mark = queue
+                    names.append({"name": key_text(name), "kind": "queue" if mark == QUEUE_MARK else "schedule"})
+                    key = prefix_end(name + mark)
             if not response.more:
                 return {"names": names, "next": ""}
         return {"names": names, "next": key_text(key)}
 
     async def queue(self, name: str) -> Json:
-        """Return the counts, workers and latest error of a queue, and its timetable if it is a schedule."""
+        """Return the counts, workers and latest error of a queue."""
         reads = {
             "waiting": GetRange(prefix="waiting/", limit=1),
             "reserved": GetRange(prefix="reserved/", limit=READ_RECORDS),
@@ -64,16 +55,31 @@ class Queues:
             "dead": GetRange(prefix="dead/", limit=1, descending=True),
             "idle": GetRange(prefix="idle/", limit=1),
         }
-        schedule = Get(PROGRESS_KEY)
-        state = await self._client.namespace(key_bytes(name) + RECIPE_MARK).txn(then=[schedule, *reads.values()])
+        state = await self._client.namespace(key_bytes(name) + QUEUE_MARK).txn(then=reads.values())
         found = {folder: state[read] for folder, read in reads.items()}
         owned = {item.key.split("/")[1] for item in found["owners"]}
         records = {job_id(item.key): Record.decode(item.value) for item in [*found["reserved"], *found["dead"]]}
-        progress = None if (stored := state[schedule]) is None else Progress.decode(stored.value)
         return {
             "name": name,
             "counts": {folder: keys.count for folder, keys in found.items()},
             "workers": sorted({record.owner for job, record in records.items() if record.owner and job in owned}),
             "error": next((record.error for record in records.values() if record.error), ""),
-            "schedule": progress and {"times": progress.timetable, "last": progress.last, "next": progress.upcoming},
+        }
+
+    async def schedule(self, name: str) -> Json:
+        """Return the timetable, due times, worker and latest error of a schedule."""
+        try:
+            status = await self._client.schedule(key_bytes(name)).status()
+        except ValueError as error:
+            return {"name": name, "schedule": {}, "workers": [], "error": str(error)}
+        if status is None:
+            return {"name": name, "schedule": {}, "workers": [], "error": "removed"}
+        last = status.current or status.last_success
+        times = {"times": status.timetable, "last": last and last.due.isoformat(), "next": status.next_due.isoformat()}
+        workers = [status.current.owner] if status.current else []
+        return {
+            "name": name,
+            "schedule": times,
+            "workers": workers,
+            "error": status.last_error and status.last_error.error,
         }

@@ -17,11 +17,11 @@ from tests.support.processes import CALL_SECONDS
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""
-LINE = "q/.raftkv/idle/"
+LINE = "q.raftkv-queue/idle/"
 FAILURES = {
     "exception": "ZeroDivisionError: no luck",
     "release": "busy",
-    "death": "the worker has died",
+    "death": "has died",
     "undecodable": "cannot decode",
 }
 """The ways in which an attempt can fail, and a part of the error that each records."""
@@ -123,7 +123,7 @@ def test_a_failed_job_is_delayed_by_the_backoff(keys, how):
         fail(keys, queue.claim(ttl=LONG, timeout=0), how)
         queue.put(attempt)
         assert (take_all(queue), states(queue)) == ([attempt], [(b"bad", "delayed", attempt)])
-        (timer,) = keys.scan("q/.raftkv/owners/")
+        (timer,) = keys.scan("q.raftkv-queue/owners/")
         assert keys.lease_info(timer.lease).ttl == delay
         keys.revoke_lease(timer.lease)
 
@@ -176,7 +176,7 @@ def test_jobs_are_listed_by_state_and_dead_ones_are_retried_or_discarded(keys, q
         assert not any(act(job) for act in (queue.retry, queue.discard) for job in ids[2:])
     assert (queue.retry(ids[0]), queue.discard(ids[1]), queue.retry(ids[1])) == (True, True, False)
     assert states(queue) == [(b"d", "waiting", 0), (b"a", "waiting", 0), (b"e", "delayed", 0)]
-    assert keys.count("q/.raftkv/jobs/") == 3
+    assert keys.count("q.raftkv-queue/jobs/") == 3
 
 
 def test_a_job_stores_its_result_with_another_codec(keys):
@@ -233,7 +233,7 @@ def test_a_failed_completion_is_not_repeated_without_its_results(queue):
 
 
 def test_damaged_jobs_do_not_block_the_queue(keys, queue):
-    keys.delete(f"q/.raftkv/jobs/{queue.put('deleted')}")
+    keys.delete(f"q.raftkv-queue/jobs/{queue.put('deleted')}")
     queue.put("not a number")
     with keys.namespace(codec=codecs.INTEGER).queue("q").claim(ttl=LONG) as job, pytest.raises(DecodeError):
         _ = job.value
@@ -339,7 +339,7 @@ def test_a_waiting_worker_outlasts_an_outage_with_a_compaction(client, proxy, re
 
 
 def test_a_claim_reads_little_of_a_long_queue(keys, proxy, remote):
-    stored, lease = keys.namespace("q/.raftkv/"), keys.lease(LONG)
+    stored, lease = keys.namespace("q.raftkv-queue/"), keys.lease(LONG)
     for first in range(0, 2000, 25):
         writes = []
         for number in range(first, first + 25):
@@ -384,7 +384,7 @@ def test_a_put_says_so_if_the_evidence_is_compacted(client, keys, proxy, remote,
 def test_a_claim_and_a_completion_without_a_response_take_effect_once(keys, proxy, remote, queue, arrives):
     queue.put("a")
     delayed = []
-    for text in (b"q/.raftkv/jobs/", b"q/.raftkv/done/"):
+    for text in (b"q.raftkv-queue/jobs/", b"q.raftkv-queue/done/"):
         proxy.intercept(text, (lambda send: send()) if arrives else delayed.append)
     with remote.claim(ttl=LONG, timeout=CALL_SECONDS) as job:
         job.complete(then=[Put("result", job.value)])
@@ -397,7 +397,7 @@ def test_a_claim_and_a_completion_without_a_response_take_effect_once(keys, prox
 def test_a_claim_without_a_response_costs_the_job_neither_an_attempt_nor_its_place(connect, prefix, proxy, queue):
     for value in "ab":
         queue.put(value)
-    proxy.intercept(b"q/.raftkv/jobs/", lambda send: send())
+    proxy.intercept(b"q.raftkv-queue/jobs/", lambda send: send())
     remote = connect(proxy.endpoint).namespace(prefix).queue("q", max_attempts=1)
     with remote.claim(ttl=LONG, timeout=CALL_SECONDS) as job:
         assert (job.value, job.attempt) == (b"a", 1)
@@ -407,7 +407,7 @@ def test_a_claim_without_a_response_costs_the_job_neither_an_attempt_nor_its_pla
 def test_a_repeated_completion_does_not_deny_the_first_one(keys, proxy, remote, queue):
     queue.put("a")
     job = remote.claim(ttl=LONG)
-    proxy.intercept(b"q/.raftkv/done/", lambda send: send())
+    proxy.intercept(b"q.raftkv-queue/done/", lambda send: send())
     with pytest.raises(OutcomeUnknown):
         job.complete(then=[Put("result", "1")], timeout=0)
     job.lease.abandon()
@@ -421,7 +421,7 @@ def test_a_completion_without_a_response_takes_no_credit_for_another_worker(
 ):
     queue.put("a")
     job = remote.claim(ttl=LONG)
-    proxy.intercept(b"q/.raftkv/done/", lambda _: (keys.revoke_lease(job.lease.id), finished and take_all(queue)))
+    proxy.intercept(b"q.raftkv-queue/done/", lambda _: (keys.revoke_lease(job.lease.id), finished and take_all(queue)))
     with pytest.raises(error):
         job.complete(then=[Put("result", "1")])
     assert keys.get("result") is None

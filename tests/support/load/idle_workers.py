@@ -19,7 +19,7 @@ async def requests_per_job(endpoint: str, name: str, workers: int, jobs: int) ->
         async with (
             AsyncClient(endpoint, timeout=CALL_SECONDS) as observer,
             AsyncClient(proxy.endpoint, timeout=CALL_SECONDS) as client,
-            observer.watch(prefix=f"{name}/.raftkv/idle/") as line,
+            observer.watch(prefix=f"{name}.raftkv-queue/idle/") as line,
             asyncio.TaskGroup() as group,
         ):
             queue, tasks = client.queue(name), []

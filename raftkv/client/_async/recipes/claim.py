@@ -5,24 +5,25 @@
 
 import contextlib
 import itertools
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, TypeVar
 
 from raftkv import errors
-from raftkv.client import codecs
 from raftkv.client._async.keyspace import AsyncKeyspace, back_off
 from raftkv.client._async.recipes.job import AsyncAttempt
 from raftkv.client._async.recipes.line import AsyncPlace
+from raftkv.client._async.recipes.worker import AsyncWaiter
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
-from raftkv.client._core.jobs import JobInfo, Record, Retries, job_id
+from raftkv.client._core.jobs import JobInfo, QueueSpec, Record, job_id
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn
 from raftkv.client._core.owners import this_process
-from raftkv.client._core.scope import RECIPE_MARK, Scope, key_range, key_text
+from raftkv.client._core.scope import key_range
 from raftkv.client._results import Event, Item
-from raftkv.client.errors import ClientError, NotConnected, Refused
+from raftkv.client.errors import ClientError, NotConnected, OutcomeUnknown, Refused
 from raftkv.pb.rpc_pb2 import WatchCreateRequest
 
 A = TypeVar("A", bound=AsyncAttempt[Any])
@@ -33,7 +34,6 @@ BATCH = 32
 """Maximum jobs that one transaction moves or lists. Servers allow 128 operations by default."""
 SEARCHED = 128
 """Maximum reserved jobs that are read at once, in the search for those without an owner."""
-ABANDONED = "the claim ended without a result: the worker has died, or lost its lease"
 
 
 class AsyncClaim:
@@ -41,21 +41,19 @@ class AsyncClaim:
 
     Args:
         session: the client's session.
-        scope: prefix and codec of the namespace.
-        name: name of the queue within the namespace.
-        retries: what happens to a job after a failed attempt.
+        queue: the queue or schedule.
         ttl: TTL of the worker's lease, in seconds.
+        waiter: ends the call with `Closed` when its worker stops.
     """
 
-    def __init__(self, session: AsyncSession, scope: Scope[Any], name: bytes, retries: Retries, ttl: int) -> None:
+    def __init__(self, session: AsyncSession, queue: QueueSpec[Any], ttl: int, waiter: AsyncWaiter) -> None:
         self._session = session
-        self._scope = scope
-        self._name = name
-        self._retries = retries
-        self._stored = Scope(scope.key(name + RECIPE_MARK), codecs.BYTES)
+        self._spec = queue
+        self._waiter = waiter
+        self._stored = queue.keys
         self._keys = AsyncKeyspace(session, self._stored)
         self._place = AsyncPlace(self._keys, ttl)
-        self._title = f"<queue {key_text(name)!r}>"
+        self._title = f"<{queue}>"
 
     async def run(self, kind: type[A], deadline: Deadline) -> A:
         """Return a claimed job as an instance of `kind`. `AsyncQueue.claim` lists the errors."""
@@ -70,6 +68,7 @@ class AsyncClaim:
         # does not wait.
         conflicts, contention = itertools.count(), Deadline(max(deadline.remaining, self._session.timeout))
         while True:
+            self._waiter.check()
             # After a compaction or the loss of the lease, the queue is read again.
             with contextlib.suppress(errors.Compacted, errors.LeaseNotFound):
                 candidates, revision = await self._read(deadline)
@@ -106,7 +105,7 @@ class AsyncClaim:
             request = WatchCreateRequest(key=key, range_end=range_end, start_revision=after)
             changes = AsyncWatch(self._session, self._stored, request, reached=after)
             async with changes:
-                while await changes.wait(deadline.remaining):
+                while await self._waiter.wait(changes, deadline.remaining):
                     events = [event for event in (await changes.next_batch()).events if event.revision > after]
                     if (predecessor and events) or _offers_work(events):
                         return _new_jobs(events)
@@ -123,26 +122,18 @@ class AsyncClaim:
             claims = []
             for waiting in reversed(candidates):
                 job, record = job_id(waiting.key), Record.decode(waiting.value)
-                read, record = Get(f"jobs/{job}"), Record("running", record.attempts + 1, record.error, this_process())
+                read = Get(f"jobs/{job}")
+                record = Record("running", record.attempts + 1, record.error, this_process(), self._spec.now())
                 then = [read, Delete(waiting.key), Delete(self._place.key), *record.writes(job, lease=lease.id)]
                 attempts = [Txn(when=[Key(waiting.key).revision == waiting.revision], then=then, otherwise=attempts)]
                 claims.append((job, record, read))
             result = await self._keys.txn(then=attempts, timeout=timeout)
             for job, record, read in (claim for claim in claims if claim[2] in result):
                 if (item := result[read]) is not None:
-                    info = JobInfo(
-                        job, record.state, record.attempts, record.error, item.value, self._scope, record.owner
-                    )
+                    scope = self._spec.scope
+                    info = JobInfo(job, record.state, record.attempts, record.error, item.value, scope, record.owner)
                     self._place.hand_over()
-                    return kind(
-                        self._session,
-                        self._scope,
-                        self._name,
-                        info,
-                        lease,
-                        retries=self._retries,
-                        token=result.revision,
-                    )
+                    return kind(self._session, self._spec, info, lease, token=result.revision)
                 # Someone has deleted the value.
                 await self._keys.txn(then=[Delete(f"reserved/{job}"), Delete(prefix=f"owners/{job}/")], timeout=timeout)
         except BaseException as error:
@@ -173,22 +164,35 @@ class AsyncClaim:
         unowned = await self._unowned(0, None, revision, timeout)
         for first in range(0, len(unowned), BATCH):
             moves: list[Operation[bytes]] = []
+            failures: dict[Txn[bytes], tuple[str, Record, int]] = {}
             timers = {0: 0}
             for reserved in unowned[first : first + BATCH]:
-                record = Record.decode(reserved.value)
-                if record.state == "running":
-                    record, delay = self._retries.after(record.attempts, ABANDONED)
-                else:
-                    record, delay = replace(record, state="waiting"), 0
+                job, before = job_id(reserved.key), Record.decode(reserved.value)
+                died = before.state == "running"
+                record, delay = self._spec.abandoned(before) if died else (replace(before, state="waiting"), 0)
                 if delay not in timers:
                     timers[delay] = (await self._keys.lease(delay, timeout=timeout)).id
-                move: list[Operation[bytes]] = [] if delay else [Delete(reserved.key)]
-                move += record.writes(job_id(reserved.key), revision=revision, lease=timers[delay])
-                moves.append(Txn(when=[Key(reserved.key).revision == reserved.revision], then=move))
+                writes: list[Operation[bytes]] = [] if delay else [Delete(reserved.key)]
+                writes += record.writes(job, revision=revision, lease=timers[delay])
+                writes += self._spec.outcome(job, record) if died else []
+                moves.append(move := Txn(when=[Key(reserved.key).revision == reserved.revision], then=writes))
+                if died:
+                    failures[move] = job, record, delay
             # If a timer has expired already, the caller finds these jobs again.
             with contextlib.suppress(errors.LeaseNotFound):
-                await self._keys.txn(then=moves, timeout=timeout)
+                try:
+                    result = await self._keys.txn(then=moves, timeout=timeout)
+                except OutcomeUnknown:
+                    # Rather log a failure twice than never.
+                    self._log(failures.values())
+                    raise
+                self._log(failure for move, failure in failures.items() if result[move].succeeded)
         return bool(unowned)
+
+    def _log(self, failures: Iterable[tuple[str, Record, int]]) -> None:
+        for job, record, delay in failures:
+            self._spec.log_failure(job, record.attempts, record.error)
+            self._spec.log_decision(job, record, delay)
 
     async def _unowned(self, low: int, high: int | None, revision: int, timeout: float) -> list[Item[bytes]]:
         """Return the reserved jobs without an owner whose IDs begin with a revision in [low, high); None: no limit.

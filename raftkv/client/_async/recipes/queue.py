@@ -3,24 +3,24 @@
 `raftkv.client._core.jobs` describes the keys.
 """
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
 from raftkv import errors
-from raftkv.client import codecs
 from raftkv.client._async.holder import AsyncHolder
 from raftkv.client._async.keyspace import AsyncKeyspace, drop_lease
 from raftkv.client._async.lease import valid_ttl
 from raftkv.client._async.recipes.claim import BATCH, AsyncClaim
 from raftkv.client._async.recipes.job import AsyncJob
+from raftkv.client._async.recipes.worker import AsyncWaiter, AsyncWorker, Work
 from raftkv.client._async.runtime import opens, sleep
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._core.conditions import Key
-from raftkv.client._core.deadline import Deadline
+from raftkv.client._core.deadline import Deadline, in_seconds
 from raftkv.client._core.failover import PAUSE_SECONDS
-from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, Record, Retries, delay_seconds, job_id, new_job_id
+from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, QueueSpec, Record, delay_seconds, job_id, new_job_id
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put
-from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
 from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, OutcomeUnknown, Refused, is_transient
 from raftkv.protocol.status import Code
@@ -35,26 +35,23 @@ class AsyncQueue(Generic[V]):
     stays in the store until `retry` or `discard`.
     """
 
-    def __init__(self, session: AsyncSession, scope: Scope[V], name: AnyKey, retries: Retries) -> None:
-        """Create a queue without sending a request. Programs use `AsyncClient.queue`.
-
-        Args:
-            session: the client's session.
-            scope: prefix and codec of the namespace.
-            name: name of the queue within the namespace.
-            retries: what happens to a job after a failed attempt.
-        """
+    def __init__(self, session: AsyncSession, spec: QueueSpec[V]) -> None:
+        """Create a queue without sending a request. Programs use `AsyncClient.queue`."""
         self._session = session
-        self._scope = scope
-        self._name = key_bytes(name)
-        self._retries = retries
-        self._keys = AsyncKeyspace(session, Scope(scope.key(self._name + RECIPE_MARK), codecs.BYTES))
+        self._spec = spec
+        self._scope = spec.scope
+        self._keys = AsyncKeyspace(session, spec.keys)
 
     def __repr__(self) -> str:
-        return f"<queue {key_text(self._name)!r}>"
+        return f"<{self._spec}>"
 
     async def put(
-        self, value: Value[V], *, delay: float = 0, fence: AsyncHolder[Any] | None = None, timeout: float | None = None
+        self,
+        value: Value[V],
+        *,
+        delay: float | timedelta = 0,
+        fence: AsyncHolder[Any] | None = None,
+        timeout: float | None = None,
     ) -> str:
         """Append a job, and return its ID. After any error but `OutcomeUnknown`, the job was not added.
 
@@ -78,7 +75,7 @@ class AsyncQueue(Generic[V]):
         """
         stored, deadline = self._scope.encode(value), self._session.deadline(timeout)
         record, lease, timer = Record(), None, 0
-        if ttl := delay_seconds("delay", delay):
+        if ttl := delay_seconds("delay", in_seconds(delay)):
             lease = await self._session.repeat(lambda limit: self._keys.lease(ttl, timeout=limit), deadline)
             record, timer = Record("delayed"), lease.id
         while True:
@@ -107,6 +104,33 @@ class AsyncQueue(Generic[V]):
                 raise deadline.error(f"the job was not added to {self!r}")
 
     @opens
+    async def start(
+        self,
+        function: Callable[[AsyncJob[V]], Awaitable[object]],
+        *,
+        ttl: int = 10,
+        time_limit: float | timedelta | None = None,
+        retry_after_limit: bool = False,
+    ) -> AsyncWorker:
+        """Start a worker that calls `function` with one job after another, in a background task.
+
+        etcd RPCs: those of `claim`.
+
+        Args:
+            function: takes the job. If it returns, that is completed. If it raises anything, the attempt fails.
+            ttl: the seconds after which the attempt fails if this process dies.
+            time_limit: the seconds after which the attempt fails if the function has not returned; None: no limit.
+            retry_after_limit: whether such an attempt is retried, although its function may still be running.
+        """
+        work, ttl = Work(function, time_limit, retry_after_limit), valid_ttl(ttl)
+        self._session.connections.check()
+
+        async def claim(waiter: AsyncWaiter) -> AsyncJob[V]:
+            return await AsyncClaim(self._session, self._spec, ttl, waiter).run(AsyncJob, Deadline(None))
+
+        return AsyncWorker(self._session, self._spec, claim, work)
+
+    @opens
     async def claim(self, *, ttl: int = 10, timeout: float | None = None) -> AsyncJob[V]:
         """Claim the first waiting job. Wait up to `timeout` seconds for one; 0: do not wait, None: no limit.
 
@@ -122,7 +146,7 @@ class AsyncQueue(Generic[V]):
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
-        claim = AsyncClaim(self._session, self._scope, self._name, self._retries, valid_ttl(ttl))
+        claim = AsyncClaim(self._session, self._spec, valid_ttl(ttl), AsyncWaiter())
         return await claim.run(AsyncJob, Deadline(timeout))
 
     async def count(self, *, timeout: float | None = None) -> int:

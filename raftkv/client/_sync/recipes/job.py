@@ -2,6 +2,7 @@
 """One claim of a job. `raftkv.client._core.jobs` describes the keys."""
 
 import contextlib
+import math
 import traceback
 from collections.abc import Iterable
 from dataclasses import replace
@@ -9,20 +10,24 @@ from functools import cached_property
 from typing import TypeVar
 
 from raftkv import errors
-from raftkv.client import codecs, rpcs
-from raftkv.client._core.deadline import MIN_REQUEST_SECONDS
-from raftkv.client._core.jobs import JobInfo, Record, Retries, delay_seconds
+from raftkv.client import rpcs
+from raftkv.client._core.deadline import MIN_REQUEST_SECONDS, Deadline
+from raftkv.client._core.jobs import JobInfo, QueueSpec, Record, delay_seconds
 from raftkv.client._core.operations import Delete, Get, Operation, Put, Txn
-from raftkv.client._core.scope import RECIPE_MARK, Scope
 from raftkv.client._sync.holder import Holder
 from raftkv.client._sync.keyspace import Keyspace
 from raftkv.client._sync.lease import Lease
 from raftkv.client._sync.session import Session
 from raftkv.client.codecs import Value
-from raftkv.client.errors import ClientError, JobLost, OutcomeUnknown
+from raftkv.client.errors import ClientError, JobLost, Lost, OutcomeUnknown
 from raftkv.pb import rpc_pb2
 
 V = TypeVar("V")
+
+
+def error_text(error: BaseException) -> str:
+    """Return the type and the message of an exception."""
+    return "".join(traceback.format_exception_only(error)).strip()
 
 
 class Attempt(Holder[V]):
@@ -31,41 +36,37 @@ class Attempt(Holder[V]):
     LOST = JobLost
     NOUN = "job"
 
-    def __init__(
-        self,
-        session: Session,
-        scope: Scope[V],
-        queue: bytes,
-        job: JobInfo[V],
-        lease: Lease,
-        *,
-        retries: Retries,
-        token: int,
-    ) -> None:
+    def __init__(self, session: Session, queue: QueueSpec[V], job: JobInfo[V], lease: Lease, *, token: int) -> None:
         """Wrap a claim that has succeeded. Programs get a job from its queue.
 
         Args:
             session: the client's session.
-            scope: prefix and codec of the namespace.
-            queue: name of the queue within the namespace.
+            queue: the queue or schedule of the job.
             job: the job after the claim.
             lease: the lease of this claim.
-            retries: what happens to the job if this attempt fails.
             token: the fencing token, which is the revision of the claim.
         """
         self.id = job.id
         """The ID that `put` returned. It is the same for each attempt."""
-        super().__init__(session, scope, queue + RECIPE_MARK + b"owners/" + self.id.encode(), lease)
+        super().__init__(session, queue.scope, queue.name + queue.MARK + b"owners/" + self.id.encode(), lease)
         self.attempt = job.attempts
         """Number of times that the job has been claimed, including this one."""
         self.token = self.revision = self._seen = token
-        self._queue = Scope(scope.key(queue + RECIPE_MARK), codecs.BYTES)
+        self._spec = queue
+        self._queue = queue.keys
         self._info = job
-        self._retries = retries
+        self._limit = Deadline(None)
+        """The time limit, which a worker sets."""
         self._decided = False
         """Whether a method was called to end the claim. Even if it failed or never ran, the block must not complete."""
         self._unanswered = False
         """Whether a request to complete the job got no response."""
+
+    @property
+    def lost(self) -> bool:
+        """Whether the claim has ended, as far as this client knows, or its time limit has passed."""
+        # Read the clock here. A job that blocks the event loop keeps its worker from ending the claim in time.
+        return super().lost or not self._limit.remaining
 
     def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
         """Complete the job as `complete` does, unless the block has raised an exception or ended the claim."""
@@ -81,7 +82,7 @@ class Attempt(Holder[V]):
                 if isinstance(error, BaseException):
                     # Ctrl-C or a cancellation is not the fault of the job, so another worker may take it at once.
                     delay = None if isinstance(error, Exception) else 0
-                    self.release(delay=delay, error="".join(traceback.format_exception_only(error)).strip())
+                    self.release(delay=delay, error=error_text(error))
                 else:
                     self.release()
 
@@ -116,7 +117,7 @@ class Attempt(Holder[V]):
         """
         self._decided = True
         seconds = None if delay is None else delay_seconds("delay", delay)
-        return self._fail(*self._retries.after(self.attempt, str(error), seconds), timeout)
+        return self._fail(*self._spec.failed(self.attempt, str(error), seconds), timeout)
 
     def reject(self, error: str, *, timeout: float | None = None) -> None:
         """Make the job dead at once, because no attempt can succeed. If the claim is lost first, it is tried again.
@@ -127,7 +128,7 @@ class Attempt(Holder[V]):
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
         self._decided = True
-        return self._fail(*replace(self._retries, max_attempts=1).after(self.attempt, str(error)), timeout)
+        return self._fail(*self._spec.failed(self.attempt, str(error), final=True), timeout)
 
     def _complete(self, then: Iterable[Operation[Value[V]]], timeout: float | None) -> None:
         # Skip the local check for `JobLost` after a call without a response. That call may have completed the job,
@@ -136,7 +137,10 @@ class Attempt(Holder[V]):
             self.check()
         receipt = f"done/{self.id}/{self.lease.id:x}"
         request = self._ending(
-            Delete(f"reserved/{self.id}"), Delete(f"jobs/{self.id}"), Put(receipt, b"", lease=self.lease.id)
+            Delete(f"reserved/{self.id}"),
+            Delete(f"jobs/{self.id}"),
+            Put(receipt, b"", lease=self.lease.id),
+            *self._spec.outcome(self.id, Record("running", self.attempt, "", self._info.owner, self._spec.now())),
         )
         request.success.extend(Txn(then=then).request(self._scope).success)
         request.failure.extend(Txn(then=[Get(receipt), Get(f"jobs/{self.id}")]).request(self._queue).success)
@@ -160,7 +164,7 @@ class Attempt(Holder[V]):
     def _fail(self, record: Record, delay: int, timeout: float | None) -> None:
         """End the claim, and store the job's new record."""
         try:
-            if not self.lost:
+            if not super().lost:
                 # Revoking the lease would end the attempt too, but would record neither the error nor the delay.
                 seconds = min(self._session.timeout, max(self.lease.remaining, MIN_REQUEST_SECONDS))
                 seconds = seconds if timeout is None else timeout
@@ -180,8 +184,27 @@ class Attempt(Holder[V]):
         elif record.state == "waiting":
             revision = (keys.range(prefix="barrier", timeout=timeout)).revision
         unreserve = [] if delay else [Delete(f"reserved/{self.id}")]
-        request = self._ending(*unreserve, *record.writes(self.id, revision=revision, lease=timer))
-        self._connections.call(rpcs.REPEATABLE_TXN, request, timeout)
+        write, *owner = record.writes(self.id, revision=revision, lease=timer)
+        request = self._ending(*unreserve, write, *owner, *self._spec.outcome(self.id, record))
+        # If the request is sent twice, only the record shows that it has taken effect.
+        request.failure.extend(Txn(then=[Get(write.key)]).request(self._queue).success)
+        response = self._connections.call(rpcs.REPEATABLE_TXN, request, timeout)
+        if response.succeeded or any(kv.value == record.encode() for kv in response.responses[0].response_range.kvs):
+            self._spec.log_decision(self.id, record, delay)
+
+    def _lost_error(self) -> Lost:
+        if self._limit.remaining:
+            return super()._lost_error()
+        return JobLost(f"{self._spec.describe(self.id)} is not held: its time limit has passed")
+
+    def _set_limit(self, seconds: float | None) -> Deadline:
+        """Let the claim count as lost after this many seconds from now; None: never. Workers call this."""
+        self._limit = Deadline(seconds)
+        return self._limit
+
+    def _seconds_until_late(self) -> float:
+        """Return the seconds after which to ask again whether this attempt delays other work. Log it if it does."""
+        return math.inf
 
     def _ending(self, *operations: Operation[bytes]) -> rpc_pb2.TxnRequest:
         """Return the transaction that ends this claim and runs the operations. Sent again, it has no effect."""

@@ -4,22 +4,22 @@
 `raftkv.client._core.jobs` describes the keys.
 """
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
+from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
 from raftkv import errors
-from raftkv.client import codecs
 from raftkv.client._core.conditions import Key
-from raftkv.client._core.deadline import Deadline
+from raftkv.client._core.deadline import Deadline, in_seconds
 from raftkv.client._core.failover import PAUSE_SECONDS
-from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, Record, Retries, delay_seconds, job_id, new_job_id
+from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, QueueSpec, Record, delay_seconds, job_id, new_job_id
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put
-from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
 from raftkv.client._sync.holder import Holder
 from raftkv.client._sync.keyspace import Keyspace, drop_lease
 from raftkv.client._sync.lease import valid_ttl
 from raftkv.client._sync.recipes.claim import BATCH, Claim
 from raftkv.client._sync.recipes.job import Job
+from raftkv.client._sync.recipes.worker import Waiter, Work, Worker
 from raftkv.client._sync.runtime import sleep
 from raftkv.client._sync.session import Session
 from raftkv.client.codecs import Value
@@ -36,26 +36,23 @@ class Queue(Generic[V]):
     stays in the store until `retry` or `discard`.
     """
 
-    def __init__(self, session: Session, scope: Scope[V], name: AnyKey, retries: Retries) -> None:
-        """Create a queue without sending a request. Programs use `Client.queue`.
-
-        Args:
-            session: the client's session.
-            scope: prefix and codec of the namespace.
-            name: name of the queue within the namespace.
-            retries: what happens to a job after a failed attempt.
-        """
+    def __init__(self, session: Session, spec: QueueSpec[V]) -> None:
+        """Create a queue without sending a request. Programs use `Client.queue`."""
         self._session = session
-        self._scope = scope
-        self._name = key_bytes(name)
-        self._retries = retries
-        self._keys = Keyspace(session, Scope(scope.key(self._name + RECIPE_MARK), codecs.BYTES))
+        self._spec = spec
+        self._scope = spec.scope
+        self._keys = Keyspace(session, spec.keys)
 
     def __repr__(self) -> str:
-        return f"<queue {key_text(self._name)!r}>"
+        return f"<{self._spec}>"
 
     def put(
-        self, value: Value[V], *, delay: float = 0, fence: Holder[Any] | None = None, timeout: float | None = None
+        self,
+        value: Value[V],
+        *,
+        delay: float | timedelta = 0,
+        fence: Holder[Any] | None = None,
+        timeout: float | None = None,
     ) -> str:
         """Append a job, and return its ID. After any error but `OutcomeUnknown`, the job was not added.
 
@@ -79,7 +76,7 @@ class Queue(Generic[V]):
         """
         stored, deadline = self._scope.encode(value), self._session.deadline(timeout)
         record, lease, timer = Record(), None, 0
-        if ttl := delay_seconds("delay", delay):
+        if ttl := delay_seconds("delay", in_seconds(delay)):
             lease = self._session.repeat(lambda limit: self._keys.lease(ttl, timeout=limit), deadline)
             record, timer = Record("delayed"), lease.id
         while True:
@@ -107,6 +104,32 @@ class Queue(Generic[V]):
             if not deadline.remaining:
                 raise deadline.error(f"the job was not added to {self!r}")
 
+    def start(
+        self,
+        function: Callable[[Job[V]], object],
+        *,
+        ttl: int = 10,
+        time_limit: float | timedelta | None = None,
+        retry_after_limit: bool = False,
+    ) -> Worker:
+        """Start a worker that calls `function` with one job after another, in a background thread.
+
+        etcd RPCs: those of `claim`.
+
+        Args:
+            function: takes the job. If it returns, that is completed. If it raises anything, the attempt fails.
+            ttl: the seconds after which the attempt fails if this process dies.
+            time_limit: the seconds after which the attempt fails if the function has not returned; None: no limit.
+            retry_after_limit: whether such an attempt is retried, although its function may still be running.
+        """
+        work, ttl = Work(function, time_limit, retry_after_limit), valid_ttl(ttl)
+        self._session.connections.check()
+
+        def claim(waiter: Waiter) -> Job[V]:
+            return Claim(self._session, self._spec, ttl, waiter).run(Job, Deadline(None))
+
+        return Worker(self._session, self._spec, claim, work)
+
     def claim(self, *, ttl: int = 10, timeout: float | None = None) -> Job[V]:
         """Claim the first waiting job. Wait up to `timeout` seconds for one; 0: do not wait, None: no limit.
 
@@ -122,7 +145,7 @@ class Queue(Generic[V]):
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
-        claim = Claim(self._session, self._scope, self._name, self._retries, valid_ttl(ttl))
+        claim = Claim(self._session, self._spec, valid_ttl(ttl), Waiter())
         return claim.run(Job, Deadline(timeout))
 
     def count(self, *, timeout: float | None = None) -> int:

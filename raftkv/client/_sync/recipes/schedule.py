@@ -6,233 +6,408 @@ and the first one adds the job.
 """
 
 import contextlib
-import inspect
 import logging
+import math
 import time
 from collections.abc import Callable
-from datetime import datetime
-from typing import Generic, Self, TypeVar
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Generic, TypeVar
 
 from raftkv import errors
-from raftkv.client import codecs
 from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
-from raftkv.client._core.jobs import Record, Retries, job_id, new_job_id
+from raftkv.client._core.jobs import QueueSpec, Record, job_id
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put
-from raftkv.client._core.schedules import PROGRESS_KEY, MissedRuns, Progress
-from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
+from raftkv.client._core.schedule_status import ScheduleStatus
+from raftkv.client._core.schedules import (
+    ERROR_KEY,
+    PROGRESS_KEY,
+    SUCCESS_KEY,
+    MissedRuns,
+    Progress,
+    Step,
+    due_times,
+    run_id,
+)
+from raftkv.client._core.scope import SCHEDULE_MARK
 from raftkv.client._core.timetable import Timetable
 from raftkv.client._results import Item, Range
 from raftkv.client._sync.keyspace import Keyspace
 from raftkv.client._sync.lease import valid_ttl
 from raftkv.client._sync.recipes.claim import Claim
 from raftkv.client._sync.recipes.job import Attempt
-from raftkv.client._sync.recipes.keeper import CHECK_SECONDS, Keeper
+from raftkv.client._sync.recipes.worker import Waiter, Work, Worker
 from raftkv.client._sync.session import Session
+from raftkv.client.errors import ClientError, OutcomeUnknown
 
 V = TypeVar("V")
 
-KEPT_FAILURES = 10
-"""Number of dead runs that remain when the next run is added."""
-REFUSED_SECONDS = 5.0
-"""Pause of a worker after the cluster has refused a request."""
+KEPT_FAILURES = 100
+"""Number of dead runs and ranges of missed times that remain when the next run is added."""
+CLOCK_CHECK_SECONDS = 2.0
+"""Maximum wait without a look at the clock. No timer notices that the clock was set, or the machine suspended."""
 
 log = logging.getLogger("raftkv.client")
+
+
+class ScheduleSpec(QueueSpec[V]):
+    """The queue of a schedule's runs. It also records the last success and the last error."""
+
+    MARK = SCHEDULE_MARK
+    NOUN = "schedule"
+
+    def now(self) -> float:
+        return time.time()
+
+    def describe(self, job: str) -> str:
+        return f"the run of {self} for {due_times(job)[0]}"
+
+    def outcome(self, job: str, record: Record) -> list[Put[bytes]]:
+        return [Put(SUCCESS_KEY if record.state == "running" else ERROR_KEY, record.encode(run=job))]
 
 
 class Run(Attempt[V]):
     """One attempt to run a schedule for a due time. It completes, fails and fences writes as an `Job` does."""
 
     NOUN = "run"
+    _next: tuple[float, str] = (math.inf, "")
+    """The first due time after the claim, in seconds since 1970 and in ISO 8601."""
 
     @property
     def due(self) -> datetime:
         """The due time, with the offset of the schedule's time zone. It is the same for each attempt."""
-        return datetime.fromisoformat(self._info.stored.decode())
+        return datetime.fromisoformat(due_times(self.id)[0])
+
+    def _precedes(self, due: float, text: str) -> "Run[V]":
+        """Return this run, after noting the next due time."""
+        self._next = due, text
+        return self
+
+    def _seconds_until_late(self) -> float:
+        if (seconds := self._next[0] - time.time()) > 0:
+            return min(seconds, CLOCK_CHECK_SECONDS)
+        log.warning("%s is still running, and delays the run for %s", self._spec.describe(self.id), self._next[1])
+        self._next = math.inf, ""
+        return math.inf
+
+
+@dataclass(frozen=True)
+class _State:
+    """The keys of a schedule at one revision."""
+
+    revision: int
+    stored: Item[bytes] | None
+    """The `Progress`."""
+    run: Item[bytes] | None
+    """The record of the unfinished run."""
+    owned: bool
+    """Whether a worker or a delay reserves that run."""
+    dead: Range[bytes]
+    """The first few dead runs."""
+
+    @property
+    def record(self) -> Record:
+        """The decoded `run`; an empty record if there is none."""
+        return Record.decode(self.run.value) if self.run else Record()
+
+    @property
+    def error(self) -> str:
+        """Why the last attempt failed, if no worker holds the run."""
+        return self.record.abandoned if self.record.state == "running" else self.record.error
+
+    @property
+    def running(self) -> bool:
+        """Whether a worker holds the run."""
+        return self.owned and self.record.state == "running"
 
 
 class Schedule(Generic[V]):
-    """A periodic job. Each due time is completed at most once, and no run begins while another one holds its lease."""
+    """A periodic job. Each due time is completed at most once, and no run begins while another one holds its lease.
 
-    def __init__(
-        self,
-        session: Session,
-        scope: Scope[V],
-        name: AnyKey,
-        times: Timetable,
-        missed: MissedRuns,
-        retries: Retries,
-    ) -> None:
+    The timetable is stored in the cluster, and all workers follow the stored one.
+    """
+
+    def __init__(self, session: Session, spec: ScheduleSpec[V], times: Timetable | None, missed: MissedRuns) -> None:
         """Create a schedule without sending a request. Programs use `Client.schedule`.
 
         Args:
             session: the client's session.
-            scope: prefix and codec of the namespace.
-            name: name of the schedule within the namespace.
-            times: the due times.
-            missed: what happens to those that have passed.
-            retries: what happens to a run after a failed attempt.
+            spec: the queue of the runs.
+            times: the timetable to store, if the program gave one.
+            missed: what happens to due times that have passed.
         """
         self._session = session
-        self._scope = scope
-        self._name = key_bytes(name)
+        self._spec = spec
         self._times = times
         self._missed = missed
-        self._retries = retries
-        self._keys = Keyspace(session, Scope(scope.key(self._name + RECIPE_MARK), codecs.BYTES))
+        self._keys = Keyspace(session, spec.keys)
+        self._declared = False
+        """Whether this object has stored its timetable, or found one. If the schedule is gone later, it was removed."""
+        self._warning = ""
+        """The last warning about a lasting condition, which is logged only once."""
 
     def __repr__(self) -> str:
-        return f"<schedule {key_text(self._name)!r}, {self._times}>"
+        return f"<{self._spec}, {self._times}>" if self._times else f"<{self._spec}>"
 
-    def start(self, function: Callable[[Run[V]], object], *, ttl: int = 10) -> "Worker":
-        """Call `function` with each run that this process claims, in a background thread. Its return completes the run.
+    def start(
+        self,
+        function: Callable[[Run[V]], object],
+        *,
+        ttl: int = 10,
+        time_limit: float | timedelta | None = None,
+        retry_after_limit: bool = False,
+    ) -> Worker:
+        """Store the timetable, and start a worker that calls `function` with its runs in a background thread.
 
-        An exception is logged, and fails the attempt. If the process dies, the attempt fails after `ttl` seconds.
+        A different stored timetable is replaced, and that is logged. The new one has no due time before this moment,
+        and what was due under the old one still runs. If the cluster fails to store it now, the worker does so later.
 
         etcd RPCs: those of `claim`.
+
+        Args:
+            function: takes the run. If it returns, that is completed. If it raises anything, the attempt fails.
+            ttl: the seconds after which the attempt fails if this process dies.
+            time_limit: the seconds after which the attempt fails if the function has not returned; None: no limit.
+            retry_after_limit: whether such an attempt is retried, although its function may still be running.
+
+        Raises:
+            TypeError: the schedule was created without `every` or `cron`.
         """
-        if not callable(function):
-            raise TypeError(f"function must be a function that takes the run, not {function!r}")
-        valid_ttl(ttl)
+        work, ttl, declared = Work(function, time_limit, retry_after_limit), valid_ttl(ttl), False
+        with contextlib.suppress(ClientError):
+            self._declare(self._session.timeout, replacing=True)
+            declared = True
         self._session.connections.check()
 
-        def run_next(check: Callable[[], None]) -> None:
-            run = self._claim(ttl, Deadline(None), check)
-            try:
-                with run:
-                    _check_finished(function(run))
-            except Exception:
-                log.exception("attempt %d of %r for %s failed", run.attempt, self, run.due)
+        def claim(waiter: Waiter) -> Run[V]:
+            nonlocal declared
+            if not declared:
+                waiter.check()
+                self._declare(self._session.timeout, replacing=True)
+                declared = True
+            return self._claim(ttl, Deadline(None), waiter)
 
-        return Worker(_Runner(self._session, f"the worker of {self!r}", run_next))
+        return Worker(self._session, self._spec, claim, work)
 
     def claim(self, *, ttl: int = 10, timeout: float | None = None) -> Run[V]:
         """Claim the next run, for a `with` block. Wait up to `timeout` seconds; 0: do not wait, None: no limit.
 
-        The claim is kept alive for as long as the run takes. If the worker fails, it ends after `ttl` seconds.
+        The claim is kept alive for as long as the run takes. If the worker fails, it ends after `ttl` seconds. A
+        client's first claim with a timetable stores it, as `start` does. Its later claims follow the stored one.
 
         etcd RPCs: `KV.Txn` and `Lease.LeaseGrant`, and `Watch.Watch` while waiting.
 
         Raises:
             TimeoutError: no run was due in time, or other workers took each one.
+            TypeError: the schedule was created without `every` or `cron`.
             Unavailable, OutcomeUnknown: the cluster did not respond until the timeout.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
-        return self._claim(valid_ttl(ttl), Deadline(timeout), self._session.connections.check)
+        ttl, deadline = valid_ttl(ttl), Deadline(timeout)
+        if not self._declared:
+            # A loop may create this object anew for each run. It must not undo a deployment each time.
+            first = (self._spec.keys.prefix, self._times) not in self._session.timetables
+            self._session.repeat(lambda seconds: self._declare(seconds, replacing=first), deadline)
+        return self._claim(ttl, deadline, Waiter())
+
+    def status(self, *, timeout: float | None = None) -> ScheduleStatus | None:
+        """Return the timetable, the next due time and the latest outcomes, or None if the schedule is not stored.
+
+        etcd RPC: `KV.Range`.
+
+        Raises:
+            ValueError: the stored state is damaged.
+        """
+        return ScheduleStatus.of(self._keys.range(prefix="", timeout=timeout), time.time())
 
     def owner(self, *, timeout: float | None = None) -> str | None:
         """Return the worker that holds the current run, as HOST:PID, or None if there is none.
 
         etcd RPC: `KV.Txn`.
         """
-        reserved, owners = GetRange(prefix="reserved/"), GetRange(prefix="owners/")
-        state = self._keys.txn(then=[reserved, owners], timeout=timeout)
-        if not (state[reserved] and state[owners]):
-            return None
-        return Record.decode(state[reserved].items[0].value).owner or None
+        state = self._read(timeout)
+        return state.record.owner if state.running else None
 
-    def _claim(self, ttl: int, deadline: Deadline, check: Callable[[], None]) -> Run[V]:
-        """Wait for a run and claim it. `check` may end the wait with an exception."""
+    def run_now(self, *, timeout: float | None = None) -> datetime:
+        """Add a run that is due now, and return its due time. A worker takes it after any unfinished run.
+
+        The due times of the timetable stay as they are. If a run has failed and waits for its next attempt, that
+        attempt is made at once instead. `timeout` applies to each request.
+
+        etcd RPC: `KV.Txn`.
+
+        Raises:
+            LookupError: the schedule is not stored.
+            OutcomeUnknown: the run was added once or not at all.
+            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+        """
+        while True:
+            state = self._read(timeout)
+            if state.stored is None:
+                raise LookupError(f"{self._spec} is not stored: check its name, or start a worker first")
+            if state.run and state.record.attempts and not state.running:
+                due = due_times(job_id(state.run.key))[0]
+                retry = replace(state.record, state="waiting", error=state.error, owner="")
+                done = self._move(state, state.run, retry, timeout)
+            else:
+                progress = Progress.decode(state.stored.value)
+                due = progress.text(time.time())
+                done = self._store(state, Step(replace(progress, backlog=(*progress.backlog, due))), timeout)
+            if done:
+                return datetime.fromisoformat(due)
+
+    def remove(self, *, timeout: float | None = None) -> bool:
+        """Delete the schedule with its history. Return False if it was not stored.
+
+        The current run loses its claim. Workers log the removal, and stay idle until a `start` stores a timetable.
+
+        etcd RPC: `KV.DeleteRange`.
+        """
+        return bool(self._keys.delete(prefix="", timeout=timeout))
+
+    def _read(self, timeout: float | None) -> _State:
+        # A step adds at most two dead runs, so it need not delete more than a few.
+        reads = [GetRange(prefix=folder, limit=4) for folder in ("waiting/", "reserved/", "owners/", "dead/")]
+        result = self._keys.txn(then=[progress := Get(PROGRESS_KEY), *reads], timeout=timeout)
+        waiting, reserved, owners, dead = (result[read] for read in reads)
+        return _State(result.revision, result[progress], next(iter([*reserved, *waiting]), None), bool(owners), dead)
+
+    def _declare(self, timeout: float, *, replacing: bool) -> None:
+        """Store the timetable if there is none, or with `replacing` if the stored one differs."""
+        if (times := self._times) is None:
+            raise TypeError(f'{self._spec} needs a timetable to run: give every=60 or cron="0 3 * * *", for example')
+        while True:
+            state, now = self._read(timeout), time.time()
+            step, old = Step(Progress.begin(times, now)), ""
+            if state.stored is not None:
+                if not replacing:
+                    break
+                try:
+                    before = Progress.decode(state.stored.value)
+                except ValueError:
+                    old = "an unreadable one"
+                else:
+                    if before.times == times:
+                        break
+                    step, old = before.change(times, self._missed, now), str(before.times)
+            change = old and f"{self._spec} changes its timetable from {old} to {times}"
+            if self._store(state, step, timeout, change):
+                break
+        self._declared = True
+        self._session.timetables.add((self._spec.keys.prefix, times))
+
+    def _claim(self, ttl: int, deadline: Deadline, waiter: Waiter) -> Run[V]:
+        """Wait for a run and claim it."""
         while True:
             with contextlib.suppress(errors.Compacted):
-                if run := self._session.repeat(lambda _: self._step(ttl, deadline, check), deadline):
+                if run := self._session.repeat(lambda _: self._step(ttl, deadline, waiter), deadline):
                     return run
 
-    def _step(self, ttl: int, deadline: Deadline, check: Callable[[], None]) -> Run[V] | None:
-        """Read the schedule. Then claim its run, add one that is due, or wait until either may be possible."""
-        check()
-        seconds, progress = deadline.request_seconds(self._session.timeout), Get(PROGRESS_KEY)
-        reads = [GetRange(prefix=folder) for folder in ("waiting/", "reserved/", "owners/", "dead/")]
-        state = self._keys.txn(then=[progress, *reads], timeout=seconds)
-        waiting, reserved, owners, dead = (state[read] for read in reads)
-        now = time.time()
-        if waiting or reserved.count > owners.count:
-            claim = Claim(self._session, self._scope, self._name, self._retries, ttl)
+    def _step(self, ttl: int, deadline: Deadline, waiter: Waiter) -> Run[V] | None:
+        """Read the schedule. Then claim its run, give that up, add one that is due, or wait until something changes."""
+        waiter.check()
+        seconds = deadline.request_seconds(self._session.timeout)
+        state, now = self._read(seconds), time.time()
+        if state.stored is None:
+            self._warn_once(f"{self._spec} was removed: nothing runs until a worker starts, and stores a timetable")
+            self._wait(state, now, math.inf, deadline, waiter)
+            return None
+        progress, record = Progress.decode(state.stored.value), state.record
+        upcoming = progress.upcoming(now)
+        early = progress.ran_early(now)
+        self._warn_once(
+            early
+            and f"{self._spec} does not run again for due times up to {early}, which a worker has used when its clock "
+            "was ahead of this one: check the clocks"
+        )
+        if state.run is None:
+            if (step := progress.advance(self._missed, now)).progress != progress:
+                self._store(state, step, seconds)
+                return None
+        elif record.attempts and not state.running and self._missed.catch_up == 1 and progress.is_due(now):
+            dead, _ = self._spec.failed(record.attempts, f"{state.error}; the next run is due", final=True)
+            self._move(state, state.run, dead, seconds)
+            return None
+        elif not state.owned:
             with contextlib.suppress(TimeoutError):
-                return claim.run(Run, Deadline(0))
-        elif reserved or not self._advance(state[progress], dead, now, seconds):
-            self._wait(state.revision, now, deadline, check)
+                run: Run[V] = Claim(self._session, self._spec, ttl, waiter).run(Run, Deadline(0))
+                return run._precedes(upcoming, progress.text(upcoming))
+            return None
+        if state.run and state.running and not deadline.remaining and progress.is_due(now):
+            self._log_delay(state.run, record, progress.next_due(now))
+        if self._wait(state, now, upcoming, deadline, waiter) and state.run and state.running:
+            self._log_delay(state.run, record, progress.text(upcoming))
         return None
 
-    def _advance(self, stored: Item[bytes] | None, dead: Range[bytes], now: float, timeout: float) -> bool:
-        """Begin the schedule or add a run, unless another worker is faster. Return False if there is nothing to do."""
-        before = Progress() if stored is None else Progress.decode(stored.value)
-        after, due = before.advance(self._times, self._missed, now)
-        if after == before:
-            return False
-        writes: list[Operation[bytes]] = [Put(PROGRESS_KEY, after.encode())]
-        if due is not None:
-            job = new_job_id(dead.revision)
-            writes += [Put(f"jobs/{job}", due.encode()), *Record().writes(job, revision=dead.revision)]
-        for old in dead.items[:-KEPT_FAILURES]:
-            writes += [Delete(old.key), Delete(f"jobs/{job_id(old.key)}")]
-        # Each new job changes this key, so the queue is still empty if the key is unchanged.
-        unchanged = Key(PROGRESS_KEY).revision == (0 if stored is None else stored.revision)
-        self._keys.txn(when=[unchanged], then=writes, timeout=timeout)
-        return True
-
-    def _wait(self, revision: int, since: float, deadline: Deadline, check: Callable[[], None]) -> None:
-        """Wait for a change after `revision`, for the first due time after `since`, or until the clock is set back."""
+    def _wait(self, state: _State, since: float, due: float, deadline: Deadline, waiter: Waiter) -> bool:
+        """Wait for a change, for the time `due`, or until the clock is set back. Return whether that time has come."""
         if not deadline.remaining:
             raise deadline.error(f"{self!r} had no run")
-        due, seconds = self._times.after(since), deadline.request_seconds(self._session.timeout)
-        with self._keys.watch("owners/", "waiting0", start_revision=revision + 1, timeout=seconds) as changes:
-            # One long wait would not notice that the clock was set, or that the machine was suspended.
+        seconds, start = deadline.request_seconds(self._session.timeout), state.revision + 1
+        with self._keys.watch("owners/", "waiting0", start_revision=start, timeout=seconds) as changes:
             while deadline.remaining and since <= (now := time.time()) < due:
-                if changes.wait(min(due - now, deadline.remaining, CHECK_SECONDS)):
-                    return
-                check()
+                if waiter.wait(changes, min(due - now, deadline.remaining, CLOCK_CHECK_SECONDS)):
+                    return False
+        return time.time() >= due
 
+    def _store(self, state: _State, step: Step, timeout: float | None, warning: str = "") -> bool:
+        """Take a step, and log it. Return False if another worker was faster."""
+        writes: list[Operation[bytes]] = [Put(PROGRESS_KEY, step.progress.encode())]
+        if step.due:
+            run = run_id(state.revision, step.due)
+            writes += [Put(f"jobs/{run}", b""), *Record(time=time.time()).writes(run, revision=state.revision)]
+        if step.missed:
+            run, record = run_id(state.revision, *step.missed), Record("dead", 0, str(self._missed), "", time.time())
+            writes += [*record.writes(run), *self._spec.outcome(run, record)]
+        for old in state.dead.items[: max(0, state.dead.count - KEPT_FAILURES)]:
+            writes += [Delete(old.key), Delete(f"jobs/{job_id(old.key)}")]
 
-def _check_finished(result: object) -> None:
-    """Keep a run from being completed by a function that has only created a coroutine."""
-    if inspect.iscoroutine(result):
-        result.close()
-        raise TypeError(f"the function returned {result!r}, which never ran: use the client for asyncio")
+        def report() -> None:
+            if warning:
+                log.warning("%s", warning)
+            if step.missed:
+                first, last = step.missed
+                times = f"time {first}" if first == last else f"times from {first} to {last}"
+                log.error("%s missed the due %s: %s", self._spec, times, self._missed)
 
+        # Each new run changes this key, so there is still no other run if the key is unchanged.
+        return self._write(PROGRESS_KEY, state.stored.revision if state.stored else 0, writes, report, timeout)
 
-class _Runner(Keeper):
-    """The background thread of a worker."""
+    def _move(self, state: _State, run: Item[bytes], record: Record, timeout: float | None) -> bool:
+        """Replace the record of a run that no worker holds, and log it. Return False if the run has changed."""
+        job = job_id(run.key)
+        writes: list[Operation[bytes]] = [Delete(run.key), Delete(prefix="owners/")]
+        writes += [*record.writes(job, revision=state.revision), *self._spec.outcome(job, record)]
 
-    def __init__(self, session: Session, name: str, run_next: Callable[[Callable[[], None]], None]) -> None:
-        super().__init__(session, name)
-        self._run_next = run_next
+        def report() -> None:
+            if state.record.state == "running":
+                self._spec.log_failure(job, record.attempts, state.error)
+            self._spec.log_decision(job, record, 0)
 
-    def _step(self) -> None:
+        return self._write(run.key, run.revision, writes, report, timeout)
+
+    def _write(
+        self, key: str, revision: int, writes: list[Operation[bytes]], report: Callable[[], None], timeout: float | None
+    ) -> bool:
+        """Run `writes` if the key has this revision, and return whether it had. If they may have run, call `report`."""
         try:
-            self._run_next(self.check)
-        except Exception as error:
-            self.check()
-            # Go on, because an operator can cure a full store or a missing permission.
-            log.warning("%s cannot claim a run: %s", self.name, error)
-            self.changed.wait_for(lambda: self.ended, Deadline(REFUSED_SECONDS).at)
+            result = self._keys.txn(when=[Key(key).revision == revision], then=writes, timeout=timeout)
+        except OutcomeUnknown:
+            # Rather log it twice than never.
+            report()
+            raise
+        if result.succeeded:
+            report()
+        return result.succeeded
 
-    def _finish(self) -> None:
-        """Do nothing: each step releases its own run."""
+    def _log_delay(self, run: Item[bytes], record: Record, due: str) -> None:
+        name = self._spec.describe(job_id(run.key))
+        log.warning("%s is still running on %s, and delays the run for %s", name, record.owner, due)
 
-
-class Worker:
-    """Runs a schedule in the background until `close`, the end of a `with` block, or the end of its client.
-
-    It goes on if the program drops it, but does not keep the process alive. After a fork, it stays with the parent.
-    """
-
-    def __init__(self, runner: _Runner) -> None:
-        self._runner = runner
-        runner.start(None)
-
-    def __enter__(self) -> Self:
-        self._runner.check()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self, *, timeout: float | None = None) -> None:
-        """Claim no more runs, and wait for the end of the current one, which is never interrupted.
-
-        This returns after at most `timeout` seconds; None: three times the timeout of the client.
-        """
-        self._runner.stop("it is closed")
-        self._runner.join(self._runner.session.deadline(timeout).remaining)
+    def _warn_once(self, warning: str | None) -> None:
+        """Log a warning about a lasting condition, unless it was the last one. None: the condition has ended."""
+        if warning and warning != self._warning:
+            log.warning("%s", warning)
+        self._warning = warning or ""

@@ -23,7 +23,7 @@ export function queuesPage(page) {
 
   poll(2, page, async () => {
     const { names, next } = (found ??= await call("queue_names", { prefix, start }));
-    const all = await Promise.all(names.map((name) => call("queue", { name })));
+    const all = await Promise.all(names.map(({ name, kind }) => call(kind, { name })));
     const schedules = all.filter((one) => one.schedule).map(scheduleRow);
     const queues = all.filter((one) => !one.schedule).map(queueRow);
     const more = () => next && html("a", { href: address({ prefix, start: next }) }, "Search the next keys");

@@ -1,0 +1,278 @@
+"""The worker of queues and schedules, with both clients. test_schedule.py has what concerns only schedules."""
+
+import asyncio
+import sys
+import threading
+import time
+from datetime import timedelta
+
+import pytest
+
+from raftkv.client import AsyncClient, Client, JobLost, Refused, codecs
+from raftkv.testing import until
+from tests.integration.client.workers import Hang, for_client
+from tests.support.interceptor import Interceptor
+from tests.support.processes import CALL_SECONDS
+from tests.support.servers import serve
+
+LONG = 600
+"""A TTL in seconds that outlasts the test."""
+
+
+@pytest.fixture(scope="module")
+def kind():
+    """Workers send only the requests of claims, which the tests of queues and schedules also send to etcd."""
+    return "raftkv"
+
+
+@pytest.fixture
+def queue(keys):
+    return keys.queue("q", max_attempts=2, backoff=0)
+
+
+def dead(queue):
+    return [(job.attempts, job.error) for job in queue.jobs("dead")]
+
+
+@pytest.mark.parametrize("error", [ValueError, SystemExit, KeyboardInterrupt, asyncio.CancelledError, GeneratorExit])
+def test_whatever_a_job_raises_fails_only_its_attempt(client, queue, caplog, error):
+    seen = []
+
+    def work(job):
+        seen.append(job.value)
+        if job.value == b"bad":
+            raise error("no luck")
+
+    bad = queue.put("bad")
+    with queue.start(for_client(client, work), ttl=LONG):
+        until(lambda: dead(queue))
+        queue.put("good")
+        until(lambda: queue.count() == 0)
+    assert seen == [b"bad", b"bad", b"good"]
+    ((_, text),) = dead(queue)
+    assert text.endswith(f"{error.__name__}: no luck")
+    name = f"job {bad} of queue 'q'"
+    assert caplog.messages == [
+        f"attempt 1 of {name} failed: {text}",
+        f"{name} is tried again in 0 s: {text}",
+        f"attempt 2 of {name} failed: {text}",
+        f"gave up {name} after 2 attempts: {text}",
+    ]
+    assert caplog.records[0].exc_info[0] is error
+
+
+def test_an_exit_is_retried_after_the_backoff(client, keys):
+    queue = keys.queue("q", backoff=timedelta(seconds=LONG))
+    queue.put("a")
+    with queue.start(for_client(client, lambda job: sys.exit(0)), ttl=LONG):
+        until(lambda: list(queue.jobs("delayed")))
+    assert [job.attempts for job in queue.jobs()] == [1]
+
+
+async def cancelled_subtask(job):
+    task = asyncio.create_task(asyncio.sleep(LONG))
+    task.cancel()
+    await task
+
+
+async def cancel_itself(job):
+    asyncio.current_task().cancel()
+    await asyncio.sleep(LONG)
+
+
+async def block_the_loop_and_write(job):
+    time.sleep(0.2)
+    await job.complete()
+
+
+@pytest.mark.parametrize(
+    ("function", "limit", "error"),
+    [
+        (cancelled_subtask, None, "CancelledError"),
+        (cancel_itself, None, "CancelledError"),
+        (block_the_loop_and_write, 0.1, "time limit"),
+    ],
+)
+async def test_an_async_job_can_neither_cancel_nor_outrun_its_worker(live, prefix, function, limit, error):
+    async with AsyncClient(live, timeout=CALL_SECONDS) as client:
+        queue = client.queue(prefix, max_attempts=1)
+        async with (
+            client.watch(prefix=prefix + ".raftkv-queue/dead/") as deaths,
+            queue.start(function, time_limit=limit),
+        ):
+            for _ in range(2):
+                await queue.put("a")
+                assert error in (await deaths.next(CALL_SECONDS)).item.value.decode()
+
+
+def test_the_end_of_the_event_loop_stops_a_worker_and_its_job(live, prefix, caplog):
+    hang = Hang(None)
+
+    async def main():
+        client = AsyncClient(live, timeout=CALL_SECONDS)
+        await client.queue(prefix).put("a")
+        await client.queue(prefix).start(hang.function, ttl=LONG)
+        while not hang.jobs:
+            await asyncio.sleep(0.01)
+
+    with asyncio.Runner() as runner:
+        runner.run(main())
+    assert (len(hang.jobs), hang.cancelled) == (1, 1)
+    assert "has ended without being closed" in caplog.text
+
+
+@pytest.mark.parametrize("retry", [False, True])
+def test_a_time_limit_fails_the_attempt_and_its_writes(client, keys, queue, caplog, retry):
+    queue.put("a")
+    limit, attempts = timedelta(seconds=0.1), 1 + retry
+    with Hang(client) as hang, queue.start(hang.function, ttl=LONG, time_limit=limit, retry_after_limit=retry):
+        until(lambda: dead(queue) and len(hang.jobs) == attempts)
+        assert dead(queue) == [(attempts, "it exceeded its time limit of 0.1 s")]
+        assert all(job.lost for job in hang.jobs)
+        with pytest.raises(JobLost, match="time limit"):
+            keys.put("result", "late", fence=hang.jobs[0])
+        assert keys.count("q.raftkv-queue/owners/") == 0
+    if isinstance(client, Client):
+        assert caplog.text.count("still runs after its time limit") == attempts
+        until(lambda: caplog.text.count("has ended after its time limit") == attempts)
+    else:
+        assert (hang.cancelled, "still runs" in caplog.text) == (attempts, False)
+
+
+def test_a_blocking_job_can_wait_for_its_time_limit(live, prefix):
+    answers = []
+    with Client(live, timeout=CALL_SECONDS) as client:
+        client.queue(prefix).put("a")
+        with client.queue(prefix).start(lambda job: answers.append(job.wait_lost()), ttl=LONG, time_limit=0.1):
+            until(lambda: answers == [True])
+
+
+async def test_a_job_that_ignores_its_cancellation_is_left_behind(live, prefix, caplog):
+    ended, second = asyncio.Event(), asyncio.Event()
+
+    async def stubborn(job):
+        if job.value == b"second":
+            second.set()
+            return
+        try:
+            await asyncio.sleep(LONG)
+        except asyncio.CancelledError:
+            await ended.wait()
+
+    async with AsyncClient(live, timeout=CALL_SECONDS) as client:
+        for value in ("first", "second"):
+            await client.queue(prefix).put(value)
+        async with client.queue(prefix).start(stubborn, time_limit=0.1):
+            await second.wait()
+            assert "still runs after its time limit" in caplog.text
+            ended.set()
+
+
+def test_blocking_jobs_share_a_thread_that_ends_with_the_worker(live, prefix):
+    threads = []
+    with Client(live, timeout=CALL_SECONDS) as client:
+        queue = client.queue(prefix)
+        with queue.start(lambda job: threads.append(threading.current_thread())):
+            for value in "ab":
+                queue.put(value)
+            until(lambda: queue.count() == 0)
+        assert threads[0] is threads[1]
+        until(lambda: not threads[0].is_alive())
+
+
+def test_a_function_that_would_never_run_completes_no_job(live, prefix):
+    async def asynchronous(job):
+        pass
+
+    def generator(job):
+        yield
+
+    with Client(live, timeout=CALL_SECONDS) as client:
+        queue = client.queue(prefix, max_attempts=1)
+        with pytest.raises(TypeError, match="does not yield"):
+            queue.start(generator)
+        with pytest.raises(ValueError, match="time_limit must be"):
+            queue.start(print, time_limit=0)
+        queue.put("a")
+        with queue.start(asynchronous):
+            until(lambda: dead(queue))
+        assert "use the client for asyncio" in dead(queue)[0][1]
+
+
+def test_close_waits_for_the_current_job_and_claims_no_other(client, queue):
+    for value in "ab":
+        queue.put(value)
+    with Hang(client) as hang:
+        worker = queue.start(hang.function, ttl=LONG)
+        until(lambda: hang.jobs)
+        worker.close(timeout=0.05)
+        assert not hang.jobs[0].lost
+    worker.close()
+    assert [(job.value, job.attempts) for job in queue.jobs()] == [(b"b", 0)]
+
+
+def test_a_job_can_close_its_worker(live, prefix):
+    with Client(live, timeout=LONG) as client:
+        queue = client.queue(prefix)
+        worker = queue.start(lambda job: worker.close())
+        queue.put("a")
+        until(lambda: queue.count() == 0)
+
+
+@pytest.mark.parametrize("recipe", ["queue", "schedule"])
+def test_an_idle_worker_sends_nothing_and_ends_at_once(connect, live, keys, prefix, monkeypatch, recipe):
+    for side in ("_sync", "_async"):
+        monkeypatch.setattr(f"raftkv.client.{side}.recipes.schedule.CLOCK_CHECK_SECONDS", LONG)
+    with Interceptor(live) as proxy:
+        client = connect(proxy.endpoint)
+        source = client.queue(prefix) if recipe == "queue" else client.schedule(prefix, every=10**9)
+        worker = source.start(for_client(client, print), ttl=LONG)
+        until(lambda: proxy.calls["Watch"])
+        requests, began = proxy.calls["Txn"], time.monotonic()
+        worker.close(timeout=CALL_SECONDS)
+        assert time.monotonic() - began < CALL_SECONDS
+        assert proxy.calls["Txn"] == requests
+    assert keys.count(".raftkv-queue/") == 0
+
+
+def test_the_job_of_a_dead_worker_is_logged(keys, queue, caplog):
+    job = queue.put("a")
+    keys.revoke_lease(queue.claim(ttl=LONG).lease.id)
+    queue.claim(ttl=LONG).complete()
+    assert caplog.messages[0].startswith(f"attempt 1 of job {job} of queue 'q' failed: its worker ")
+
+
+def test_a_lock_does_not_wait_for_a_queue_under_its_name(keys):
+    keys.queue("mail/out").put("a")
+    with keys.queue("mail/out").claim(ttl=LONG), pytest.raises(Refused, match="blocked by the keys of 'mail/out'"):
+        keys.lock("mail", timeout=CALL_SECONDS).acquire()
+    with pytest.raises(ValueError, match="reserved"):
+        keys.schedule("mail.raftkv-queue/jobs")
+
+
+def test_a_role_for_one_prefix_is_enough_for_every_recipe(tmp_path):
+    with serve("raftkv", tmp_path, flags=["--bcrypt-cost=4"]) as endpoint:
+        with Client(endpoint, timeout=CALL_SECONDS) as root:
+            for name in ("root", "app"):
+                root.auth.add_role(name)
+                root.auth.add_user(name, "secret")
+                root.auth.grant_role(name, name)
+            root.auth.grant_permission("app", "readwrite", prefix="app/")
+            root.auth.enable()
+        with Client(endpoint, user="app", password="secret", timeout=CALL_SECONDS) as client:
+            for keys, name in ((client, "app/a"), (client.namespace("app/", codec=codecs.TEXT), "b")):
+                queue, schedule = keys.queue(name), keys.schedule(name, every=10**9)
+
+                def work(job, keys=keys, name=name):
+                    with keys.lock(name):
+                        pass
+                    keys.election(name).campaign("me").release()
+
+                with queue.start(work):
+                    queue.put("a")
+                    until(lambda queue=queue: queue.count() == 0)
+                with schedule.start(work):
+                    schedule.run_now()
+                    until(lambda schedule=schedule: schedule.status().last_success)
+                assert keys is client or not list(keys.keys())
+                assert schedule.remove()
