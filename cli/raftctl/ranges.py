@@ -8,7 +8,6 @@ bounded by refusing a large response, and asking for fewer keys. grpcio 1.85 ref
 """
 
 import contextlib
-import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -184,6 +183,9 @@ class _Spool:
         self._pages.append(place or data)
 
     def _write(self, data: bytes) -> tuple[int, int] | None:
+        # Imported here because it would slow down every get.
+        import tempfile
+
         # Return None to fall back to memory: like etcdctl, raftctl must work without a writable disk.
         with contextlib.suppress(OSError):
             # Disable buffering: data left in the buffer by a failed write would make later reads fail too.

@@ -17,9 +17,8 @@ Import all classes from this package. Its public modules are:
 import importlib
 from typing import TYPE_CHECKING
 
-from raftkv.client import codecs
-
 if TYPE_CHECKING:
+    from raftkv.client import codecs
     from raftkv.client._async.admin import AsyncAdmin
     from raftkv.client._async.auth import AsyncAuth
     from raftkv.client._async.client import AsyncClient
@@ -211,7 +210,7 @@ if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
         """Import a name on first use, so that a program loads only the client that it uses (PEP 562)."""
-        if name in ("errors", "rpcs"):
+        if name in ("codecs", "errors", "rpcs"):
             return importlib.import_module(f"{__name__}.{name}")
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

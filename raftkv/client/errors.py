@@ -18,13 +18,16 @@ A wait that runs out of time, for an event or a lock for example, raises Python'
 """
 
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from raftkv import errors
-from raftkv.client._results import Header, Item
 from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.protocol.overload import LOGIN_SUFFIX, OVERLOAD_PREFIX
 from raftkv.protocol.status import Code
+
+if TYPE_CHECKING:
+    # Creating these dataclasses would slow down the start of raftctl.
+    from raftkv.client._results import Header, Item
 
 
 class ClientError(Exception):
@@ -56,7 +59,7 @@ class Refused(ClientError):
 class Conflict(Refused):
     """A key does not have the expected revision. `current` is the key as it is now; None: it does not exist."""
 
-    def __init__(self, key: str, current: Item[Any] | None) -> None:
+    def __init__(self, key: str, current: "Item[Any] | None") -> None:
         now = "does not exist" if current is None else f"was changed at revision {current.revision}"
         super().__init__(Code.ABORTED, f"conflict: {key!r} {now}; read it again")
         self.key = key
@@ -69,7 +72,7 @@ class WatchCompacted(Refused, errors.Compacted):
     `compact_revision` is the oldest revision that can still be watched.
     """
 
-    def __init__(self, compact_revision: int, header: Header) -> None:
+    def __init__(self, compact_revision: int, header: "Header") -> None:
         Refused.__init__(self, self.CODE, self.TEXT)
         self.compact_revision = compact_revision
         self.header = header

@@ -21,7 +21,7 @@ NEEDED = {
     "raftctl": "failure flags golang kv main printers progress ranges session signals",
     "raftctl.printers": "formats simple",
     "raftkv": "client errors pb protocol system",
-    "raftkv.client": "_core _process _results _sync codecs errors rpcs",
+    "raftkv.client": "_core _process _sync errors rpcs",
     "raftkv.client._core": "causes channels endpoints failover paging settings tls",
     "raftkv.client._sync": "connections login runtime transport",
     "raftkv.pb": "auth_pb2 descriptors kv_pb2 rpc_pb2",

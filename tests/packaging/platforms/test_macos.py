@@ -173,6 +173,16 @@ def test_the_lab_shows_an_election() -> None:
         assert lab.wait(BOUND_SECONDS) == 0
 
 
+def test_a_terminated_lock_waits_for_the_programs_of_its_script(raftkv: HostedMember, tmp_path: Path) -> None:
+    worker = f"trap 'sleep 0.5 && touch {tmp_path}/cleaned; exit' TERM; echo ready; sleep 600 & wait"
+    arguments = ("-m", "raftctl", "--endpoints", raftkv.endpoints, *LONG_TIMEOUTS, "lock", "job", "--")
+    with started_on("darwin", *arguments, "sh", "-c", 'sh -c "$0"; echo done', worker) as holder:
+        read_until(holder, "^ready")
+        holder.terminate()
+        assert holder.wait(BOUND_SECONDS) == -signal.SIGTERM
+        assert (tmp_path / "cleaned").exists()
+
+
 def test_the_console_works(raftkv: HostedMember) -> None:
     raftkv.client(timeout=BOUND_SECONDS).put("key", "value")
     arguments = ("-m", "raftctl", "--endpoints", raftkv.endpoints, *LONG_TIMEOUTS, "console", "--no-browser")
