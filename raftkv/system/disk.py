@@ -40,6 +40,9 @@ class File(Protocol):
     def expect_small_writes(self, offset: int, length: int) -> None:
         """Announce that a part of the file will be written at once, and then again in small pieces. Never raises."""
 
+    def grow(self, size: int) -> None:
+        """Append zeros up to `size`, with their space allocated if the file system can. It is durable after `sync`."""
+
     def write(self, offset: int, data: bytes) -> None:
         """Write all of `data`. It is durable after `sync`."""
 
@@ -122,6 +125,9 @@ class OsFile:
 
     def expect_small_writes(self, offset: int, length: int) -> None:
         files.cache_in_pages(self._fd, offset, length)
+
+    def grow(self, size: int) -> None:
+        files.allocate(self._fd, size)
 
     def write(self, offset: int, data: bytes) -> None:
         self._times.written_bytes += len(data)

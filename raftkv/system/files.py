@@ -101,12 +101,13 @@ def sync_data(fd: int) -> None:
 
 
 def allocate(fd: int, size: int) -> None:
-    """Extend an empty file to `size` zero bytes, and allocate their space if the file system can."""
+    """Extend a file with zeros to `size` bytes, and allocate their space if the file system can."""
     if sys.platform == "win32":
         raise UnsupportedSystem
     elif sys.platform == "darwin":
         try:
-            fcntl.fcntl(fd, _F_PREALLOCATE, _FSTORE.pack(_F_ALLOCATEALL, _F_PEOFPOSMODE, 0, size, 0))
+            more = size - os.fstat(fd).st_size
+            fcntl.fcntl(fd, _F_PREALLOCATE, _FSTORE.pack(_F_ALLOCATEALL, _F_PEOFPOSMODE, 0, more, 0))
         except OSError as error:
             if error.errno != errno.ENOTSUP:
                 raise

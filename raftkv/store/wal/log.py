@@ -18,6 +18,7 @@ acknowledged, so it is removed without the mark.
 """
 
 import errno
+import os
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
@@ -32,6 +33,8 @@ from raftkv.store.wal.retired import delete_retired, retire
 from raftkv.system.disk import Disk, File
 
 SEGMENT_BYTES = 64 << 20
+FIRST_BYTES = 4 << 20
+"""Size of a new log. Its segment grows to the full size only when this much is used, so a quiet member stays small."""
 SHORT_SEGMENT_FACTOR = 16
 """New segments are smaller by this factor if the disk has no space for two full ones."""
 ZERO_AHEAD_BYTES = 256 << 10
@@ -361,7 +364,7 @@ class Wal:
         self._votes.save(term, voted_for)
         records = b"".join(group.records for group in groups)
         needed = len(records) + fmt.MARKER_BYTES
-        if self._position + needed > self._size:
+        if self._position + needed > self._size and not self._grow(needed):
             self._rotate(needed)
         assert self._file is not None, "the log is closed"
         segment = self._segments[-1]
@@ -427,6 +430,24 @@ class Wal:
             self._file.close()
             self._file = None
 
+    def _grow(self, needed: int) -> bool:
+        """Give the first segment its full size, if that makes room for `needed` more bytes. Return whether it did."""
+        assert self._file is not None, "the log is closed"
+        full = self._segment_bytes
+        if self._segments[-1].sequence or self._position + needed > full or not self._has_room(full):
+            return False
+        try:
+            self._file.grow(full)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            return False
+        # As for a new segment, the size is durable before any record depends on it.
+        self._file.sync()
+        self._size = full
+        self._save_extent(sync=True)
+        return True
+
     def _rotate(self, needed: int) -> None:
         """Start a segment with space for `needed` bytes. It has a temporary name until its header is durable."""
         sequence = self._segments[-1].sequence + 1 if self._segments else 0
@@ -445,18 +466,28 @@ class Wal:
         self._segments.append(_Segment(path, sequence, salt))
         self._save_extent(sync=True)
 
+    def _has_room(self, size: int) -> bool:
+        """Return whether a segment of this size leaves a full one's space free.
+
+        The store must still be able to flush, because only that lets the log release a segment.
+        """
+        return self._disk.free_bytes(self._directory) >= size + self._segment_bytes
+
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
+        if not self._segments:
+            if self._disk.free_bytes(self._directory) < self._segment_bytes:
+                # Do not start a member on a full disk.
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
+            size = max(min(FIRST_BYTES, self._segment_bytes), needed)
+            return self._disk.create(path, size), size
         size = max(self._segment_bytes, needed)
-        if self._disk.free_bytes(self._directory) < size + self._segment_bytes:
+        if not self._has_room(size):
             delete_retired(self._disk, self._directory)
         try:
-            # Allocate a full segment only if as much space again stays free. The store must still be able to flush,
-            # because only that lets the log release a segment.
-            if not self._segments or self._disk.free_bytes(self._directory) >= size + self._segment_bytes:
+            if self._has_room(size):
                 return self._disk.create(path, size), size
         except OSError as error:
-            if error.errno != errno.ENOSPC or not self._segments:
-                # Do not start a member on a full disk.
+            if error.errno != errno.ENOSPC:
                 raise
         # Space is low, so use a short segment: deletions and compactions, which free space, also need the log.
         size = max(self._segment_bytes // SHORT_SEGMENT_FACTOR, needed)

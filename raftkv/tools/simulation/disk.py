@@ -94,6 +94,12 @@ class FaultyFile:
     def expect_small_writes(self, offset: int, length: int) -> None:
         pass
 
+    def grow(self, size: int) -> None:
+        self._check()
+        self._disk.perform("write", self._path)
+        self._disk.allocate(more := size - len(self._inode.cached), self._path)
+        self._inode.cached.extend(bytes(more))
+
     def data_end(self) -> int:
         return len(self._inode.cached.rstrip(b"\0"))
 

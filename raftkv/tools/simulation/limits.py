@@ -9,6 +9,7 @@ from raftkv.replica.persistence import flush
 from raftkv.replica.requests import shared_ranges
 from raftkv.store.engine import compression, deltas, grouping, history, reclaim, segment_file
 from raftkv.store.mvcc import index
+from raftkv.store.wal import log
 from raftkv.store.watch import event, hub, queue
 from raftkv.store.watch import history as watch_history
 from raftkv.transport.peer import snapshot
@@ -36,6 +37,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "LONG_RECORDS": (compression, (0,)),
     "INLINE_BYTES": (deltas, (0, 100)),
     "MAX_READ_BYTES": (snapshot, (4000,)),
+    "FIRST_BYTES": (log, (2048,)),
 }
 """The module of each constant, and the values that a seed may choose instead of the real one.
 

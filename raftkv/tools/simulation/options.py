@@ -276,6 +276,7 @@ def draw(
             "LONG_RECORDS",
             "INLINE_BYTES",
             "MAX_READ_BYTES",
+            "FIRST_BYTES",
         ):
             options.limits.pop(name, None)
     if rate is not None:
