@@ -99,7 +99,7 @@ def test_a_snapshot_that_does_not_fit_is_refused_until_the_advised_space_is_free
 
 @pytest.mark.parametrize("free_mib", [135, pytest.param(5, marks=pytest.mark.soak)])
 def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, disk: Path, free_mib: int) -> None:
-    """With 135 MiB the new log fits, but the snapshot does not. With 5 MiB, not even the log does."""
+    """With 135 MiB the new log fits, but the disk is low on space. With 5 MiB, not even the log fits."""
     small, former = three.members[1], three.members[1].member_id
     flip_bit(min((small.data / "member/wal").glob("*.wal")), 2 * MIB)
     fill(disk, free_mib * MIB)
@@ -137,7 +137,7 @@ def test_a_member_without_room_gives_no_backup_and_lets_writes_wait(three: Clust
 def test_a_joining_member_names_the_space_that_it_lacks(three: Cluster, disk: Path) -> None:
     small = three.members[1]
     shutil.rmtree(small.data / "member")
-    fill(disk, 135 * MIB)
+    fill(disk, 75 * MIB)
     small.start()
     wait_log(small, "the disk has no room for a snapshot")
     until(lambda: re.search("is joining.*no room for a snapshot", get(small, "/readyz")[1]), "/readyz has the reason")
