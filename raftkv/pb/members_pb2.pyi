@@ -36,16 +36,18 @@ class ReconcileRequest(_message.Message):
     def __init__(self, members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., allow_removal: bool = ..., dry_run: bool = ..., expected: _Optional[_Iterable[_Union[ReconcileStep, _Mapping]]] = ..., remove_only: bool = ...) -> None: ...
 
 class ReconcileResponse(_message.Message):
-    __slots__ = ("header", "done", "remaining", "obstacle")
+    __slots__ = ("header", "done", "remaining", "obstacle", "lost")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     REMAINING_FIELD_NUMBER: _ClassVar[int]
     OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     done: ReconcileStep
     remaining: _containers.RepeatedCompositeFieldContainer[ReconcileStep]
     obstacle: str
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., done: _Optional[_Union[ReconcileStep, _Mapping]] = ..., remaining: _Optional[_Iterable[_Union[ReconcileStep, _Mapping]]] = ..., obstacle: _Optional[str] = ...) -> None: ...
+    lost: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., done: _Optional[_Union[ReconcileStep, _Mapping]] = ..., remaining: _Optional[_Iterable[_Union[ReconcileStep, _Mapping]]] = ..., obstacle: _Optional[str] = ..., lost: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ...) -> None: ...
 
 class ReconcileStep(_message.Message):
     __slots__ = ("action", "member")

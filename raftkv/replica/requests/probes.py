@@ -47,6 +47,8 @@ class Finding(NamedTuple):
     url: str
     problem: str = ""
     """Cause and remedy unless the member is connected, as the end of a sentence that begins with its name."""
+    has_no_data: bool = False
+    """Whether a process answers that has no replica."""
 
 
 class Prober:
@@ -130,6 +132,8 @@ def _unanswered(url: str, error: NoAnswer) -> Finding:
     status = error.status
     if status is None:
         return Finding(Presence.ABSENT, url, f"does not answer at {url}: {error}")
+    if status.message == errors.Stopped.TEXT:
+        return Finding(Presence.ABSENT, url, f"has no usable data at {url}: see its log", has_no_data=True)
     if status.code is not Code.FAILED_PRECONDITION:
         return Finding(Presence.ABSENT, url, f"is starting at {url}, or has no usable data there: see its log")
     if status.message == errors.ClusterIDMismatch.TEXT:

@@ -182,6 +182,13 @@ def decide(steps: Sequence[ReconcileStep], seen: Observation) -> Decision:
     return Decision(step)
 
 
+def lost_voters(seen: Observation) -> list[Member]:
+    """Return the voters that cannot be moved, because they are gone and the process at their new URLs has no data."""
+    waiting = [one for one in seen.members if one.ID in seen.at_wanted and seen.at_wanted[one.ID].has_no_data]
+    gone = [one for one in waiting if seen.at_listed[one.ID].presence in (Presence.ABSENT, Presence.FOREIGN)]
+    return [one for one in gone if not one.isLearner and seen.leader != one.ID]
+
+
 def _obstacle(step: ReconcileStep, seen: Observation, voters: Sequence[NodeId]) -> str:
     """Return why a step that removes no voter must wait; empty if it need not."""
     member = step.member
@@ -199,11 +206,23 @@ def _move_problem(member: NodeId, seen: Observation, voters: Sequence[NodeId]) -
     old, new = seen.at_listed[member], seen.at_wanted[member]
     if new.presence is Presence.FOREIGN:
         return new.problem
+    if any(member == one.ID for one in lost_voters(seen)):
+        return (
+            f"does not answer at {old.url}, and has no data at {new.url}. To replace it, run `raftctl member remove "
+            f"{member:x}`, and reconcile again. To move it, start it there with its data"
+        )
+    if (
+        new.has_no_data
+        and member in voters
+        and old.presence not in (Presence.ABSENT, Presence.FOREIGN)
+        and len(voters) > 1
+    ):
+        return f"still runs at {old.url}, and has no data at {new.url}. To replace it, stop the old process"
     if new.presence is Presence.ABSENT:
         # No quorum needs the URL of a learner or a sole voter, and any other leader hands over first.
         return new.problem if member in voters and member != seen.leader else ""
     if old.presence is new.presence is Presence.CONNECTED:
-        return ""
+        return _tls_problem(seen) if _adds_tls(old, new) else ""
     runs_at_old = old.presence not in (Presence.ABSENT, Presence.FOREIGN)
     if runs_at_old or (member == seen.leader and new.presence is not Presence.CONNECTED):
         return (
@@ -220,6 +239,20 @@ def _move_problem(member: NodeId, seen: Observation, voters: Sequence[NodeId]) -
     if new.presence is Presence.DETACHED and 2 * connected <= len(voters):
         reasons = "".join(f"; {_name(one)} {seen.at_listed[one.ID].problem}" for one in missing)
         return f"is moved once the other voters have a quorum without it{reasons}"
+    return ""
+
+
+def _adds_tls(old: Finding, new: Finding) -> bool:
+    return old.url.startswith("http:") and new.url.startswith("https:")
+
+
+def _tls_problem(seen: Observation) -> str:
+    """Return why a member that runs at both URLs must keep its plain one: another may not have certificates yet."""
+    for one in seen.members:
+        if one.ID in seen.at_wanted and seen.leader != one.ID:
+            old, new = seen.at_listed[one.ID], seen.at_wanted[one.ID]
+            if _adds_tls(old, new) and old.presence is Presence.CONNECTED and new.presence is Presence.ABSENT:
+                return f"is moved once all members can call it with TLS, but {_name(one)} {new.problem}"
     return ""
 
 

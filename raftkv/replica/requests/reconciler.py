@@ -116,7 +116,7 @@ class Reconciler:
         if successors and not request.dry_run:
             await self._transfer_leadership(successors)
         if step is None or request.dry_run:
-            return ReconcileResponse(remaining=steps, obstacle=obstacle)
+            return ReconcileResponse(remaining=steps, obstacle=obstacle, lost=plan.lost_voters(seen))
         try:
             changed = await self._changes.change_here(_change(step), as_of=as_of)
         except errors.NotLeader:

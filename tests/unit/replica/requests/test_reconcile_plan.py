@@ -210,6 +210,28 @@ def test_a_move_is_made_or_explained(listed: list[Presence], wanted: Presence, o
     assert (decision.step is None) == bool(obstacle)
 
 
+@pytest.mark.parametrize("old", Presence)
+@pytest.mark.parametrize("has_no_data", [False, True])
+def test_a_voter_is_lost_only_if_it_is_gone_and_its_successor_has_no_data(old: Presence, has_no_data: bool) -> None:
+    model = Model("abc")
+    at_listed, at_wanted = {2: finding(CONNECTED), 3: finding(old)}, {3: Finding(ABSENT, "new", "waits", has_no_data)}
+    seen = plan.Observation(list(model.members.values()), 1, {}, at_listed, at_wanted, max_learners=1)
+    is_lost = has_no_data and old in (ABSENT, FOREIGN)
+    assert [one.name for one in plan.lost_voters(seen)] == ["c"] * is_lost
+    decision = plan.decide(model.steps([*entries("ab"), entry("c", "https")]), seen)
+    assert decision.step is None
+    assert ("`raftctl member remove 3`" in decision.obstacle) == is_lost
+
+
+@pytest.mark.parametrize(("old", "new"), [(CONNECTED, ABSENT), (CONNECTED, CONNECTED), (ABSENT, ABSENT)])
+def test_a_member_with_two_ports_moves_to_tls_once_all_running_ones_can_call_it(old: Presence, new: Presence) -> None:
+    model = Model("abc")
+    at_listed = {one: Finding(presence, "http://old") for one, presence in enumerate((CONNECTED, CONNECTED, old), 1)}
+    at_wanted = {one: Finding(found, "https://new", "-") for one, found in enumerate((ABSENT, CONNECTED, new), 1)}
+    seen = plan.Observation(list(model.members.values()), 1, {}, at_listed, at_wanted, max_learners=1)
+    assert (plan.decide(model.steps(entries("abc", "https")), seen).step is None) == ((old, new) == (CONNECTED, ABSENT))
+
+
 def test_a_learner_that_has_not_started_is_found_by_its_url() -> None:
     members = [Member(ID=1, name="a", peerURLs=entry("a").peerURLs), Member(ID=2, peerURLs=entry("b").peerURLs)]
     members[1].isLearner = True
