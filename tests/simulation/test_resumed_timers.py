@@ -184,3 +184,30 @@ def test_a_slow_log_gets_checkpoints_only_at_a_stop(monkeypatch: pytest.MonkeyPa
         assert not replica.state.leases.checkpointed
         app.end("stop", 0.0)
         assert replica.state.leases.checkpointed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("other", ["", "peers", "lease", "not embedded"])
+def test_only_an_embedded_member_without_peers_and_leases_rests(other: str) -> None:
+    app = Application(1, 3 if other == "peers" else 1)
+    with contextlib.closing(app.cluster):
+        app.start(resumes=other != "not embedded")
+        if other == "lease":
+            app.grant(3600)
+        ticker = app.cluster.leader().replica.components.ticker
+        before = ticker.ticks
+        app.cluster.run_for(10.0)
+        assert ticker.ticks - before in (range(98, 102) if other else range(20, 41))
+        assert not ticker.late_heartbeats
+
+
+@pytest.mark.slow
+def test_a_write_ends_a_rest_within_one_tick() -> None:
+    with application() as app:
+        ticker = app.cluster.leader().replica.components.ticker
+        for pause in range(8):
+            app.cluster.run_for(1.0 + 0.07 * pause)
+            before = ticker.ticks
+            put(app.cluster, 0, b"key", b"")
+            app.cluster.run_for(0.11)
+            assert ticker.ticks > before

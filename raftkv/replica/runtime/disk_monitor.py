@@ -46,6 +46,11 @@ class WriteTimer:
         self.ticks_since_last += 1
 
     @property
+    def writing(self) -> bool:
+        """Whether a write is in progress."""
+        return self._writing
+
+    @property
     def current_ticks(self) -> int:
         """Ticks by which the write in progress is late; 0 if there is none."""
         return max(0, self._elapsed - self._allowed) if self._writing else 0

@@ -247,6 +247,8 @@ class MemberLifecycle:
             await timers.catch_up()
             self._timers = timers
             self._scope.task(timers.run())
+            # Such a member is embedded, and idle for most of its life.
+            replica.components.ticker.rest_when_idle(lambda: len(replica.state.leases) > 0)
         self._scope.task(compactor.run(paused=lambda: replica.api.standing.yields_to))
 
     async def _catch_up(self, replica: Replica) -> None:
