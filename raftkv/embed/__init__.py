@@ -10,6 +10,7 @@
 # The private modules:
 #   _member       the context manager
 #   _settings     its arguments, checked and turned into flags
+#   _changes      what new settings would drop or break
 #   _attachment   the thread that keeps this process attached, and the member's supervisor running
 #   _reconcile    applies a new list of peers
 #   _log          passes the member's log to `logging`

@@ -7,6 +7,7 @@ uWSGI's master attaches without a thread, which could make its workers hang. Eac
 """
 
 import contextlib
+import dataclasses
 import functools
 import os
 import threading
@@ -14,22 +15,29 @@ from concurrent.futures import Future
 from pathlib import Path
 
 from raftkv.client._process import forks, threads, uwsgi
-from raftkv.embed._log import LogRelay, logger
-from raftkv.embed._settings import IDENTITY, keep_peers, peer_urls
+from raftkv.embed._changes import ListedUrls, cut_off, dropped, keep_peers, unapplied
+from raftkv.embed._log import LogRelay, logger, reasons_for_waiting
+from raftkv.embed._settings import IDENTITY, peer_urls
 from raftkv.supervision import daemon
+from raftkv.supervision.notifications import Subscription
 from raftkv.supervision.run_directory import Launch, RunDirectory, is_lost, open_file
 from raftkv.system import files, sockets
 from raftkv.system.clocks import real_monotonic
 from raftkv.system.timeouts import STOP_SECONDS
 
 _POLL_SECONDS = 0.2
-"""Time between two checks of the supervisor and the log."""
+"""Time between two checks of the supervisor and the log, while there is no connection to the supervisor."""
+_IDLE_SECONDS = 10.0
+"""Longest time between two checks otherwise. It matters only if the supervisor is frozen."""
 _WAITING_POLL_SECONDS = 0.02
-"""Time between two checks while the application waits."""
+"""Time between two checks while the application waits, and between a notification and its check."""
 _RETRY_SECONDS = 1.0
 """Minimum time between two starts of a supervisor by one process."""
 _REMINDER_SECONDS = 5.0
 """Time after which a wait for a quorum is logged."""
+_LACKS_QUORUM = (RunDirectory.TIMEOUT, "etcdserver: ", "this member has not started")
+"""Beginnings of the reasons that a member gives while it waits for the others, without saying so."""
+_NOT_APPLIED = "the member keeps its settings, because this process states none; pass `flags` to apply this change"
 
 
 class EmbedError(RuntimeError):
@@ -37,7 +45,10 @@ class EmbedError(RuntimeError):
 
 
 class SettingsConflict(EmbedError):
-    """Another process is attached to the member of this data directory, under another name or cluster token."""
+    """The settings are refused, and the member keeps those that it has.
+
+    Another process is attached under another name or cluster token, or the member would be cut off from its cluster.
+    """
 
 
 class _Abandoned(Exception):
@@ -48,7 +59,14 @@ class Attachment:
     """Keeps the member of a run directory alive, until `close` or the end of this process."""
 
     def __init__(
-        self, directory: RunDirectory, launch: Launch | None, socket: sockets.ShortPath, *, quorum: bool, timeout: float
+        self,
+        directory: RunDirectory,
+        launch: Launch | None,
+        socket: sockets.ShortPath,
+        listed_urls: ListedUrls,
+        *,
+        quorum: bool,
+        timeout: float,
     ) -> None:
         """Begin to attach. `ready` completes when the member has started, or fails with the reason.
 
@@ -56,17 +74,20 @@ class Attachment:
             directory: the run directory of the member.
             launch: the member that this process wants. None: it is a guest, which starts and creates nothing.
             socket: the path by which this process's client reaches the member.
+            listed_urls: is called if `launch` closes a peer port.
             quorum: whether `ready` also waits for a quorum.
             timeout: the seconds after which `ready` fails with TimeoutError.
         """
         self._directory = directory
         self._launch = launch
+        self._listed_urls = listed_urls
         self._socket = socket
         self._recorded = launch
         """The launch that was last seen in the directory, in case that is lost."""
         self._working: Launch | None = None
         """Likewise, the last launch that has worked."""
         self._log = LogRelay(directory)
+        self._subscription = Subscription(directory.notifications)
         self._lock: int | None = None
         """The descriptor with the shared lock. A forked child inherits it, and so is attached from its first moment."""
         self._next_start = 0.0
@@ -89,6 +110,7 @@ class Attachment:
         """Begin to detach. If that ends a member without a grace period, the future also waits until it has stopped."""
         forks.HOOK.notice_fork()
         self._closing.set()
+        self._subscription.interrupt()
         if self._is_deferred:
             self._is_deferred = False
             self._leave()
@@ -104,8 +126,9 @@ class Attachment:
         """Replace the thread, which a child does not inherit."""
         self._directory.close()
         if self._is_greenlet:
-            # Unlike a thread, it goes on in the child.
+            # Unlike a thread, it goes on in the child, and shares the parent's subscription until that ends.
             return
+        self._subscription.forked()
         if self._is_ready and not self._closing.is_set():
             self._start_thread()
         else:
@@ -144,10 +167,13 @@ class Attachment:
         directory = self._directory
         if self._launch is None and not (directory.is_supervised() or directory.is_used()):
             raise self._not_running()
+        warnings: list[str] = []
         with directory.gate() as held:
-            if not held or (self._launch is not None and not self._record(self._launch)):
+            if not held or (self._launch is not None and not self._record(self._launch, warnings)):
                 return False
             self._take_lock()
+        for warning in warnings:
+            logger.warning("%s", warning)
         return True
 
     def _not_running(self) -> EmbedError:
@@ -163,9 +189,10 @@ class Attachment:
         self._directory.failure.unlink(missing_ok=True)
         os.utime(self._directory.attached)
 
-    def _record(self, launch: Launch) -> bool:
-        """Ask for a launch, behind the gate. Return False if another member must stop first."""
-        directory, key = self._directory, (self._directory.path.resolve(), repr((launch.settings, launch.grace)))
+    def _record(self, launch: Launch, warnings: list[str]) -> bool:
+        """Ask for a launch behind the gate, and add to `warnings`. Return False if another member must stop first."""
+        directory = self._directory
+        key = directory.path.resolve(), repr((launch.settings, launch.grace, launch.is_plain))
         recorded, is_used = Launch.read(directory.launch), directory.is_used()
         if recorded is not None and (differences := recorded.differences(launch, IDENTITY)):
             if is_used:
@@ -186,15 +213,36 @@ class Attachment:
         if recorded is not None and is_running and key in _asked_for:
             launch = recorded
         else:
-            # Prefer a launch that has worked, or a list of peers that fails could never be taken back.
-            earlier = Launch.read(directory.working) or Launch.read(directory.previous) or recorded
-            if earlier is not None and not earlier.differences(launch, IDENTITY):
-                launch = keep_peers(launch, earlier)
+            launch = self._choose(launch, recorded, warnings, is_running=is_running)
         if launch != recorded or not is_running:
             launch.write(directory.launch)
         self._recorded = launch
         _asked_for.add(key)
         return True
+
+    def _choose(self, launch: Launch, recorded: Launch | None, warnings: list[str], *, is_running: bool) -> Launch:
+        """Return the launch that follows the recorded one, and add to `warnings`."""
+        directory, data_dir = self._directory, self._directory.path.parent
+        working = Launch.read(directory.working) or Launch.read(directory.previous)
+        if working is not None and working.differences(launch, IDENTITY):
+            working = None
+        # Prefer a launch that has worked, or a list of peers that fails could never be taken back.
+        if earlier := working or recorded:
+            launch = keep_peers(launch, earlier)
+        if launch.is_plain and is_running and recorded is not None:
+            if not recorded.is_plain or dropped(recorded, launch):
+                warnings += [f"{_NOT_APPLIED}: {change}" for change in unapplied(recorded, launch)]
+                return recorded
+            # The application is plain too, so this may be its deployment with new peers or a new installation.
+            launch = dataclasses.replace(launch, grace=recorded.grace)
+        # Without data, the member may be meant to found another cluster.
+        if working and (data_dir / "member").exists() and (problem := cut_off(working, launch, self._listed_urls)):
+            raise SettingsConflict(f"these settings would cut off the member in {data_dir}: {problem}")
+        if earlier := recorded or working:
+            warnings += [
+                f"a setting is dropped, because this process omits it: {one}" for one in dropped(earlier, launch)
+            ]
+        return launch
 
     def _wait_for(self, page: str, deadline: float, late: str) -> None:
         remind_at, reminder = real_monotonic() + _REMINDER_SECONDS, ""
@@ -215,21 +263,25 @@ class Attachment:
             if need != reminder and real_monotonic() >= remind_at:
                 logger.warning("waiting for the member: %s", need)
                 reminder = need
+            if real_monotonic() >= deadline and (reasons := reasons_for_waiting(self._directory.log)):
+                need += f". Its log says: {'; '.join(reasons)}"
             self._pause(deadline, f"{late}: {need}")
 
     def _advise(self, problem: str) -> str:
+        """Return the member's reason, with advice if there is any."""
         if "waiting to be added" in problem:
-            return f"{problem}: call `reconcile` at a copy that is a member already, and has the new peers"
-        if self._recorded is None or len(peer_urls(self._recorded)) == 1 or "restore" in problem:
-            return problem
-        if problem == RunDirectory.NOT_STARTED:
+            return (
+                f"{problem}: call `reconcile` at a copy that is a member already, and has the new peers. "
+                "If this copy replaces a dead one, name that in `remove`"
+            )
+        if self._recorded is None or len(peer_urls(self._recorded)) == 1 or not problem.startswith(_LACKS_QUORUM):
             return problem
         peers = self._recorded.settings["--initial-cluster"]
-        return f"a majority of {peers} must be running and reach each other; at the first start, all must"
+        need = f"a majority of {peers} must be running, have their data and reach each other"
+        return f"{problem}; {need}; at the first start, all must run"
 
-    def _relay(self) -> None:
-        if self._launch is not None:
-            self._log.relay()
+    def _relay(self) -> bool:
+        return self._launch is None or self._log.relay()
 
     def _pause(self, deadline: float, late: str) -> None:
         if real_monotonic() >= deadline:
@@ -246,17 +298,23 @@ class Attachment:
                 daemon.start(self._directory, self._launch)
 
     def _watch(self) -> None:
-        problem = ""
-        while not self._closing.wait(_POLL_SECONDS):
+        problem, pause = "", _POLL_SECONDS
+        while not self._closing.wait(pause):
+            pause = _POLL_SECONDS
             try:
                 if self._lock is None or is_lost(self._lock, self._directory.attached):
                     self._replace_directory()
                     continue
+                # Subscribe first, so that any change after the checks ends the wait.
+                is_subscribed = self._subscription.open()
                 self._directory.note_use()
                 self._recorded = Launch.read(self._directory.launch) or self._recorded
                 self._working = Launch.read(self._directory.working) or self._working
                 self._ensure_supervisor()
-                self._relay()
+                if self._relay() and is_subscribed and not self._closing.is_set():
+                    self._subscription.wait(_IDLE_SECONDS)
+                    # A dying supervisor may lose its connections a moment before its lock.
+                    pause = _WAITING_POLL_SECONDS
             except Exception as error:
                 # Go on whatever has failed, even a filter of `logging`: this may be the only attached process.
                 if problem != str(error):
@@ -267,6 +325,7 @@ class Attachment:
         """Attach to a new run directory, from which the member will rejoin its cluster."""
         directory, launch = self._directory, self._recorded
         # Let the deletion finish, and the old supervisor notice it.
+        self._subscription.close()
         if self._closing.wait(_RETRY_SECONDS):
             return
         directory.close()
@@ -289,7 +348,7 @@ class Attachment:
         try:
             if self._release() and self._launch is not None:
                 with contextlib.suppress(OSError):
-                    if not self._launch.grace:
+                    if not (Launch.read(self._directory.launch) or self._launch).grace:
                         self._wait_for_stop()
                     self._log.relay()
         finally:
@@ -303,6 +362,7 @@ class Attachment:
         if lock is not None:
             # Only close it. Unlocking would also detach the parent and the children that share it.
             os.close(lock)
+        self._subscription.close()
         return lock is not None
 
     def _wait_for_stop(self) -> None:

@@ -3,7 +3,9 @@
 import json
 import logging
 import os
+import re
 from datetime import datetime
+from pathlib import Path
 
 from raftkv.supervision.process import read_lines
 from raftkv.supervision.run_directory import RunDirectory, open_file
@@ -13,6 +15,8 @@ logger = logging.getLogger("raftkv.embed")
 
 MAX_BYTES = 4 << 20
 """Size above which the log is emptied, once it has been passed on."""
+_REASON_BYTES = 64 << 10
+"""Size of the end of the log in which the reasons for a wait are looked for."""
 _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING, "fatal": logging.CRITICAL}
 
 
@@ -24,8 +28,8 @@ class LogRelay:
         self._seen: tuple[int, int] | None = None
         """Size and modification time of the file when it was last read."""
 
-    def relay(self) -> None:
-        """Log the lines that no process has logged yet. If the gate is taken, leave them for a later call.
+    def relay(self) -> bool:
+        """Log the lines that no process has logged yet. Return False if the gate is taken, and leave them for later.
 
         Raises:
             OSError: the files cannot be read or written.
@@ -33,12 +37,12 @@ class LogRelay:
         try:
             status = self._directory.log.stat()
         except FileNotFoundError:
-            return
+            return True
         if self._seen == (status.st_size, status.st_mtime_ns):
-            return
+            return True
         with self._directory.gate() as held:
             if not held:
-                return
+                return False
             lines = self._take()
         self._seen = status.st_size, status.st_mtime_ns
         # Handlers may be slow, so they run after the gate is released.
@@ -46,6 +50,7 @@ class LogRelay:
             record = to_record(line)
             if logger.isEnabledFor(record.levelno):
                 logger.handle(record)
+        return True
 
     def _take(self) -> list[str]:
         log, fd = self._directory.log, open_file(self._directory.log_offset)
@@ -60,6 +65,24 @@ class LogRelay:
         finally:
             os.close(fd)
         return lines
+
+
+def reasons_for_waiting(log: Path) -> list[str]:
+    """Return what the current run of a member has last logged about its wait, and about each peer that it lacks."""
+    _, size, _ = files.stamp(log) or (0, 0, 0)
+    lines, _ = read_lines(log, max(0, size - _REASON_BYTES))
+    reasons: dict[str, str] = {}
+    for message in (to_record(line).getMessage() for line in lines):
+        if re.match(r"(started the member|member restarted) with PID ", message):
+            reasons.clear()
+        elif re.match(r"raftkv \S+ \(.*\): member ", message):
+            # The member has its data now.
+            reasons.pop("", None)
+        elif match := re.match(r"waiting (?:to|for) |no stream to member (\w+)", message):
+            reasons[match[1] or ""] = message
+        elif match := re.match(r"connected to member (\w+)", message):
+            reasons.pop(match[1], None)
+    return list(reasons.values())
 
 
 def to_record(line: str) -> logging.LogRecord:

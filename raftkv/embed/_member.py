@@ -2,20 +2,27 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import math
 import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
 
-from raftkv.client import AsyncClient, Client
-from raftkv.embed._attachment import Attachment
+import raftkv.client
+from raftkv.embed._attachment import Attachment, EmbedError
 from raftkv.embed._log import logger
-from raftkv.embed._reconcile import apply_peers
 from raftkv.embed._settings import PeerTls, RemoteClients, peer_urls, plan, read_folder
-from raftkv.supervision.run_directory import RunDirectory
+from raftkv.supervision.run_directory import Launch, RunDirectory
 from raftkv.system import platforms, sockets
+
+# `raftkv.client` loads a client at its first use, and a process needs only one of the two.
+if TYPE_CHECKING:
+    from raftkv.client import AsyncClient, Client
+
+_LIST_SECONDS = 5.0
+"""Timeout of the request for the members, before the peer port of a running member is changed."""
 
 
 class EmbeddedMember:
@@ -28,7 +35,8 @@ class EmbeddedMember:
     Entering the block may raise these errors:
 
     - `EmbedError`: the member cannot start, for example because a port is in use or a certificate cannot be read.
-    - `SettingsConflict`: another process is attached under another name or cluster token.
+    - `SettingsConflict`: another process is attached under another name or cluster token, or the settings would cut
+      the member off from its cluster, as adding `tls` in one step would.
     - `TimeoutError`: the member is not ready after `timeout` seconds.
     - `OSError`: the data directory cannot be written.
     """
@@ -43,7 +51,7 @@ class EmbeddedMember:
         insecure_peers: bool = False,
         client_port: int | None = None,
         remote_clients: RemoteClients | None = None,
-        flags: Sequence[str] = (),
+        flags: Sequence[str] | None = None,
         grace: float = 10.0,
         attach_only: bool = False,
         wait_for_quorum: bool = True,
@@ -55,6 +63,10 @@ class EmbeddedMember:
         If the member runs with other settings or from another installation, entering the block succeeds all the same.
         The member restarts when its cluster can spare it, and returns to its old settings if the new ones fail.
 
+        A process without `tls`, `client_port`, `remote_clients` and `flags` leaves the settings of a running member as
+        they are, including its `grace`. Any other process, and any that starts the member, states all settings. Each
+        one that it drops is logged as a warning.
+
         Args:
             name: the name of this member in `peers`.
             data_dir: the directory of its data, on a disk that outlasts the application. It is created if necessary.
@@ -65,6 +77,7 @@ class EmbeddedMember:
             client_port: also serve clients on this port of 127.0.0.1, which is open to all users of the machine.
             remote_clients: also serve other machines, with mutual TLS.
             flags: additional arguments of `raftkv`. `--auto-compaction-retention` is `1h` unless it is given here.
+                An empty list drops the last settings of a running member.
             grace: the seconds for which the member outlives the last attached process. With 0, that process waits at
                 the end of its block until the member has stopped.
             attach_only: use a member that runs, with the settings that it has. Otherwise raise `EmbedError`. This is
@@ -95,6 +108,7 @@ class EmbeddedMember:
             flags=flags,
             grace=grace,
         )
+        self._name = name
         self._wait_for_quorum = wait_for_quorum
         self._attach_only = attach_only
         self._timeout = timeout or math.inf
@@ -114,6 +128,9 @@ class EmbeddedMember:
     ) -> Self:
         """Return the member of a folder that `raftctl cluster init` or `raftctl cluster add` has written.
 
+        The folder stands for the name and the peers. So without `remote_clients`, `client_port` and `flags`, this
+        process too leaves the settings of a running member as they are.
+
         Args:
             folder: gives the name, the peers, and the peer port's address and TLS files.
             data_dir: the directory of the member's data.
@@ -124,11 +141,14 @@ class EmbeddedMember:
             ValueError: the folder or a setting is not valid.
         """
         name, peers, tls, remote, flags = read_folder(folder, remote_clients=remote_clients)
-        further = options.get("flags", ())
+        further = options.get("flags")
         # The constructor refuses a string, with the remedy.
         if not isinstance(further, str):
-            options["flags"] = [*flags, *further]
-        return cls(name, data_dir, options.pop("peers", peers), tls=tls, remote_clients=remote, **options)
+            options["flags"] = [*flags, *(further or ())]
+        member = cls(name, data_dir, options.pop("peers", peers), tls=tls, remote_clients=remote, **options)
+        is_plain = all(one is None for one in (options.get("client_port"), remote, further))
+        member._launch = dataclasses.replace(member._launch, is_plain=is_plain)
+        return member
 
     @property
     def endpoint(self) -> str:
@@ -145,19 +165,26 @@ class EmbeddedMember:
 
         Args:
             remove: the names of the members to remove. They must be named, so that an old list removes none.
+                That includes a dead member that an empty copy replaces under its name, at another address.
             timeout: the seconds to wait for the new members.
 
         Raises:
-            EmbedError: `peers` omits a member that `remove` does not name. Nothing has changed.
+            EmbedError: `peers` omits or replaces a member that `remove` does not name, or lacks the member's `tls`.
             ClientError: the cluster refuses the list, or the user.
             TimeoutError: a member has not started or caught up in time.
         """
         if isinstance(remove, str):
             raise TypeError(f"remove={remove!r}: pass a list, such as {[remove]}")
-        with contextlib.ExitStack() as stack:
-            apply_peers(self._connect(stack), peer_urls(self._launch), remove, timeout)
+        from raftkv.embed._reconcile import apply_peers
 
-    def __enter__(self) -> Client:
+        with contextlib.ExitStack() as stack:
+            client, urls = self._connect(stack), peer_urls(self._launch)
+            recorded = Launch.read(RunDirectory.of(self._data_dir).launch) or self._launch
+            if urls[self._name].startswith("http:") and peer_urls(recorded).get(self._name, "").startswith("https:"):
+                raise EmbedError("the member uses TLS, but peers would not: pass the application's `tls` or folder")
+            apply_peers(client, urls, remove, timeout)
+
+    def __enter__(self) -> "Client":
         """Attach to the member, wait until it is ready, and return a client of it."""
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._using())
@@ -165,9 +192,9 @@ class EmbeddedMember:
             self._exit = stack.pop_all()
         return client
 
-    def _connect(self, stack: contextlib.ExitStack) -> Client:
+    def _connect(self, stack: contextlib.ExitStack) -> "Client":
         socket = self._prepare()
-        client = Client(_endpoint(stack.enter_context(socket)), **self._client_options)
+        client = raftkv.client.Client(_endpoint(stack.enter_context(socket)), **self._client_options)
         attachment = self._attach(socket)
         stack.callback(lambda: attachment.close().result())
         stack.enter_context(client)
@@ -177,12 +204,12 @@ class EmbeddedMember:
     def __exit__(self, *_: object) -> None:
         self._exit.close()
 
-    async def __aenter__(self) -> AsyncClient:
+    async def __aenter__(self) -> "AsyncClient":
         """Attach to the member, wait until it is ready without blocking the event loop, and return a client of it."""
         async with contextlib.AsyncExitStack() as stack:
             stack.enter_context(self._using())
             socket = self._prepare()
-            client = AsyncClient(_endpoint(stack.enter_context(socket)), **self._client_options)
+            client = raftkv.client.AsyncClient(_endpoint(stack.enter_context(socket)), **self._client_options)
             attachment = self._attach(socket)
             stack.push_async_callback(lambda: asyncio.wrap_future(attachment.close()))
             await stack.enter_async_context(client)
@@ -208,7 +235,23 @@ class EmbeddedMember:
     def _attach(self, socket: sockets.ShortPath) -> Attachment:
         directory = RunDirectory.of(self._data_dir)
         launch = None if self._is_guest() else self._launch
-        return Attachment(directory, launch, socket, quorum=self._wait_for_quorum, timeout=self._timeout)
+        return Attachment(
+            directory, launch, socket, self._listed_urls, quorum=self._wait_for_quorum, timeout=self._timeout
+        )
+
+    def _listed_urls(self) -> list[str] | None:
+        directory = RunDirectory.of(self._data_dir)
+        if not directory.is_supervised():
+            return None
+        try:
+            with (
+                sockets.ShortPath(str(directory.socket)) as path,
+                raftkv.client.Client(_endpoint(path), **self._client_options) as client,
+            ):
+                members = client.admin.members(timeout=_LIST_SECONDS)
+        except raftkv.client.ClientError:
+            return None
+        return [] if len(members) == 1 else next((one.peer_urls for one in members if one.name == self._name), None)
 
     @contextlib.contextmanager
     def _using(self) -> Iterator[None]:

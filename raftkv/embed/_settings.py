@@ -5,17 +5,17 @@ import os
 import re
 import sysconfig
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from raftkv import __version__
 from raftkv.server.config import Config, ConfigError, flag_types
-from raftkv.server.config.flags import FLAGS, SETTINGS, HelpRequested, VersionRequested, parse
+from raftkv.server.config.flags import FLAGS, SETTINGS, HelpRequested, VersionRequested, named_flags, parse
 from raftkv.server.config.settings import check_first_start
 from raftkv.supervision.run_directory import Launch, RunDirectory
 from raftkv.system import processes, sockets
-from raftkv.system.build_info import VERSION
 
 File = str | os.PathLike[str]
 
@@ -27,14 +27,6 @@ _PATH_SETTINGS = ("data-dir", "listen-client-urls", "advertise-client-urls")
 """Settings that contain the data directory, which processes may reach by different paths."""
 IDENTITY = ("--name", "--initial-cluster-token")
 """Settings that say which member is meant."""
-_PEER_SETTINGS = (
-    "--initial-cluster",
-    "--initial-advertise-peer-urls",
-    "--listen-peer-urls",
-    "--auto-rejoin",
-    "--peer-",
-)
-"""Prefixes of the settings with which a member reaches the others."""
 _NO_ADDRESS = "127.0.0.1:0"
 """Address of a member without `peers`. No copy that is added later can have it."""
 
@@ -98,7 +90,7 @@ def plan(
     tls: PeerTls | None,
     insecure_peers: bool,
     client_port: int | None,
-    flags: Sequence[str],
+    flags: Sequence[str] | None,
     grace: float,
     remote_clients: RemoteClients | None = None,
 ) -> Launch:
@@ -112,13 +104,16 @@ def plan(
     """
     if isinstance(flags, str):
         raise ValueError(f"flags={flags!r}: pass a list, such as {flags.split()}")
+    is_plain = all(one is None for one in (tls, client_port, remote_clients, flags))
+    flags = flags or ()
     if not isinstance(tls, PeerTls | None):
         raise TypeError(f"tls must be a PeerTls, not {tls!r}")
     if not isinstance(remote_clients, RemoteClients | None):
         raise TypeError(f"remote_clients must be a RemoteClients, not {remote_clients!r}; or use from_folder")
     if not 0 <= grace < math.inf:
         raise ValueError(f"grace={grace}: pass a finite number of seconds, at least 0")
-    urls = _peer_urls(name, {name: _NO_ADDRESS} if peers is None else peers, "https" if tls else "http")
+    schemes = ("http",) if tls is None else ("https", "http") if insecure_peers else ("https",)
+    urls = _peer_urls(name, {name: _NO_ADDRESS} if peers is None else peers, schemes)
     client_urls = _client_urls(data_dir, client_port)
     defaults = {
         "auto-compaction-retention": _RETENTION,
@@ -139,14 +134,14 @@ def plan(
         "initial-advertise-peer-urls": urls[name],
         "initial-cluster": ",".join(f"{peer}={url}" for peer, url in urls.items()),
     }
-    if tls:
-        fixed |= _mutual_tls("peer-", tls)
+    certificates = _mutual_tls("peer-", tls) if tls else {}
     remote_url = ""
     if remote_clients:
         remote_url = _remote_url(remote_clients.address)
         fixed["listen-client-urls"] += f",{_listen_url(remote_url)}"
         fixed["advertise-client-urls"] += f",{remote_url}"
-        fixed |= _mutual_tls("", remote_clients)
+        certificates |= _mutual_tls("", remote_clients)
+    fixed |= certificates
     _check_not_overridden(fixed, flags)
     arguments = [*_words(defaults | fixed), *flags]
     # The process that restarts the member may have another working directory.
@@ -163,9 +158,10 @@ def plan(
     # Resolve a link such as `current`, which each deployment points elsewhere, but not that of a virtualenv's Python.
     python = Path(processes.interpreter())
     python = python.parent.resolve() / python.name
-    settings |= {"client_port": str(client_port), "raftkv": f"{VERSION} in {_PACKAGES}", "python": str(python.parent)}
-    settings["remote_clients"] = remote_url
-    return Launch(arguments, grace, settings, str(python), _python_path())
+    ports = {"client_port": str(client_port or ""), "remote_clients": remote_url}
+    settings |= ports | {"raftkv": f"{__version__} in {_PACKAGES}", "python": str(python.parent)}
+    stated = {f"--{flag}" for flag in (*certificates, *named_flags(flags))} | {name for name in ports if ports[name]}
+    return Launch(arguments, grace, settings, str(python), _python_path(), sorted(stated & settings.keys()), is_plain)
 
 
 def _mutual_tls(prefix: str, tls: PeerTls | RemoteClients) -> dict[str, str]:
@@ -194,18 +190,6 @@ def peer_urls(launch: Launch) -> dict[str, str]:
     return dict(item.split("=", 1) for item in launch.settings["--initial-cluster"].split(","))
 
 
-def keep_peers(launch: Launch, recorded: Launch) -> Launch:
-    """Return a launch that lists other members if the recorded one does.
-
-    A list from before the cluster grew would otherwise close the peer port, and cut the member off.
-    """
-    if len(peer_urls(launch)) > 1 or len(peer_urls(recorded)) == 1:
-        return launch
-    kept = {name: value for name, value in recorded.settings.items() if name.startswith(_PEER_SETTINGS)}
-    words = [f"{name}={value}" for name, value in kept.items() if launch.settings.get(name, value) != value]
-    return replace(launch, arguments=[*launch.arguments, *words], settings=launch.settings | kept)
-
-
 def _words(flags: Mapping[str, str]) -> list[str]:
     return [f"--{flag}={value}" for flag, value in flags.items()]
 
@@ -228,8 +212,8 @@ def _text(config: Config, flag: str) -> str:
     return ",".join(map(str, value)) if isinstance(value, tuple) else str(value)
 
 
-def _peer_urls(name: str, peers: Mapping[str, str] | str, scheme: str) -> dict[str, str]:
-    """Return the peer URL of each member, sorted by name."""
+def _peer_urls(name: str, peers: Mapping[str, str] | str, schemes: Sequence[str]) -> dict[str, str]:
+    """Return the peer URL of each member, sorted by name. The first of the allowed `schemes` is the default."""
     if isinstance(peers, str):
         pairs = [(peer.strip(), rest.strip()) for peer, _, rest in (item.partition("=") for item in peers.split(","))]
     elif isinstance(peers, Mapping):
@@ -240,8 +224,8 @@ def _peer_urls(name: str, peers: Mapping[str, str] | str, scheme: str) -> dict[s
     for peer, address in sorted(pairs):
         if not peer or not address or peer in urls:
             raise ValueError(f"peers={peers!r}: list each member once, as NAME=HOST:PORT")
-        urls[peer] = address if "://" in address else f"{scheme}://{address}"
-        if not urls[peer].startswith(f"{scheme}://"):
+        urls[peer] = address if "://" in address else f"{schemes[0]}://{address}"
+        if urls[peer].partition("://")[0] not in schemes:
             raise ValueError(f"peers has {peer}={address}: write HOST:PORT, because `tls` decides the scheme")
         try:
             flag_types.PEER_ADVERTISED_URLS.parse(urls[peer])

@@ -13,6 +13,7 @@ import sys
 import time
 from pathlib import Path
 
+from raftkv.supervision.notifications import Subscribers
 from raftkv.supervision.rollout import Rollout, last_words
 from raftkv.supervision.run_directory import Launch, RunDirectory, is_lost, open_file
 from raftkv.system import files, logs, processes, signals
@@ -20,6 +21,9 @@ from raftkv.system import files, logs, processes, signals
 logger = logging.getLogger(__name__)
 
 _POLL_SECONDS = 0.1
+"""Time between two checks while the member is not steady, or no process is subscribed."""
+_IDLE_SECONDS = 1.0
+"""Longest time between two checks otherwise. New lines of the log, and the loss of the directory, wake nobody."""
 
 
 def start(directory: RunDirectory, installation: Launch) -> None:
@@ -47,28 +51,45 @@ class _Daemon:
         self._directory = directory
         self._lock = lock
         self._terminated = False
-        self._used_at = time.monotonic()
+        self._used_at, self._was_used = time.monotonic(), False
+        self._stamps: list[object] = []
+        """The state of the files that attached processes read, when they were last notified."""
         self._last_attachment = directory.attached.stat().st_mtime_ns
         signal.signal(signal.SIGTERM, self._terminate)
+        self._subscribers = Subscribers(directory.notifications)
         self._rollout = Rollout(directory, launch)
 
     def run(self) -> None:
         """Supervise the member until it is no longer needed, or until SIGTERM."""
         while not self._terminated:
-            time.sleep(_POLL_SECONDS)
+            steady = self._rollout.steady_seconds()
+            self._subscribers.wait(
+                min(steady, _IDLE_SECONDS) if steady is not None and self._subscribers else _POLL_SECONDS
+            )
             if is_lost(self._lock, self._directory.supervisor):
                 # A member that stopped in order could write into the directory that replaces its own.
                 self._rollout.member.kill()
                 return
             self._notice_attachments()
             with self._directory.gate() as held:
-                if not held or self._directory.is_used():
-                    self._used_at = time.monotonic()
-                elif self._is_done():
+                is_used = not held or self._directory.is_used()
+                if is_used or self._was_used:
+                    self._used_at, self._was_used = time.monotonic(), is_used
+                if not is_used and self._is_done():
                     self._stop("no process is attached")
                     return
+                if held and is_used and steady is None:
+                    self._directory.note_use()
             self._rollout.check()
+            self._notify_of_changes()
         self._stop("SIGTERM")
+
+    def _notify_of_changes(self) -> None:
+        directory = self._directory
+        stamps: list[object] = [files.stamp(path) for path in (directory.log, directory.launch, directory.working)]
+        if stamps != self._stamps:
+            self._stamps = stamps
+            self._subscribers.notify()
 
     def _notice_attachments(self) -> None:
         attachment = self._directory.attached.stat().st_mtime_ns
@@ -85,6 +106,7 @@ class _Daemon:
     def _stop(self, reason: str) -> None:
         logger.info("%s: stopping the member", reason)
         self._rollout.stop()
+        self._subscribers.remove_socket()
         # Release the lock before the gate, so that the next process finds no supervisor.
         files.unlock(self._lock)
 

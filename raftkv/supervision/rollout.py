@@ -67,6 +67,15 @@ class Rollout:
         elif self._is_on_trial() and self._was_ready and self._is_overdue():
             self._roll_back(f"it is not ready after {TRIAL_SECONDS:g} s")
 
+    def steady_seconds(self) -> float | None:
+        """Return the time until `check` is due, unless the member exits or the launch changes before.
+
+        None: the member is starting, stopping or silent, so `check` must be called often.
+        """
+        if self._ready_pid != self.member.pid or self._is_stopping or self._silent_probes or not self.member.running():
+            return None
+        return max(0.0, self._probe_at - time.monotonic())
+
     def skip_delay(self) -> None:
         """If a restart is pending, let the next `check` carry it out."""
         self._supervisor.skip_delay()

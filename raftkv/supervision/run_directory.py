@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from raftkv.supervision.program import Program
-from raftkv.system import disk, files, idle, processes, sockets
+from raftkv.system import files, idle, processes, sockets
 from raftkv.system.clocks import boot_time
 
 _PROBE_SECONDS = 2.0
@@ -44,6 +44,10 @@ class Launch:
     """The path of the interpreter."""
     python_path: str = dataclasses.field(compare=False)
     """Its PYTHONPATH."""
+    stated: list[str] = dataclasses.field(default_factory=list, compare=False)
+    """The names of the settings that the process has given, apart from the name, the directory and the peers."""
+    is_plain: bool = False
+    """Whether the process has given no more than those three, or a folder that stands for the name and the peers."""
 
     def program(self, module: str = "raftkv") -> Program:
         """Return the program that runs a module of this launch's installation."""
@@ -61,8 +65,8 @@ class Launch:
         """Return a recorded launch. None: there is none, or a power failure has damaged it."""
         try:
             recorded = json.loads(path.read_bytes())
-            return cls(**{field.name: recorded[field.name] for field in dataclasses.fields(cls)})
-        except (FileNotFoundError, ValueError, KeyError, TypeError):
+            return cls(**{one.name: recorded[one.name] for one in dataclasses.fields(cls) if one.name in recorded})
+        except (FileNotFoundError, ValueError, TypeError):
             return None
 
     def write(self, path: Path) -> None:
@@ -82,6 +86,8 @@ class RunDirectory:
         self.path = path
         self.socket = path / "client.sock"
         """The member's client port."""
+        self.notifications = path / "notify.sock"
+        """The supervisor's socket. Its name is no longer than that of `socket`, whose length is checked."""
         self.log = path / "log"
         """The output of the member and of its supervisor."""
         self.log_offset = path / "log-offset"
@@ -110,9 +116,8 @@ class RunDirectory:
         missing = [path for path in self.path.parents if not path.exists()]
         for path in reversed(missing):
             path.mkdir(0o700, exist_ok=True)
-            # The member syncs only the directories that it creates itself. A parent may be unreadable.
-            with contextlib.suppress(PermissionError):
-                disk.fsync(str(path.parent))
+            # The member syncs only the directories that it creates itself.
+            files.sync_name(path)
         self.path.mkdir(0o700, exist_ok=True)
         # A copy, `chmod -R` or Kubernetes' fsGroup may have opened it to others.
         if self.path.stat().st_mode & 0o077:
@@ -146,7 +151,7 @@ class RunDirectory:
             file.truncate()
 
     def note_use(self) -> None:
-        """Record that a process is attached now. It repeats this, because it may be killed at any time."""
+        """Record that a process is attached now. Repeat it while the member is down: the process may be killed."""
         with contextlib.suppress(OSError), self.idle.open("r+b") as file:
             file.write(idle.header(boot_time()))
 
@@ -177,7 +182,7 @@ class RunDirectory:
             return self.NOT_STARTED
         if response.status == http.HTTPStatus.OK:
             return ""
-        return text.partition(" failed: ")[2].partition("\n")[0].rpartition("raftkv: ")[2] or response.reason
+        return text.partition(" failed: ")[2].partition("\n")[0].split("raftkv: ", 1)[-1] or response.reason
 
 
 class _UnixConnection(http.client.HTTPConnection):

@@ -11,6 +11,7 @@ from raftkv.system.terminal import has_terminal
 
 if TYPE_CHECKING:
     import asyncio
+    import socket
 
 
 if sys.platform == "win32":
@@ -58,6 +59,14 @@ def exit_now(status: int) -> NoReturn:
 def ignore_hang_up() -> None:
     """Ignore SIGHUP in this process and its future children."""
     signal.signal(_HANG_UP, signal.SIG_IGN)
+
+
+def wake_through(writer: "socket.socket") -> None:
+    """Send a byte whenever a child exits, or a signal with a handler arrives. Call it in the main thread."""
+    writer.setblocking(False)
+    signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
+    if sys.platform != "win32":
+        signal.signal(signal.SIGCHLD, lambda *_: None)
 
 
 @contextlib.contextmanager

@@ -108,6 +108,11 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     return config
 
 
+def named_flags(argv: Sequence[str]) -> list[str]:
+    """Return the flags that valid arguments set, by their names in `FLAGS`."""
+    return list(_read_arguments(argv))
+
+
 def _check_variables(environ: Mapping[str, str], given: Mapping[str, _Given]) -> None:
     for name, (flag, remedy) in etcd_flags.REFUSED_VARIABLES.items():
         if environ.get(name) and flag not in given:

@@ -197,7 +197,7 @@ def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):
         async with embedded("a", wait_for_quorum=False) as early:
             with pytest.raises(Unavailable):
                 await early.get("k", timeout=0.1)
-            with pytest.raises(TimeoutError, match=r"after 0\.3 s: a majority of a=https://.* must be running"):
+            with pytest.raises(TimeoutError, match=r"after 0\.3 s: this member .*; a majority of a=https://.* must"):
                 await embedded("a", timeout=0.3).__aenter__()
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(embedded("a").__aenter__(), 0.1)

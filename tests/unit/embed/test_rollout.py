@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.supervision import rollout
+from raftkv.supervision import rollout, run_directory
 from raftkv.supervision.program import Program
 from raftkv.supervision.run_directory import Launch, RunDirectory
 from raftkv.system.processes import cpu_mark, is_stopped
@@ -63,6 +63,34 @@ def test_a_member_that_has_never_responded_is_killed_once_it_stops_computing(tmp
         assert not survives_probes(lambda: None)
     finally:
         start.member.kill()
+
+
+@pytest.mark.parametrize("frozen_at", [10.0, 10.05, 10.5, 11.0, 11.99])
+def test_a_ready_member_that_freezes_is_killed_within_twelve_and_a_half_seconds(tmp_path, monkeypatch, frozen_at):
+    now, checks = 0.0, 0
+
+    def problem(*_):
+        nonlocal now
+        if now < frozen_at:
+            return ""
+        now += run_directory._PROBE_SECONDS
+        return RunDirectory.TIMEOUT
+
+    monkeypatch.setattr(rollout, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(Launch, "program", lambda _: Program([sys.executable, "-c", "import time; time.sleep(600)"]))
+    monkeypatch.setattr(RunDirectory, "problem", problem)
+    steady = rollout.Rollout(RunDirectory(tmp_path), Launch([], 0, {}, "", ""))
+    try:
+        while steady.member.running() and now < 60:
+            # The longest sleep that a supervisor allows itself.
+            pause = steady.steady_seconds()
+            now += 0.1 if pause is None else pause
+            checks += 1
+            steady.check()
+        assert 10 <= now - frozen_at <= 12.5
+        assert checks <= 12
+    finally:
+        steady.member.kill()
 
 
 def test_a_start_may_wait_for_a_disk_but_not_for_ever(tmp_path, monkeypatch):

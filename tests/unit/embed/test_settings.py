@@ -4,7 +4,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.embed import EmbeddedMember, PeerTls
-from raftkv.embed._settings import keep_peers, plan
+from raftkv.embed._changes import cut_off, dropped, keep_peers
+from raftkv.embed._settings import plan
 from raftkv.server.config.flags import parse
 
 REMOTE = {"a": "10.0.0.1:2380", "b": "10.0.0.2:2380", "c": "10.0.0.3:2380"}
@@ -45,6 +46,32 @@ def test_a_list_from_before_the_cluster_grew_changes_only_the_other_settings():
     kept = keep_peers(launch(flags=flags), launch(REMOTE, tls=TLS))
     assert kept == launch(REMOTE, tls=TLS, flags=flags)
     assert parse(kept.arguments, {}) == config(REMOTE, tls=TLS, flags=flags)
+
+
+def test_a_setting_is_dropped_only_if_omitting_it_changes_it():
+    earlier = launch(REMOTE, tls=TLS, client_port=1, flags=["--max-txn-ops=128", "--log-level", "warn"])
+    assert dropped(earlier, keep_peers(launch(client_port=2), earlier)) == ["--log-level changes from warn to info"]
+    assert len(dropped(earlier, launch(REMOTE, insecure_peers=True))) == 6
+
+
+@pytest.mark.parametrize(
+    ("listen", "listed", "is_refused"),
+    [
+        ("https://127.0.0.1:1", ["http://127.0.0.1:1"], True),
+        ("https://127.0.0.1:1", None, True),
+        ("https://127.0.0.1:1", ["http://nat:9"], True),
+        ("http://127.0.0.1:3", ["http://127.0.0.1:1"], True),
+        pytest.param("http://127.0.0.1:3", None, False, id="a stopped member moves"),
+        pytest.param("http://127.0.0.1:3", ["http://nat:9"], False, id="behind NAT"),
+        pytest.param("https://127.0.0.1:1", [], False, id="a sole member"),
+        pytest.param("https://127.0.0.1:3", ["https://127.0.0.1:3"], False, id="it has been moved"),
+        pytest.param("https://127.0.0.1:3,http://127.0.0.1:1", ["http://127.0.0.1:1"], False, id="both ports"),
+    ],
+)
+def test_closing_the_port_that_the_cluster_lists_is_refused(listen, listed, is_refused):
+    peers = "a=127.0.0.1:1,b=127.0.0.1:2"
+    wanted = launch(peers, tls=TLS, insecure_peers=True, flags=[f"--listen-peer-urls={listen}"])
+    assert bool(cut_off(launch(peers), wanted, lambda: listed)) == is_refused
 
 
 def test_the_spelling_of_settings_does_not_matter():

@@ -1,0 +1,75 @@
+"""Scripts beside an application, and the settings that each kind of process states."""
+
+import re
+
+import pytest
+
+from raftkv.embed import EmbeddedMember
+from raftkv.supervision.run_directory import RunDirectory
+from raftkv.testing import until
+from tests.integration.embed.observing import application, member, member_pids, runs_with, three_peers
+from tests.support.folders import on_loopback, prepare
+from tests.support.lost_cluster import archived
+from tests.support.paths import ROOT
+from tests.support.processes import START_SECONDS, free_ports
+
+CRON = re.search(r"## Scripts.*?```python\n(.*?)```", (ROOT / "docs/guides/embed.md").read_text(), re.DOTALL)[1]
+
+
+def drops(caplog):
+    """Return the settings whose loss was logged since the last call."""
+    found = [re.search(r"is dropped.*: (\S+) changes from", one.message) for one in caplog.records]
+    assert all(one.levelname == "WARNING" for one, match in zip(caplog.records, found, strict=True) if match)
+    caplog.clear()
+    return [match[1] for match in found if match]
+
+
+def test_the_script_of_the_guide_leaves_the_backup_and_the_client_port(root, caplog):
+    data, (port,), archive = root / "a", free_ports(1), f"file://{root}/archive"
+    launch = RunDirectory.of(data).launch
+    with member(data, flags=["--backup-url", archive, "--backup-verify=false"], client_port=port, grace=600) as client:
+        before = launch.read_bytes()
+        script = "def send_report(): pass\n" + CRON.replace("/var/lib/shop/raftkv", str(data))
+        with application(root, "-c", script) as process:
+            assert process.wait(START_SECONDS) == 0
+        with member(data, three_peers(), insecure_peers=True):
+            assert "keeps its settings" in caplog.text
+        assert launch.read_bytes() == before
+        archived(archive, client.put("k", "v"))
+    # That also holds between two runs of the application.
+    with member(data):
+        assert launch.read_bytes() == before
+    assert len(member_pids(data)) == 1
+    assert drops(caplog) == []
+
+
+def test_any_other_process_states_all_settings_and_each_dropped_one_is_logged(root, caplog):
+    data, (port,) = root / "a", free_ports(1)
+    with member(data, flags=["--max-txn-ops=7", "--auto-compaction-retention", "2h"], client_port=port):
+        with member(data, flags=["-max-txn-ops=8"]):
+            assert drops(caplog) == ["--auto-compaction-retention", "client_port"]
+        with member(data, flags=[]):
+            assert drops(caplog) == ["--max-txn-ops"]
+        with member(data, flags=["--max-txn-ops=9"]):
+            until(lambda: runs_with(data, "--max-txn-ops=9"), "the member has the newest settings")
+            assert drops(caplog) == []
+    with member(data):
+        assert drops(caplog) == ["--max-txn-ops"]
+        assert not runs_with(data, "--max-txn-ops")
+
+
+@pytest.mark.parametrize(
+    "options", [{}, pytest.param({"flags": ["--max-txn-ops=7"]}, marks=pytest.mark.soak)], ids=["plain", "with flags"]
+)
+def test_a_script_needs_neither_the_flags_nor_the_tls_of_an_application_with_a_folder(root, options):
+    data, folder = root / "a", prepare(root / "folders", on_loopback("a", "b")) / "members/a"
+    launch = RunDirectory.of(data).launch
+    with EmbeddedMember.from_folder(folder, data, wait_for_quorum=False, grace=600, **options):
+        before = launch.read_bytes()
+        for script in (
+            EmbeddedMember.from_folder(folder, data, wait_for_quorum=False, grace=0),
+            member(data, three_peers(), wait_for_quorum=False),
+            member(data, wait_for_quorum=False),
+        ):
+            with script:
+                assert launch.read_bytes() == before
