@@ -9,6 +9,7 @@ from benchmarks.commands import (
     backup_cost,
     cloud,
     compare,
+    embed,
     failover,
     fleet,
     idle_workers,
@@ -32,6 +33,7 @@ COMMANDS = {
     "shell": shell,
     "backup-cost": backup_cost,
     "idle-workers": idle_workers,
+    "embed": embed,
 }
 
 
