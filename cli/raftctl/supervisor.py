@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from raftctl.failure import ERROR, Failure
 from raftctl.signals import Interrupted, unwinding_on_signals
 from raftkv.system import processes, signals
-from raftkv.system.process_tree import ProcessTree
+from raftkv.system.process_tree import ProcessTree, adopt_orphans
 
 KILL_SECONDS = 5.0
 """Time between SIGTERM and SIGKILL after the loss of a lock."""
@@ -71,10 +71,13 @@ class Supervisor:
             Failure: the command could not start, failed, or lost its right to run.
             Interrupted: a signal has ended it.
         """
+        # Prepare before signals are postponed: a Ctrl-C between that and the start would never reach the command.
+        adopt_orphans()
+        environment = processes.inherited_environment() | dict(variables)
         events = self._events = queue.SimpleQueue()
         try:
             self.check()
-            tree = _start(command, processes.inherited_environment() | dict(variables), stdin, lambda: events.put(None))
+            tree = _start(command, environment, stdin, lambda: events.put(None))
             status = self._wait(tree, events, loss)
         finally:
             self._events = None

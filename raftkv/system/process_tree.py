@@ -36,7 +36,7 @@ class ProcessTree:
     def __init__(
         self, command: Sequence[str], environment: Mapping[str, str], stdin: int | None, on_exit: Callable[[], None]
     ) -> None:
-        """Start a command, which gets all files that this process has inherited.
+        """Start a command, which gets all files that this process has inherited. Call `adopt_orphans` before.
 
         Args:
             command, environment, stdin: as for `subprocess.Popen`.
@@ -45,7 +45,6 @@ class ProcessTree:
         Raises:
             OSError: the command could not be started.
         """
-        _adopt_orphans()
         # Python and gRPC open their own files with close-on-exec.
         self._child = subprocess.Popen(command, env=environment, stdin=stdin, close_fds=False)
         self._first = _read_process(self._child.pid) if sys.platform == "linux" else None
@@ -122,7 +121,8 @@ def _send(pids: Iterable[int], number: int) -> None:
 
 
 @functools.cache
-def _adopt_orphans() -> None:
+def adopt_orphans() -> None:
+    """Become the parent of descendants whose own parent exits. Only Linux can do that."""
     if sys.platform == "linux":
         import ctypes
 
