@@ -3,7 +3,6 @@
 site       the web server, which exposes Python functions to the page as JSON calls
 overview   the call for the health of the members
 keys       the calls that browse, edit and watch keys
-tree       lists keys as folders
 values     converts keys and values to and from text
 listings   the calls for leases, locks, users and roles
 queues     the calls for queues and schedules

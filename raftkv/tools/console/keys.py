@@ -6,8 +6,9 @@ from collections.abc import AsyncIterator
 
 from raftkv import errors
 from raftkv.client import AsyncClient, ClientError, Conflict, Event, Item
+from raftkv.tools.browse.history import versions
+from raftkv.tools.browse.tree import TreePage, list_children
 from raftkv.tools.console.site import Json, SiteError
-from raftkv.tools.console.tree import TreePage, list_children
 from raftkv.tools.console.values import ObjectFormat, diff, key_bytes, key_text, parse, show
 
 HISTORY_PAGE = 12
@@ -43,20 +44,16 @@ class KeyBrowser:
 
     async def history(self, key: str, revision: int = 0) -> Json:
         """Return the versions of a key up to `revision`, newest first, and why they end: created, compacted or more."""
-        versions: list[Json] = []
-        while len(versions) < HISTORY_PAGE:
-            try:
-                # The past does not change, so only the first read needs a quorum.
-                first = key_bytes(key)
-                found = await self._client.range(first, first + b"\0", revision=revision, serializable=bool(versions))
-            except errors.Compacted:
-                return {"versions": versions, "end": "compacted"}
-            if not found.items:
-                return {"versions": versions, "end": "created"}
-            # `readAt` is the revision at which the page can read this version. Its mod revision may be compacted.
-            versions.append(_version(found.items[0]) | {"readAt": found.revision})
-            revision = found.items[0].revision - 1
-        return {"versions": versions, "end": "more"}
+        found: list[Json] = []
+        try:
+            async with contextlib.aclosing(versions(self._client, key_bytes(key), revision)) as earlier:
+                async for item, read_at in earlier:
+                    found.append(_version(item) | {"readAt": read_at})
+                    if len(found) == HISTORY_PAGE and item.version > 1:
+                        return {"versions": found, "end": "more"}
+        except errors.Compacted:
+            return {"versions": found, "end": "compacted"}
+        return {"versions": found, "end": "created"}
 
     async def diff(self, key: str, before: int, after: int) -> list[str]:
         """Return the lines of a unified diff between the values at two revisions."""

@@ -16,7 +16,8 @@ import pytest
 
 from raftkv.client import AsyncClient, Client
 from raftkv.testing import until
-from raftkv.tools.console import console_pages, tree
+from raftkv.tools.browse import tree
+from raftkv.tools.console import console_pages
 from raftkv.tools.console.keys import KeyBrowser
 from raftkv.tools.console.site import SiteError, bind
 from raftkv.tools.console.site import serve as serve_site

@@ -7,9 +7,11 @@ request has a limit, so most requests are narrowed to the common prefix of the l
 
 import time
 from collections import Counter
+from collections.abc import AsyncGenerator
 from os.path import commonprefix
 from typing import NamedTuple
 
+from raftkv import errors
 from raftkv.client import AsyncClient, rpcs
 from raftkv.client._core.scope import key_range
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
@@ -17,6 +19,8 @@ from raftkv.protocol.prefix import prefix_end
 
 PAGE_KEYS = 100
 """Maximum number of keys in one response, and the number of children after which a page ends."""
+MAX_PAGE_KEYS = 10_000
+"""Size up to which the pages of `all_children` grow."""
 PAGE_SECONDS = 0.1
 """Time after which a page ends, so that the browser can show it."""
 MAX_DESCENT = 8
@@ -35,8 +39,38 @@ class TreePage(NamedTuple):
     """First page of the only child, if that is a large folder."""
 
 
+async def all_children(client: AsyncClient, prefix: bytes, revision: int = 0) -> AsyncGenerator[TreePage, None]:
+    """Yield all pages of the folders and keys directly below a prefix, in key order.
+
+    Without a `revision`, each page is read at the current one, so a compaction cannot end a slow listing.
+
+    Raises:
+        ClientError: a request fails.
+    """
+    start, page_keys = b"", PAGE_KEYS
+    while True:
+        try:
+            page = await list_children(client, prefix, start, revision=revision, page_keys=page_keys)
+        except errors.Compacted:
+            if revision:
+                raise
+            continue
+        yield page
+        if not page.next:
+            return
+        # etcd counts all remaining keys for each page, so many keys need large pages. Large folders need small ones,
+        # because the keys inside a folder are read in vain. Their pages end by time, with few children.
+        start, page_keys = page.next, min(max(2 * len(page.children), PAGE_KEYS), MAX_PAGE_KEYS)
+
+
 async def list_children(
-    client: AsyncClient, prefix: bytes, start: bytes = b"", known: RangeResponse | None = None
+    client: AsyncClient,
+    prefix: bytes,
+    start: bytes = b"",
+    known: RangeResponse | None = None,
+    *,
+    revision: int = 0,
+    page_keys: int = 0,
 ) -> TreePage:
     """Return a page of the folders and keys directly below a prefix, in key order.
 
@@ -45,6 +79,8 @@ async def list_children(
         prefix: the prefix to list; empty: the top level.
         start: `TreePage.next` of the previous page; empty for the first page.
         known: the response to the first Range request, if the caller already has it.
+        revision: revision to read at; 0: the current one.
+        page_keys: replaces `PAGE_KEYS`, unless it is 0.
 
     Raises:
         ClientError: a request fails.
@@ -52,7 +88,7 @@ async def list_children(
 
     # Use raw Range requests: `keys` and `count` of the client take a prefix, but skipping a folder needs a range.
     async def read(key: bytes, range_end: bytes) -> RangeResponse:
-        request = RangeRequest(key=key, range_end=range_end, limit=PAGE_KEYS, keys_only=True, revision=revision)
+        request = RangeRequest(key=key, range_end=range_end, limit=page_keys, keys_only=True, revision=revision)
         return await client.call(rpcs.RANGE, request)
 
     async def count(key: bytes, range_end: bytes) -> int:
@@ -60,10 +96,10 @@ async def list_children(
         return (await client.call(rpcs.RANGE, request)).count
 
     first, end = key_range(None, prefix=prefix)
-    cursor, window_end, revision = start or first, end, 0
+    cursor, window_end, page_keys = start or first, end, page_keys or PAGE_KEYS
     children: Counter[bytes] = Counter()
     deadline = time.monotonic() + PAGE_SECONDS
-    while not children or (len(children) < PAGE_KEYS and time.monotonic() < deadline):
+    while not children or (len(children) < page_keys and time.monotonic() < deadline):
         found = known or await read(cursor, window_end)
         revision, known = revision or found.header.revision, None
         children.update(b"".join(kv.key[len(prefix) :].partition(b"/")[:2]) for kv in found.kvs)
@@ -84,7 +120,7 @@ async def list_children(
             if not before and children[last] == found.count:
                 # All keys are in this folder. List it from the same response, so that etcd need not count them again.
                 descend = not start and prefix.count(b"/") < MAX_DESCENT
-                inner = await list_children(client, prefix + last, known=found) if descend else None
+                inner = await list_children(client, prefix + last, known=found, revision=revision) if descend else None
                 return TreePage(children, b"", revision, inner)
         if before:
             shared = commonprefix([before[-1], last]) or b""  # noqa: RUF071 (keys are not paths)

@@ -1,0 +1,5 @@
+"""Reads of the key space that the console and `raftctl` share. They work on any etcd v3 cluster.
+
+tree      lists keys as folders
+history   finds the versions and the deletions of a key
+"""
