@@ -14,19 +14,14 @@ from raftctl.golang import raw
 from raftctl.printers import write_line
 from raftctl.revert import sources
 from raftctl.revert.diff import describe
-from raftctl.revert.plan import Selection, make_plan, split
-from raftctl.revert.writing import write
+from raftctl.revert.plan import Change, Selection, make_plan, split
+from raftctl.revert.writing import Writer, max_txn_bytes_option, max_txn_ops_option
 from raftctl.session import session
+from raftkv.client import Client
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.protocol.times import parse_time
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.wording import plural
-
-MAX_TXN_OPS = 128
-MAX_TXN_BYTES = 1_500_000
-"""Default size limit of a transaction. Members accept 1.5 MiB by default, including a header that they add."""
-
-_POSITIVE = click.IntRange(min=1)
 
 
 @click.command("revert", cls=Command, arguments="KEY")
@@ -53,20 +48,8 @@ _POSITIVE = click.IntRange(min=1)
 @switch("--delete-new", help="Also delete keys that were created since.")
 @switch("--dry-run", help="Print the diff, and change nothing.")
 @switch("--yes", "-y", help="Do not ask.")
-@click.option(
-    "--max-txn-ops",
-    type=_POSITIVE,
-    default=MAX_TXN_OPS,
-    metavar="N",
-    help=f"Maximum keys per transaction.  [default: {MAX_TXN_OPS}]",
-)
-@click.option(
-    "--max-txn-bytes",
-    type=_POSITIVE,
-    default=MAX_TXN_BYTES,
-    metavar="N",
-    help=f"Maximum size of a transaction with several keys.  [default: {MAX_TXN_BYTES}]",
-)
+@max_txn_ops_option
+@max_txn_bytes_option
 def revert(
     key: str,
     *,
@@ -129,7 +112,7 @@ def revert(
                 past = stack.enter_context(sources.from_cluster(client, selection, rev, bars))
             present = stack.enter_context(sources.from_cluster(client, selection, 0, bars))
             plan = make_plan(past, present, delete_new=delete_new)
-        batches = split(plan.writes, max_ops=max_txn_ops, max_bytes=max_txn_bytes)
+        batches = list(split(plan.writes, max_ops=max_txn_ops, max_bytes=max_txn_bytes))
         for line in describe(plan, rev, len(batches)):
             write_line(line)
         if warning is not None:
@@ -142,7 +125,24 @@ def revert(
         elif not dry_run:
             if not yes:
                 _confirm(f"Revert {keys}?")
-            write_line(f"Reverted {keys} at revision {write(client, batches, repeat=repeat)}.")
+            write_line(f"Reverted {keys} at revision {_write(client, batches, repeat)}.")
+
+
+def _write(client: Client, batches: list[list[Change]], repeat: str) -> int:
+    """Write the batches, and return the last revision."""
+    total = sum(map(len, batches))
+    writer = Writer(client, total, verb="reverted", plan="diff", repeat=repeat)
+    with writer.reporting(), progress_bars(transient=True) as bars:
+        # Check the later batches before writing the first. The confirmation prompt may have been open for minutes,
+        # and a key that changed meanwhile should not leave the revert half done.
+        for number, batch in enumerate(batches[1:], 1):
+            bars.show("comparing", number, len(batches))
+            writer.compare(batch)
+        show = bars.counter("writing")
+        for batch in batches:
+            show(writer.written, total)
+            writer.write(batch)
+    return writer.revision
 
 
 def _check_restore_point(revision: int | None, time_us: int | None, *, has_default: bool) -> None:

@@ -60,7 +60,7 @@ class Plan:
 def make_plan(past: Iterable[KeyValue], present: Iterable[KeyValue], *, delete_new: bool) -> Plan:
     """Compare two sets of keys, each sorted by key. Only those that differ are kept in memory."""
     plan = Plan()
-    for change in _pairs(past, present):
+    for change in pairs(past, present):
         _, old, new = change
         # Ignore revisions in the comparison, so that a repeated revert skips the keys that it has already written.
         if old is not None and new is not None and (old.value, old.lease) == (new.value, new.lease):
@@ -77,7 +77,8 @@ def make_plan(past: Iterable[KeyValue], present: Iterable[KeyValue], *, delete_n
     return plan
 
 
-def _pairs(past: Iterable[KeyValue], present: Iterable[KeyValue]) -> Iterator[Change]:
+def pairs(past: Iterable[KeyValue], present: Iterable[KeyValue]) -> Iterator[Change]:
+    """Yield each key of two sorted sets once, with both of its sides, even if they are equal."""
     merged = heapq.merge(((kv.key, "past", kv) for kv in past), ((kv.key, "present", kv) for kv in present))
     for key, group in groupby(merged, key=lambda entry: entry[0]):
         # Copy each KeyValue, because a nested protobuf message keeps its whole response in memory.
@@ -91,18 +92,19 @@ def _creation(change: Change) -> tuple[bool, int]:
     return change.past is None, kv.create_revision
 
 
-def split(writes: Iterable[Change], *, max_ops: int, max_bytes: int) -> list[list[Change]]:
+def split(writes: Iterable[Change], *, max_ops: int, max_bytes: int) -> Iterator[list[Change]]:
     """Divide writes into as few transactions as their order allows. A write above `max_bytes` is sent alone."""
-    batches: list[list[Change]] = []
+    batch: list[Change] = []
     total = 0
     for change in writes:
         size = transaction([change]).ByteSize()
-        if not batches or len(batches[-1]) == max_ops or total + size > max_bytes:
-            batches.append([])
-            total = 0
-        batches[-1].append(change)
+        if batch and (len(batch) == max_ops or total + size > max_bytes):
+            yield batch
+            batch, total = [], 0
+        batch.append(change)
         total += size
-    return batches
+    if batch:
+        yield batch
 
 
 def check(batch: Iterable[Change]) -> TxnRequest:
@@ -122,5 +124,6 @@ def transaction(batch: Sequence[Change]) -> TxnRequest:
         if past is None:
             operation.request_delete_range.key = key
         else:
-            operation.request_put.key, operation.request_put.value = key, past.value
+            put = operation.request_put
+            put.key, put.value, put.lease = key, past.value, past.lease
     return request

@@ -2,11 +2,11 @@
 
 import bisect
 import contextlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from raftctl import golang
 from raftctl.failure import Failure
-from raftctl.ranges import read
+from raftctl.ranges import Range, read
 from raftctl.revert.plan import Selection
 from raftkv import errors
 from raftkv.backup.snapshot import EtcdFile, OfflineError
@@ -37,17 +37,37 @@ def _first(selection: Selection) -> bytes:
     return selection.key or (b"\0" if selection.prefix else b"")
 
 
+class Fetched:
+    """The selected keys at one revision. They can be iterated repeatedly."""
+
+    def __init__(self, found: Range, selection: Selection, revision: int) -> None:
+        self._pages = found.pages
+        self._selection = selection
+        self.revision = revision or found.summary.header.revision
+        self.count = found.summary.count
+        """Number of keys, including those that the globs leave out."""
+
+    def __iter__(self) -> Iterator[KeyValue]:
+        return (kv for page in self._pages for kv in page.kvs if self._selection.contains(kv.key))
+
+
 @contextlib.contextmanager
 def from_cluster(
-    client: Client, selection: Selection, revision: int, bars: ProgressBars
-) -> Iterator[Iterable[KeyValue]]:
-    """Fetch keys from the cluster, and yield an iterable of them that is valid until the block ends.
+    client: Client,
+    selection: Selection,
+    revision: int,
+    bars: ProgressBars,
+    *,
+    remedy: str = "use --from with an archive or a snapshot file",
+) -> Iterator[Fetched]:
+    """Fetch keys from the cluster, and keep them until the block ends.
 
     Args:
         client: client of the cluster.
         selection: the keys to read.
         revision: revision to read at; 0: the current one.
         bars: shows the progress.
+        remedy: what to do if the revision is compacted.
 
     Raises:
         Failure: the revision is compacted or in the future.
@@ -63,11 +83,9 @@ def from_cluster(
             newest = current_revision(client, selection)
             raise Failure(f"--rev {revision} is in the future: the cluster is at revision {newest}") from error
         except errors.Compacted as error:
-            raise Failure(
-                f"revision {revision} is compacted, and the oldest one left is {_oldest_revision(client, selection)}: "
-                "use --from with an archive or a snapshot file"
-            ) from error
-        yield (kv for page in found.pages for kv in page.kvs if selection.contains(kv.key))
+            oldest = _oldest_revision(client, selection)
+            raise Failure(f"revision {revision} is compacted, and the oldest one left is {oldest}: {remedy}") from error
+        yield Fetched(found, selection, revision)
 
 
 def _oldest_revision(client: Client, selection: Selection) -> int:

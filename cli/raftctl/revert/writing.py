@@ -1,7 +1,10 @@
-"""Sends the transactions of a revert, and reports how many keys were written if it cannot finish."""
+"""Sends the transactions of a revert or an import, and reports how many keys were written if it cannot finish."""
 
+import contextlib
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+
+import click
 
 from raftctl.client_errors import failure
 from raftctl.failure import Failure
@@ -11,53 +14,98 @@ from raftkv import errors
 from raftkv.client import Client, ClientError, NotConnected, Refused
 from raftkv.client.rpcs import TXN
 from raftkv.pb.rpc_pb2 import TxnRequest
-from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.wording import plural
+
+MAX_TXN_OPS = 128
+MAX_TXN_BYTES = 1_500_000
+"""Default size limit of a transaction. Members accept 1.5 MiB by default, including a header that they add."""
+
+max_txn_ops_option = click.option(
+    "--max-txn-ops",
+    type=click.IntRange(min=1),
+    default=MAX_TXN_OPS,
+    metavar="N",
+    help=f"Maximum keys per transaction.  [default: {MAX_TXN_OPS}]",
+)
+max_txn_bytes_option = click.option(
+    "--max-txn-bytes",
+    type=click.IntRange(min=1),
+    default=MAX_TXN_BYTES,
+    metavar="N",
+    help=f"Maximum size of a transaction with several keys.  [default: {MAX_TXN_BYTES}]",
+)
 
 
 class _Conflict(Exception):
     """Keys have changed since the plan was made. The arguments describe them."""
 
 
-def write(client: Client, batches: Sequence[Sequence[Change]], *, repeat: str) -> int:
-    """Write each batch in one transaction, and return the last revision. `repeat` says how to repeat the command.
+class Writer:
+    """Writes batches of keys, each in one transaction, unless one of the keys has changed since the plan was made.
 
-    Raises:
-        Failure: a key has changed since the plan was made, or a transaction failed. No later one was sent.
+    Args:
+        client: client of the cluster.
+        total: number of keys in all batches.
+        verb: what has happened to a written key, such as "reverted".
+        plan: what the user knows the plan as, such as "diff".
+        repeat: how to repeat the command.
     """
-    total, done, revision = sum(map(len, batches)), 0, 0
-    pending: Sequence[Change] = ()
 
-    def state(*, unknown: bool = False) -> str:
-        doubt = f"; the outcome for the next {len(pending):,} is unknown" if unknown and pending else ""
-        return f"{done:,} of {plural(total, 'key')} reverted{doubt}"
+    def __init__(self, client: Client, total: int, *, verb: str, plan: str, repeat: str) -> None:
+        self._client = client
+        self._total = total
+        self._verb, self._plan, self._repeat = verb, plan, repeat
+        self._pending: Sequence[Change] = ()
+        self.written = 0
+        """Number of keys written."""
+        self.revision = 0
+        """Revision of the last transaction."""
 
-    try:
-        with progress_bars(transient=True) as bars:
-            # Check the later batches before writing the first. The confirmation prompt may have been open for minutes,
-            # and a key that changed meanwhile should not leave the revert half done.
-            for number, batch in enumerate(batches[1:], 1):
-                bars.show("comparing", number, len(batches))
-                _send(client, check(batch), batch)
-            show = bars.counter("writing")
-            for batch in batches:
-                show(done, total)
-                pending = batch
-                revision = _send(client, transaction(batch), batch)
-                done, pending = done + len(batch), ()
-    except _Conflict as conflict:
-        message = f"{plural(len(conflict.args), 'key')} changed after the diff, and no such change was overwritten"
-        raise Failure(f"{message}. {state()}: {repeat} to see a new diff", notes=conflict.args) from None
-    except ClientError as error:
-        plain = failure(error)
-        # etcd can apply a write and still report NOSPACE.
-        unknown = not isinstance(error, Refused | NotConnected) or isinstance(error, errors.NoSpace)
-        message = f"{plain}. {state(unknown=unknown)}: {repeat} {_remedy(error, pending)}"
-        raise Failure(message, plain.status, notes=plain.notes) from error
-    except KeyboardInterrupt:
-        print(f"Interrupted. {state(unknown=True)}: {repeat} to continue", file=sys.stderr)
-        raise
-    return revision
+    def compare(self, batch: Sequence[Change]) -> None:
+        """Check that no key of a batch has changed, and write nothing. Call this inside `reporting`."""
+        _send(self._client, check(batch), batch)
+
+    def write(self, batch: Sequence[Change]) -> None:
+        """Write a batch. Call this inside `reporting`.
+
+        Raises:
+            ClientError: the transaction failed.
+        """
+        self._pending = batch
+        try:
+            self.revision = _send(self._client, transaction(batch), batch)
+        except errors.LeaseNotFound:
+            self._pending = ()
+            raise
+        self.written, self._pending = self.written + len(batch), ()
+
+    @contextlib.contextmanager
+    def reporting(self) -> Iterator[None]:
+        """Say how many keys were written, and how to continue, if the block fails or is interrupted.
+
+        Raises:
+            Failure: a key has changed since the plan was made, or a request failed.
+        """
+        try:
+            yield
+        except _Conflict as conflict:
+            keys = plural(len(conflict.args), "key")
+            message = f"{keys} changed after the {self._plan}, and no such change was overwritten"
+            remedy = f"{self._repeat} to see a new {self._plan}"
+            raise Failure(f"{message}. {self._state()}: {remedy}", notes=conflict.args) from None
+        except ClientError as error:
+            plain = failure(error)
+            # etcd can apply a write and still report NOSPACE.
+            unknown = not isinstance(error, Refused | NotConnected) or isinstance(error, errors.NoSpace)
+            message = f"{plain}. {self._state(unknown=unknown)}: {self._repeat} {_remedy(error, self._pending)}"
+            raise Failure(message, plain.status, notes=plain.notes) from error
+        except KeyboardInterrupt:
+            print(f"Interrupted. {self._state(unknown=True)}: {self._repeat} to continue", file=sys.stderr)
+            raise
+
+    def _state(self, *, unknown: bool = False) -> str:
+        doubt = f"; the outcome for the next {len(self._pending):,} is unknown" if unknown and self._pending else ""
+        return f"{self.written:,} of {plural(self._total, 'key')} {self._verb}{doubt}"
 
 
 def _send(client: Client, request: TxnRequest, batch: Sequence[Change]) -> int:
