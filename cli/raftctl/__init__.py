@@ -9,12 +9,15 @@ printers        the formats of --write-out; `messages` converts the client's res
 kubernetes      stored Kubernetes objects, to and from YAML
 
 The other commands are in `txn`, `watch`, `lease`, `concurrency`, `member`, `endpoint`, `maintenance`, `access`,
-`snapshot`, `backup`, `revert`, `make_mirror`, `check`, `doctor`, `du` and `console`. They share these helpers:
+`snapshot`, `backup`, `revert`, `transfer`, `make_mirror`, `check`, `doctor`, `ls`, `history`, `du` and `console`.
+They share these helpers:
 
 backup_listing  describes the timelines of an archive
 mirror_leases   copies and renews the leases of a mirror
 ranges          fetches large ranges
 startup         waits for a cluster that is starting
+blocking        iterates over an asynchronous generator
+completion      completes keys in the shell
 discovery       finds endpoints in DNS
 golang          Go's text forms of numbers and strings
 progress        progress bars for slow calls

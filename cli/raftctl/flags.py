@@ -1,5 +1,6 @@
 """click commands that accept flags in every form that etcdctl does: `--flag=false`, `-w=json`, `-wjson`."""
 
+import contextlib
 import inspect
 import os
 import sys
@@ -31,7 +32,15 @@ class GoType(click.ParamType):  # type: ignore[type-arg]
             raise UsageFailure(f"{_name(param)}: {error}" if param else str(error)) from error
 
 
-BOOL = GoType("bool", golang.parse_bool)
+class _Bool(GoType):
+    """The type of a switch. Its value must follow an equals sign, although click expects it in the next word."""
+
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[Any]:
+        arguments = [one for one in ctx.command.params if isinstance(one, click.Argument)]
+        return (arguments[0] if arguments else ctx.command).shell_complete(ctx, incomplete)
+
+
+BOOL = _Bool("bool", golang.parse_bool)
 INT = GoType("int", golang.parse_int)
 UINT = GoType("uint", golang.parse_uint)
 DURATION = GoType("duration", partial(parse_duration, signed=True))
@@ -98,14 +107,18 @@ class Command(click.Command):
             assert self.callback is not None
             parameters = inspect.signature(self.callback).parameters.values()
             check = _argument_check(arguments, more=any(one.kind is one.VAR_POSITIONAL for one in parameters))
-            self.params.append(click.Argument(["words"], nargs=-1, metavar=arguments, callback=check))
+            keys = partial(_complete_key, arguments.split())
+            self.params.append(
+                click.Argument(["words"], nargs=-1, metavar=arguments, callback=check, shell_complete=keys)
+            )
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         return [*super().get_params(ctx), *GLOBAL_OPTIONS]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
-            if not ctx.resilient_parsing:
+            # During completion, the last flag may still lack its value.
+            with contextlib.suppress(*[UsageFailure] if ctx.resilient_parsing else []):
                 options = [one for one in self.get_params(ctx) if isinstance(one, click.Option)]
                 args = _rewrite(args, options, interspersed=ctx.allow_interspersed_args)
             return super().parse_args(ctx, args)
@@ -124,13 +137,23 @@ def _argument_check(arguments: str, *, more: bool) -> Callable[..., tuple[str, .
     required = arguments.partition("[")[0].split()
 
     def check(context: click.Context, parameter: click.Parameter, words: tuple[str, ...]) -> tuple[str, ...]:
-        if len(words) < len(required):
+        if len(words) < len(required) and not context.resilient_parsing:
             raise Failure(f"missing argument {required[len(words)]}", BAD_ARGUMENTS)
         if len(words) > len(names) and not more:
             raise Failure(f"unexpected argument {words[len(names)]}", BAD_ARGUMENTS)
         return words
 
     return check
+
+
+def _complete_key(names: Sequence[str], context: click.Context, parameter: click.Parameter, typed: str) -> list[Any]:
+    """Return keys of the cluster if the next of the arguments with these `names` is a key."""
+    place = len(context.params.get("words") or ())
+    if place >= len(names) or names[place].strip("[]") not in ("KEY", "RANGE_END", "PREFIX"):
+        return []
+    from raftctl.completion import keys
+
+    return keys(context, typed)
 
 
 def _name(option: click.Parameter) -> str:

@@ -40,10 +40,14 @@ PLACES = {
     "du": CommandEntry("du", "du", "Print the number and size of the keys by prefix, the largest first."),
     "elect": CommandEntry("concurrency", "elect", "Campaign in a leader election, or observe it."),
     "endpoint": CommandEntry("endpoint", "endpoint", "Print the status, health or hash of endpoints."),
+    "export": CommandEntry("transfer.exporting", "export", "Print the keys with a prefix as JSON lines, for `import`."),
     "get": CommandEntry("kv", "get", "Print a key or a range of keys."),
     "hashkv": CommandEntry("snapshot", "hashkv", "Print the hash of the history in a snapshot or a data directory."),
+    "history": CommandEntry("history", "history", "Print the retained changes of a key as diffs, the newest first."),
+    "import": CommandEntry("transfer.importing", "import_keys", "Write the keys of a file that `export` has printed."),
     "lease": CommandEntry("lease", "lease", "Grant, renew, revoke and list leases."),
     "lock": CommandEntry("concurrency", "lock", "Acquire a lock, and hold it until interrupted or while COMMAND runs."),
+    "ls": CommandEntry("ls", "ls", "List the folders and keys directly below a prefix, with counts."),
     "make-mirror": CommandEntry(
         "make_mirror", "make_mirror", "Copy the keys of a cluster to DESTINATION, and follow its changes."
     ),
@@ -162,7 +166,7 @@ def show_help(*words: str) -> None:
 @raftctl.command("completion", arguments=None)
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def completion(*, shell: str) -> None:
-    """Print a shell script that completes commands and flags.
+    """Print a shell script that completes commands, flags and keys.
 
     \b
     Examples:
@@ -170,11 +174,9 @@ def completion(*, shell: str) -> None:
       raftctl completion zsh > "${fpath[1]}/_raftctl"
       raftctl completion fish > ~/.config/fish/completions/raftctl.fish
     """
-    from click.shell_completion import get_completion_class
+    from raftctl.completion import script
 
-    found = get_completion_class(shell)
-    assert found is not None
-    print(found(raftctl, {}, "raftctl", "_RAFTCTL_COMPLETE").source())
+    print(script(raftctl, shell))
 
 
 def main() -> None:
@@ -188,7 +190,9 @@ def main() -> None:
 
 def _run() -> int:
     if "_RAFTCTL_COMPLETE" in os.environ:
-        raftctl.main(prog_name="raftctl")
+        from raftctl.completion import respond
+
+        respond(raftctl)
     session = Session()
     try:
         # Bypass click's main(), which would handle a broken pipe itself and exit with the wrong status.

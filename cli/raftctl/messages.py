@@ -19,7 +19,7 @@ def key_value(item: Item[bytes]) -> kv_pb2.KeyValue:
 
 def watch_response(batch: Batch[bytes]) -> rpc_pb2.WatchResponse:
     """Return the message of a batch of events, or of a report of progress."""
-    return rpc_pb2.WatchResponse(header=_header(batch.header), events=map(_event, batch.events))
+    return rpc_pb2.WatchResponse(header=_header(batch.header), events=map(event_message, batch.events))
 
 
 def compacted_response(error: WatchCompacted) -> rpc_pb2.WatchResponse:
@@ -33,7 +33,8 @@ def _header(header: Header) -> rpc_pb2.ResponseHeader:
     )
 
 
-def _event(event: Event[bytes]) -> kv_pb2.Event:
+def event_message(event: Event[bytes]) -> kv_pb2.Event:
+    """Return the message of a put or a deletion."""
     previous = None if event.previous is None else key_value(event.previous)
     if event.item is not None:
         return kv_pb2.Event(kv=key_value(event.item), prev_kv=previous)

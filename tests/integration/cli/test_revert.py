@@ -19,36 +19,19 @@ from raftkv.backup.archive import Catalog, RestorePoint, format_time, open_bucke
 from raftkv.backup.archive.manifests import read_manifests
 from raftkv.client import Client, Put
 from raftkv.testing import until
+from tests.integration.cli import keys as shared
 from tests.support import secrets, zygote
 from tests.support.interceptor import Interceptor, Send
 from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, Cluster
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment, run
-from tests.support.servers import KINDS, serve
+from tests.support.servers import serve
 from tests.support.terminal import run_on_terminal
 from tests.support.users import CHEAP, PASSWORD, set_up
 
 
-class Keys:
-    """The keys of one test, below a prefix of its own."""
-
-    def __init__(self, endpoint: str, client: Client, prefix: str) -> None:
-        self.endpoint, self.client, self.prefix = endpoint, client, prefix
-
-    def put(self, **values: str | bytes) -> int:
-        """Write each key in a revision of its own, and return the last revision."""
-        for name, value in values.items():
-            self.client.put(self.prefix + name, value)
-        return self.revision()
-
-    def delete(self, name: str = "") -> None:
-        self.client.delete(prefix=self.prefix + name)
-
-    def revision(self) -> int:
-        return self.client.range("none").revision
-
-    def values(self) -> dict[str, bytes]:
-        return {item.key.removeprefix(self.prefix): item.value for item in self.client.scan(prefix=self.prefix)}
+class Keys(shared.Keys):
+    """The keys of one test, and the command that reverts them."""
 
     def arguments(self, revision: int, *flags: str, endpoint: str = "") -> list[str]:
         connection = ("--endpoints", endpoint or self.endpoint, *LONG_TIMEOUTS)
@@ -57,23 +40,10 @@ class Keys:
     def revert(self, revision: int, *flags: str, endpoint: str = "") -> Result:
         return zygote.raftctl(*self.arguments(revision, *flags, endpoint=endpoint))
 
-    def lines(self, result: Result) -> list[str]:
-        assert (result.status, result.stderr) == (0, "")
-        return result.stdout.decode().replace(self.prefix, "").splitlines()
-
-
-@pytest.fixture(scope="module", params=KINDS)
-def live(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with serve(request.param, tmp_path_factory.mktemp("server")) as endpoint:
-        yield endpoint
-
 
 @pytest.fixture
-def keys(live: str) -> Iterator[Keys]:
-    with Client(live, timeout=CALL_SECONDS) as client:
-        keys = Keys(live, client, f"/{client.put('tests', '')}/")
-        yield keys
-        keys.delete()
+def keys(keys: shared.Keys) -> Keys:
+    return Keys(keys.endpoint, keys.client, keys.prefix)
 
 
 @contextlib.contextmanager

@@ -1,0 +1,24 @@
+"""A server for all tests of a module, and keys on it for each test."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from raftkv.client import Client
+from tests.integration.cli.keys import Keys
+from tests.support.processes import CALL_SECONDS
+from tests.support.servers import KINDS, serve
+
+
+@pytest.fixture(scope="module", params=KINDS)
+def live(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with serve(request.param, tmp_path_factory.mktemp("server")) as endpoint:
+        yield endpoint
+
+
+@pytest.fixture
+def keys(live: str) -> Iterator[Keys]:
+    with Client(live, timeout=CALL_SECONDS) as client:
+        keys = Keys(live, client, f"/{client.put('tests', '')}/")
+        yield keys
+        keys.delete()
