@@ -1,6 +1,7 @@
 """Runs the examples of docs/reference/cli.md in order and compares their output. Examples without output are only
 parsed. The Python code and the first commands of the front pages are run as well."""
 
+import contextlib
 import re
 import shlex
 import shutil
@@ -14,8 +15,9 @@ import pytest
 
 from tests.integration.cli.output import normal
 from tests.support.paths import ROOT
-from tests.support.raftctl import BOUND_SECONDS, environment, run
+from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment, run
 from tests.support.servers import serve
+from tests.support.terminal import ERASE_LINE, run_on_terminal
 from tests.support.zygote import raftctl
 
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -57,8 +59,8 @@ def live(tmp_path: Path) -> Iterator[str]:
         yield endpoint
 
 
-@pytest.mark.parametrize(("page", "minimum"), [("docs/reference/cli.md", 15), ("README.md", 2)])
-def test_examples_with_output(live: str, page: str, minimum: int) -> None:
+@pytest.mark.parametrize(("page", "minimum"), [("docs/reference/cli.md", 15), ("docs/guides/keys.md", 9)])
+def test_examples_with_output(live: str, tmp_path: Path, page: str, minimum: int) -> None:
     assert len(examples(page)) >= minimum
     start = f'raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}\n'
     for command, printed in examples(page):
@@ -67,11 +69,25 @@ def test_examples_with_output(live: str, page: str, minimum: int) -> None:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
+            cwd=tmp_path,
             env=environment(RAFTCTL_ENDPOINTS=live) if "--endpoints" not in command else environment(),
             timeout=BOUND_SECONDS,
             check=False,
         )
         assert normalized(done.stdout) == normalized(printed), command
+
+
+def test_the_readme_imports_lists_and_shows_the_registry_in_a_terminal(live: str) -> None:
+    """In the output on the page, a line with only "…" stands for one or more lines."""
+    assert [command.split()[1] for command, _ in examples("README.md")] == ["import", "ls", "get", "get"]
+    for command, printed in examples("README.md"):
+        with contextlib.chdir(ROOT):
+            shown = run_on_terminal("--endpoints", live, *LONG_TIMEOUTS, *command.split()[1:], with_stdout=True)
+        # Progress bars end by erasing their lines.
+        text = shown.terminal.rpartition(ERASE_LINE)[2].replace("\r\n", "\n")
+        lines = (r"(?:.*\n)+?" if line.strip() == "…" else re.escape(f"{line}\n") for line in printed.splitlines())
+        assert (shown.status, bool(re.fullmatch("".join(lines), text))) == (0, True), text
+        assert text.replace("\n", "").isprintable()
 
 
 def test_the_front_page_starts_and_uses_a_member_without_flags(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A newcomer who has only the wheel types the commands of docs/tutorial.md and docs/guides/members.md into bash."""
+"""A newcomer with only the wheel and the sample types docs/tutorial.md and docs/guides/members.md into bash."""
 
 import contextlib
 import json
@@ -16,6 +16,7 @@ from raftkv.testing import until
 from tests.support.guides import Shell, commands
 from tests.support.installation import environment, pins
 from tests.support.lost_cluster import archived, shorten_silences
+from tests.support.sample_registry import SAMPLE
 
 VARYING = re.compile(r"[\d.]+(?:[mµ]?s| kB)\b| +\(?[0-9a-f]{12,16}\b|\d{10,}")
 """Durations, sizes, IDs and the revisions of a restore."""
@@ -25,7 +26,8 @@ VARYING = re.compile(r"[\d.]+(?:[mµ]?s| kB)\b| +\(?[0-9a-f]{12,16}\b|\d{10,}")
 def shell(pure_wheel: Path, tmp_path: Path) -> Iterator[Shell]:
     directory = tmp_path / "tutorial"
     directory.mkdir()
-    shutil.copy(pure_wheel, directory)
+    for file in (pure_wheel, SAMPLE):
+        shutil.copy(file, directory)
     constraints = directory.parent / "constraints"
     constraints.write_text("\n".join(pins("dev")))
     variables = environment(
