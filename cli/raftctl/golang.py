@@ -5,13 +5,12 @@ import re
 JSON_ESCAPES = str.maketrans({"&": "\\u0026", "<": "\\u003c", ">": "\\u003e", "\u2028": "\\u2028", "\u2029": "\\u2029"})
 """Table for `str.translate` with the characters that Go escapes so that JSON can be embedded in HTML."""
 _ESCAPES = {"a": 0x07, "b": 0x08, "t": 0x09, "n": 0x0A, "v": 0x0B, "f": 0x0C, "r": 0x0D, "\\": 0x5C, '"': 0x22}
-_FROM_REPR = (
-    *((rb"\\", b"\0"), (rb"\'", b"'"), (b'"', rb"\"")),
-    *((rb"\x07", rb"\a"), (rb"\x08", rb"\b"), (rb"\x0b", rb"\v"), (rb"\x0c", rb"\f")),
-    *((rb"\x8", rb"\u008"), (rb"\x9", rb"\u009"), (rb"\xa", rb"\u00a"), (rb"\udc", rb"\x")),
-    (b"\0", rb"\\"),
-)
-"""Replacements, in their order, that turn Python's escapes into Go's."""
+_QUOTED = {code: b"\\x%02x" % code for code in (*range(0x20), 0x7F)} | {
+    code: b"\\" + name.encode() for name, code in _ESCAPES.items() if name != "\\"
+}
+"""The escapes of ASCII characters, except that of the backslash."""
+_OTHER_BYTES = bytes(code for code in range(256) if code not in _QUOTED)
+_NOT_ASCII = re.compile(r"[^\0-\x7f]")
 _NUMERIC = re.compile(r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})")
 
 
@@ -94,15 +93,17 @@ def quote(data: bytes) -> str:
     >>> print(quote(b'a"\\\\\\n\\xff'), quote("é\\u2028".encode()))
     "a\\"\\\\\\n\\xff" "é\\u2028"
     """
-    # `repr` escapes the same characters as Go, and is much faster than a loop. The added quotes make it always choose
-    # single ones. NUL stands for an escaped backslash until the end, so that any other backslash begins an escape.
-    text = repr("'\"" + data.decode("utf-8", "surrogateescape"))[4:-1]
-    if "\\" not in text:
-        return '"' + text.replace('"', '\\"') + '"'
-    quoted = text.encode()
-    for python, go in _FROM_REPR:
-        quoted = quoted.replace(python, go)
-    return f'"{quoted.decode()}"'
+    # One replacement for each distinct byte is many times faster than a loop over the characters.
+    data = data.replace(b"\\", b"\\\\")
+    for code in set(data.translate(None, _OTHER_BYTES)):
+        data = data.replace(code.to_bytes(), _QUOTED[code])
+    text = data.decode("utf-8", "backslashreplace")
+    return f'"{text if text.isascii() or text.isprintable() else _NOT_ASCII.sub(_quoted_character, text)}"'
+
+
+def _quoted_character(found: re.Match[str]) -> str:
+    code = ord(found[0])
+    return found[0] if found[0].isprintable() else f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"
 
 
 def scan_quoted(text: str) -> tuple[bytes, str]:

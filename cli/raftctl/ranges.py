@@ -30,6 +30,7 @@ PAGED_ATTEMPTS = 2
 """Number of times that a compaction may interrupt paging, before the range is fetched with a single request."""
 
 Call = Callable[[RangeRequest], RangeResponse]
+_Encoded = tuple[RangeResponse, bytes]
 
 
 class Range(NamedTuple):
@@ -101,7 +102,8 @@ def fetch(
     while attempts:
         with contextlib.closing(_Spool()) as spool:
             try:
-                summary = _collect(stream(request) if stream else _pages(call, page or call, request), spool, progress)
+                pages = _encoded(stream(request)) if stream else _pages(call, page or call, request)
+                summary = _collect(pages, spool, progress)
             except Compacted:
                 attempts -= 1
                 continue
@@ -131,7 +133,7 @@ def _suits_paging(request: RangeRequest) -> bool:
     return bool(request.range_end) and by_key and not filtered and not request.count_only
 
 
-def _pages(call: Call, page: Call, request: RangeRequest) -> Iterator[RangeResponse]:
+def _pages(call: Call, page: Call, request: RangeRequest) -> Iterator[_Encoded]:
     pages = Pages(request)
     while True:
         try:
@@ -144,18 +146,21 @@ def _pages(call: Call, page: Call, request: RangeRequest) -> Iterator[RangeRespo
             if pages.shrink():
                 continue
             response = call(pages.request)
-        yield response
-        if not pages.take(response):
+        data = response.SerializeToString()
+        yield response, data
+        if not pages.take(response, len(data)):
             return
 
 
-def _collect(
-    pages: Iterable[RangeResponse], spool: "_Spool", progress: Callable[[int, int], None] | None
-) -> RangeResponse:
+def _encoded(chunks: Iterable[RangeResponse]) -> Iterator[_Encoded]:
+    return ((chunk, chunk.SerializeToString()) for chunk in chunks)
+
+
+def _collect(pages: Iterable[_Encoded], spool: "_Spool", progress: Callable[[int, int], None] | None) -> RangeResponse:
     """Add all pages to `spool`, and return their summary."""
     summary, done = RangeResponse(), 0
-    for page in pages:
-        spool.add(page)
+    for page, data in pages:
+        spool.add(data)
         # The first page describes the whole range. Of the chunks of a stream, only the last one has a header.
         if page.HasField("header") and not summary.HasField("header"):
             summary.header.CopyFrom(page.header)
@@ -176,8 +181,7 @@ class _Spool:
         self._bytes = 0
         self._file: IO[bytes] | None = None
 
-    def add(self, page: RangeResponse) -> None:
-        data = page.SerializeToString()
+    def add(self, data: bytes) -> None:
         self._bytes += len(data)
         place = self._write(data) if self._bytes > MEMORY_BYTES else None
         self._pages.append(place or data)

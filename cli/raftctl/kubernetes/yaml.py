@@ -9,6 +9,7 @@ import functools
 import io
 import math
 import re
+from collections import deque
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -52,12 +53,19 @@ _FLOAT = re.compile(r"[+-]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][+-]?[0-9]+)?"
 _TIME = re.compile(r"[0-9]{4}(-[0-9]{1,2}){2}([Tt ][0-9:.,+Z -]+)?|[+-]?[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?")
 """Text that a parser of YAML 1.1 may read as a date, or as a number in base 60."""
 
+_USUAL = re.compile(
+    r"[a-zA-Z][-a-zA-Z0-9./:]{5,}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+    r"|(?P<quoted>[0-9]{1,18}|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+Z)"
+)
+"""A shortcut for the strings that differ in every object: names and UIDs are plain, and revisions and times quoted."""
+
 _CACHE_BYTES = 4 << 20
 _ENTRY_BYTES = 300
 """Approximate memory of a cached event, without its text."""
 _STRING_TAG = "tag:yaml.org,2002:str"
-_MAPPING = yaml.MappingStartEvent(None, None, True, flow_style=False), yaml.MappingEndEvent()
-_SEQUENCE = yaml.SequenceStartEvent(None, None, True, flow_style=False), yaml.SequenceEndEvent()
+_MAPPING_START, _MAPPING_END = yaml.MappingStartEvent(None, None, True, flow_style=False), yaml.MappingEndEvent()
+_SEQUENCE_START, _SEQUENCE_END = yaml.SequenceStartEvent(None, None, True, flow_style=False), yaml.SequenceEndEvent()
+_EMPTY: dict[str, Any] = {}
 _START = yaml.StreamStartEvent(), yaml.DocumentStartEvent()
 _END = yaml.DocumentEndEvent(), yaml.StreamEndEvent()
 _REPRESENTER, _RESOLVER = SafeRepresenter(), Resolver()
@@ -80,14 +88,10 @@ class _Cache(dict[K, V]):
         return value
 
 
-def _event(tag: str, text: str, style: str | None) -> yaml.ScalarEvent:
-    """Return the event of a scalar. The emitter omits the tag in the styles from which a parser would infer it."""
-    plain = tag == _RESOLVER.resolve(yaml.ScalarNode, text, (True, False))  # type: ignore[no-untyped-call]
-    return yaml.ScalarEvent(None, tag, (plain, tag == _STRING_TAG), text, style=style)
-
-
 def _string(text: str) -> yaml.ScalarEvent:
     """Choose the quotes as kubectl does. The emitter adds quotes or escapes if that style cannot express the text."""
+    if usual := _USUAL.fullmatch(text):
+        return yaml.ScalarEvent(None, None, (True, True), text, style='"' if usual["quoted"] else None)
     style = None
     if not text or _ESCAPED.search(text):
         style = '"'
@@ -95,7 +99,13 @@ def _string(text: str) -> yaml.ScalarEvent:
         style = "|"
     elif text in _CONSTANTS or _parse_number(text) is not None or _TIME.fullmatch(text):
         style = '"'
-    return _event(_STRING_TAG, _SURROGATE.sub("\ufffd", text), style)
+    text = _SURROGATE.sub("\ufffd", text)
+    return yaml.ScalarEvent(None, None, (_is_implied(_STRING_TAG, text), True), text, style=style)
+
+
+def _is_implied(tag: str, text: str) -> bool:
+    """Return whether a parser infers the tag from the text without quotes."""
+    return bool(tag == _RESOLVER.resolve(yaml.ScalarNode, text, (True, False)))  # type: ignore[no-untyped-call]
 
 
 def _other_scalar(value: Any) -> yaml.ScalarEvent:
@@ -103,7 +113,8 @@ def _other_scalar(value: Any) -> yaml.ScalarEvent:
         value = int(value)
     node = _REPRESENTER.represent_data(value)
     assert isinstance(node, yaml.ScalarNode)
-    return _event(node.tag, node.value, node.style)
+    implied = _is_implied(node.tag, node.value)
+    return yaml.ScalarEvent(None, None if implied else node.tag, (implied, False), node.value, style=node.style)
 
 
 _strings: _Cache[str, yaml.ScalarEvent] = _Cache(_string, lambda text: _ENTRY_BYTES + len(text))
@@ -114,26 +125,29 @@ _orders: _Cache[tuple[str, ...], list[tuple[str, yaml.ScalarEvent]]] = _Cache(
 _small_scalar = functools.lru_cache(maxsize=1024, typed=True)(_other_scalar)
 
 
-def _emit(value: Any, emit: Callable[[yaml.Event], None]) -> None:
+def _add_events(value: Any, events: list[yaml.Event]) -> None:
     if isinstance(value, dict):
-        emit(_MAPPING[0])
+        events.append(_MAPPING_START)
         for key, event in _orders[tuple(value)]:
-            emit(event)
             inner = value[key]
+            # Spare the most frequent values a call. The leaves of managed fields are empty mappings.
             if type(inner) is str:
-                emit(_strings[inner])
+                events += (event, _strings[inner])
+            elif inner == _EMPTY:
+                events += (event, _MAPPING_START, _MAPPING_END)
             else:
-                _emit(inner, emit)
-        emit(_MAPPING[1])
+                events.append(event)
+                _add_events(inner, events)
+        events.append(_MAPPING_END)
     elif isinstance(value, list):
-        emit(_SEQUENCE[0])
+        events.append(_SEQUENCE_START)
         for inner in value:
-            _emit(inner, emit)
-        emit(_SEQUENCE[1])
+            _add_events(inner, events)
+        events.append(_SEQUENCE_END)
     elif isinstance(value, str):
-        emit(_strings[value])
+        events.append(_strings[value])
     else:
-        emit(_other_scalar(value) if isinstance(value, bytes) else _small_scalar(value))
+        events.append(_other_scalar(value) if isinstance(value, bytes) else _small_scalar(value))
 
 
 def dump(value: Any) -> str:
@@ -142,13 +156,12 @@ def dump(value: Any) -> str:
     libyaml writes it, of which go-yaml is a port. It gets cached events, because objects repeat most of their names and
     values, and PyYAML's own conversion of them takes several times as long as libyaml.
     """
+    events: list[yaml.Event] = [*_START]
+    _add_events(value, events)
+    events += _END
     stream = io.StringIO()
-    emit = FastestSafeDumper(stream, allow_unicode=True).emit
-    for event in _START:
-        emit(event)
-    _emit(value, emit)
-    for last in _END:
-        emit(last)
+    # This loop runs in C, unlike that of `yaml.emit`.
+    deque(map(FastestSafeDumper(stream, allow_unicode=True).emit, events), maxlen=0)
     text = stream.getvalue()
     # Remove the end-of-document marker that PyYAML adds after some scalars. It would cut short a list that is printed
     # item by item.

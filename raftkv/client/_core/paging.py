@@ -40,8 +40,10 @@ class Pages:
         self._page_bytes = page_bytes
         self._set_limit(self.FIRST_KEYS)
 
-    def take(self, response: pb.RangeResponse) -> bool:
+    def take(self, response: pb.RangeResponse, size: int = 0) -> bool:
         """Set `request` to the next page; return False if this was the last one.
+
+        `size` is that of the encoded response, if the caller knows it. Otherwise the response is encoded to find out.
 
         Raises:
             MissingKeys: the pages ended before the count of the first one, and before the limit.
@@ -56,7 +58,7 @@ class Pages:
             return False
         self.request.key = response.kvs[-1].key + b"\0"
         self.request.revision = max(self.request.revision, 0) or response.header.revision
-        self._set_limit(min(keys * self._page_bytes // max(response.ByteSize(), 1), 2 * keys))
+        self._set_limit(min(keys * self._page_bytes // max(size or response.ByteSize(), 1), 2 * keys))
         return True
 
     def shrink(self) -> bool:
