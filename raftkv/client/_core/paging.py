@@ -38,6 +38,8 @@ class Pages:
         self._limit = max(request.limit, 0)
         self._received = self._expected = 0
         self._page_bytes = page_bytes
+        self._reduced_keys = self._reduced_until = 0
+        """Maximum keys of a page after `shrink`, and the number of received keys up to which that applies."""
         self._set_limit(self.FIRST_KEYS)
 
     def take(self, response: pb.RangeResponse, size: int = 0) -> bool:
@@ -64,10 +66,12 @@ class Pages:
     def shrink(self) -> bool:
         """Set `request` to fewer keys, because its response was too large; return False if it has only one."""
         keys = self.request.limit
-        # A server assembles even a page that is then refused, so go far down at once instead of halving.
-        self._set_limit(min(keys, self.FIRST_KEYS) // 8)
+        # A server assembles even a page that is then refused. So go far down at once, and stay there for the keys of
+        # that page, among which the large values are.
+        self._reduced_keys, self._reduced_until = max(keys // 32, 1), self._received + keys
+        self._set_limit(keys)
         return keys > 1
 
     def _set_limit(self, keys: int) -> None:
-        keys = min(max(keys, 1), self.MAX_KEYS)
+        keys = min(max(keys, 1), self._reduced_keys if self._received < self._reduced_until else self.MAX_KEYS)
         self.request.limit = min(keys, self._limit - self._received) if self._limit else keys

@@ -127,7 +127,16 @@ def test_the_size_of_values_determines_the_keys_per_page() -> None:
 def test_a_page_shrinks_down_to_one_key() -> None:
     pages = Pages(rpc_pb2.RangeRequest(key=b"a", range_end=b"c"))
     pages.take(answer([b"a"] * 1000, more=True))
-    assert [(pages.shrink(), pages.request.limit) for _ in range(3)] == [(True, 8), (True, 1), (False, 1)]
+    assert [(pages.shrink(), pages.request.limit) for _ in range(3)] == [(True, 62), (True, 1), (False, 1)]
+
+
+def test_pages_stay_small_for_the_keys_of_a_refused_one() -> None:
+    pages, limits = Pages(rpc_pb2.RangeRequest(key=b"a", range_end=b"c")), []
+    pages.shrink()
+    for _ in range(34):
+        limits.append(pages.request.limit)
+        pages.take(answer([b"a"] * pages.request.limit, more=True))
+    assert limits == [2] * 32 + [4, 8]
 
 
 def test_the_limit_applies_to_all_pages_together() -> None:
