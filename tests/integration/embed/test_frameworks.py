@@ -3,6 +3,7 @@
 import os
 import re
 import signal
+import sys
 import sysconfig
 
 import pytest
@@ -11,7 +12,6 @@ from raftkv.testing import until
 from tests.integration.embed.observing import (
     application,
     is_alive,
-    member,
     member_pids,
     process_group,
     request,
@@ -19,6 +19,7 @@ from tests.integration.embed.observing import (
     supervisor_pid,
 )
 from tests.support.paths import ROOT
+from tests.support.postgres import postgres
 from tests.support.processes import CALL_SECONDS, free_ports
 from tests.support.uwsgi import uwsgi
 
@@ -32,28 +33,62 @@ def shop(root, tmp_path, monkeypatch):
     guide = (ROOT / "docs/guides/embed.md").read_text()
     for name, code in re.findall(r"^```python\n# (shop/\w+\.py)\n(.*?)^```$", guide, re.MULTILINE | re.DOTALL):
         data = f'"{root}/data", client_options={{"timeout": {CALL_SECONDS}}}'
-        (tmp_path / name).write_text(code.replace('"/var/lib/shop/raftkv"', data).replace("every=60", "every=1"))
-    (tmp_path / "shop/settings.py").touch()
+        (tmp_path / name).write_text(code.replace('"/var/lib/shop/raftkv"', data).replace("@daily", "* * * * * *"))
+    (tmp_path / "shop/__init__.py").touch()
     monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{sysconfig.get_path('platlib')}", prepend=os.pathsep)
     return tmp_path
 
 
-def wait_for_key(data, key):
-    until(lambda: runs_with(data, ""), "the member is ready")
-    with member(data, attach_only=True) as client:
-        until(lambda: client.get(key), f"{key} is written")
+@pytest.fixture
+def database(shop):
+    """The project's PostgreSQL, with its tables. Django keeps its connections, which is the harder case."""
+    with postgres() as server:
+        options = {"HOST": str(server.directory), "NAME": "postgres", "USER": "postgres", "CONN_MAX_AGE": None}
+        databases = {"default": {"ENGINE": "django.db.backends.postgresql", **options}}
+        (shop / "shop/settings.py").write_text(f"INSTALLED_APPS = ['shop']\nDATABASES = {databases}\n")
+        with application(shop, "-m", "django", "migrate", "--run-syncdb", "--settings", "shop.settings") as migration:
+            assert migration.wait(CALL_SECONDS) == 0
+        yield server
 
 
-def test_the_lines_for_django(root, shop):
-    options = f"--master --lazy-apps --http-socket {root}/http --module shop.wsgi"
-    with process_group(shop, [uwsgi(), *UWSGI, *options.split()]):
-        wait_for_key(root / "data", "last-report")
+def check_reports_through_a_restart(database, capfd):
+    """Check that the reports continue after the database was down, and return the log up to then."""
+    log = ""
+
+    def has_failed():
+        nonlocal log
+        log += capfd.readouterr().err
+        return "OperationalError" in log
+
+    def order(cents, revenue):
+        database.query(f"INSERT INTO shop_order (placed, cents) VALUES (now(), {cents})")
+        until(lambda: (revenue,) in database.query("SELECT cents FROM shop_report"), "the order is in a report")
+
+    order(100, revenue=100)
+    database.stop()
+    until(has_failed, "a failure is logged")
+    database.start()
+    order(20, revenue=120)
+    return log
 
 
-def test_the_lines_for_celery(root, shop):
+@pytest.mark.parametrize("server", ["gunicorn", "uwsgi"])
+def test_the_lines_for_django_outlast_a_restart_of_the_database(root, shop, database, capfd, server):
+    if server == "uwsgi":
+        command = [uwsgi(), *UWSGI, *f"--master --lazy-apps --http-socket {root}/http --module shop.wsgi".split()]
+    else:
+        command = [sys.executable, "-m", "gunicorn", "--bind", f"unix:{root}/http", "shop.wsgi"]
+    with process_group(shop, command):
+        check_reports_through_a_restart(database, capfd)
+
+
+def test_the_lines_for_celery_lose_no_report_in_a_restart_of_the_database(shop, database, capfd):
     # This broker exists only inside the worker's main process, which also runs the schedule.
-    with application(shop, "-m", "celery", "-A", "shop.tasks", "worker", "-c", "1", CELERY_BROKER_URL="memory://"):
-        wait_for_key(root / "data", "last-invoice")
+    command = ["-m", "celery", "-A", "shop.tasks", "worker", "--concurrency=1", "--loglevel=info"]
+    with application(shop, *command, CELERY_BROKER_URL="memory://"):
+        failure = check_reports_through_a_restart(database, capfd)
+        task = re.search(r"(\[[\w-]+\]) retry: .*OperationalError", failure)[1]
+        until(lambda: f"{task} succeeded" in capfd.readouterr().err, "the task that failed has succeeded")
 
 
 @pytest.mark.parametrize("option", ["--master", "--processes=1"])
