@@ -34,7 +34,7 @@ async def issue_invoices(client: AsyncClient) -> None:
 
 @contextlib.asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, object]]:
-    async with EmbeddedMember(NAME, f"{NAME}.raftkv", os.environ.get("PEERS")) as client:
+    async with EmbeddedMember(NAME, os.path.abspath(f"{NAME}.raftkv"), os.environ.get("PEERS")) as client:
         stored = client.namespace("settings/", codec=codecs.TEXT)
         async with stored.mirror() as settings, asyncio.TaskGroup() as tasks:
             job = tasks.create_task(issue_invoices(client))

@@ -226,7 +226,9 @@ def test_the_example_of_the_readme(root, capfd):
     printed = []
 
     def reports():
-        printed.extend(re.findall("[abc] writes the report of (.*)", capfd.readouterr().out))
+        output = capfd.readouterr()
+        assert "data_dir is relative" not in output.err
+        printed.extend(re.findall("[abc] writes the report of (.*)", output.out))
         return len(printed)
 
     with contextlib.ExitStack() as stack:
