@@ -17,7 +17,7 @@ from tests.support.etcd_programs import etcd_cluster
 from tests.support.installation import install
 from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, cluster
-from tests.support.servers import SLOW_KINDS
+from tests.support.servers import SLOW_KINDS, serve
 
 EXAMPLES = sorted((ROOT / "examples").glob("*.py"))
 SERVICE = ROOT / "examples/fastapi_service.py"
@@ -70,6 +70,23 @@ def test_the_examples_pass_mypy_in_a_plain_installation(pure_wheel, tmp_path):
     plain.run("mypy", "--strict", shutil.copy(ROOT / "tests/packaging/installation/typed_client.py", tmp_path))
 
 
+def test_the_nightly_report_runs_on_request_and_has_a_status(tmp_path):
+    def output(command: str) -> str:
+        example = Example(tmp_path / command, endpoint, "nightly_report", command)
+        example.process.communicate(timeout=CALL_SECONDS)
+        return "\n".join(example.lines())
+
+    with serve("raftkv", tmp_path) as endpoint:
+        worker = Example(tmp_path / "worker", endpoint, "nightly_report")
+        with worker.process, contextlib.ExitStack() as stack:
+            stack.callback(worker.process.kill)
+            until(lambda: worker.lines("waiting"))
+            due = output("now").removeprefix("due ")
+            until(lambda: due in worker.lines("reported"))
+            assert "last_success=RunInfo(" in output("status")
+            worker.interrupt()
+
+
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 @pytest.mark.parametrize("kind", SLOW_KINDS)
 def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
@@ -97,7 +114,9 @@ def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
         services = [start(name, "service_registry", name, f"{name}:80") for name in "ab"]
         billers = [start(name, "elected_job", name) for name in "xy"]
         workers = [start(name, "work_queue") for name in "vw"]
+        reporters = [start(name, "nightly_report") for name in "rs"]
         cache = start("cache", "config_cache")
+        until(lambda: all(reporter.lines("waiting") for reporter in reporters))
         until(lambda: all(service.says("instances: {'a': 'a:80', 'b': 'b:80'}") for service in services))
         until(lambda: greets("Hello, Ada!") and invoices() and client.count("billing/") == 2)
         producer = start("producer", "work_queue", *map(str, NUMBERS))
@@ -120,6 +139,10 @@ def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
         squares = client.namespace("squares/", codec=codecs.INTEGER)
         assert {int(one.key): (one.value, one.version) for one in squares.scan()} == {n: (n * n, 1) for n in NUMBERS}
 
+        due = client.schedule("report").run_now().isoformat()
+        until(lambda: any(due in reporter.lines("reported") for reporter in reporters))
+        assert (client.get(f"reports/{due}").value, client.get(f"reports/{due}").version) == (b"40 squares", 1)
+
         issued = len(invoices())
         until(lambda: len(invoices()) > issued)
         elected = until(lambda: client.election("billing").leader())
@@ -129,5 +152,5 @@ def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
         until(lambda: len(invoices()) > issued)
         assert len(set(invoices())) == len(invoices())
 
-        for example in (services[1], billers[1], *workers, cache):
+        for example in (services[1], billers[1], *workers, *reporters, cache):
             example.interrupt()
