@@ -98,12 +98,17 @@ def pins(lock: str) -> list[str]:
     return re.findall(r"^(\w.*?) \\$", (ROOT / "requirements" / f"{lock}.lock").read_text(), re.MULTILINE)
 
 
-def build_pure_wheel(directory: Path) -> Path:
-    """Build the wheel in plain Python. It is built from a copy, because concurrent builds in one tree collide."""
+def copy_sources(directory: Path) -> None:
+    """Copy what a build in plain Python needs, because concurrent builds in one tree collide."""
     for name in ("raftkv", "cli"):
         shutil.copytree(ROOT / name, directory / name, ignore=shutil.ignore_patterns("__pycache__", "*.egg-info"))
     for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, directory)
+
+
+def build_pure_wheel(directory: Path) -> Path:
+    """Build the wheel in plain Python, from a copy of the sources."""
+    copy_sources(directory)
     run(*PIP, "wheel", "--no-deps", "--no-build-isolation", ".", cwd=directory, RAFTKV_PURE="1")
     (wheel,) = directory.glob("raftkv-*-py3-none-any.whl")
     return wheel

@@ -1,4 +1,4 @@
-"""A newcomer with only the wheel and the sample types docs/tutorial.md and docs/guides/members.md into bash."""
+"""A newcomer who has only a clone types the commands of docs/tutorial.md and docs/guides/members.md into bash."""
 
 import contextlib
 import json
@@ -14,7 +14,7 @@ import pytest
 from raftkv.client import Client
 from raftkv.testing import until
 from tests.support.guides import Shell, commands
-from tests.support.installation import environment, pins
+from tests.support.installation import copy_sources, environment, pins
 from tests.support.lost_cluster import archived, shorten_silences
 from tests.support.sample_registry import SAMPLE
 
@@ -23,11 +23,11 @@ VARYING = re.compile(r"[\d.]+(?:[mµ]?s| kB)\b| +\(?[0-9a-f]{12,16}\b|\d{10,}")
 
 
 @pytest.fixture
-def shell(pure_wheel: Path, tmp_path: Path) -> Iterator[Shell]:
+def shell(tmp_path: Path) -> Iterator[Shell]:
     directory = tmp_path / "tutorial"
     directory.mkdir()
-    for file in (pure_wheel, SAMPLE):
-        shutil.copy(file, directory)
+    copy_sources(tmp_path / "raftkv")
+    shutil.copytree(SAMPLE.parent, tmp_path / "raftkv/examples")
     constraints = directory.parent / "constraints"
     constraints.write_text("\n".join(pins("dev")))
     variables = environment(
