@@ -1,0 +1,1 @@
+"""A nightly job and a queue during a simulated month."""
