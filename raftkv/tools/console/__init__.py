@@ -51,3 +51,4 @@ def connect(
     site.add_calls(diagnosis.doctor, diagnosis.usage)
     queues = Queues(client)
     site.add_calls(queues.queue_names, queues.queue, queues.schedule)
+    site.add_calls(queues.run_schedule, queues.remove_schedule)

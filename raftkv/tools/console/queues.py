@@ -1,11 +1,13 @@
-"""The calls that find and describe the queues and schedules of the Python client."""
+"""The calls that find and describe the queues and schedules of the Python client, and run or remove a schedule."""
 
-from raftkv.client import AsyncClient, GetRange, rpcs
+import time
+
+from raftkv.client import AsyncClient, GetRange, RunInfo, ScheduleStatus, rpcs
 from raftkv.client._core.jobs import Record, job_id
 from raftkv.client._core.scope import QUEUE_MARK, key_range, queue_of
 from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.prefix import prefix_end
-from raftkv.tools.console.site import Json
+from raftkv.tools.console.site import Json, SiteError
 from raftkv.tools.console.values import key_bytes, key_text
 
 SEARCHED_KEYS = 2000
@@ -15,6 +17,8 @@ SEARCH_REQUESTS = 25
 QUEUE_PAGE = 50
 READ_RECORDS = 200
 """Maximum number of reserved jobs that are read to find the workers."""
+OVERDUE_SECONDS = 10
+"""Time after which a due time without a run is shown as overdue. It allows for differences between clocks."""
 
 
 class Queues:
@@ -67,19 +71,39 @@ class Queues:
         }
 
     async def schedule(self, name: str) -> Json:
-        """Return the timetable, due times, worker and latest error of a schedule."""
+        """Return the status of a schedule. It is None if the schedule is gone, or with a `problem` if it is damaged."""
         try:
             status = await self._client.schedule(key_bytes(name)).status()
         except ValueError as error:
-            return {"name": name, "schedule": {}, "workers": [], "error": str(error)}
-        if status is None:
-            return {"name": name, "schedule": {}, "workers": [], "error": "removed"}
-        last = status.current or status.last_success
-        times = {"times": status.timetable, "last": last and last.due.isoformat(), "next": status.next_due.isoformat()}
-        workers = [status.current.owner] if status.current else []
-        return {
-            "name": name,
-            "schedule": times,
-            "workers": workers,
-            "error": status.last_error and status.last_error.error,
-        }
+            return {"name": name, "status": None, "problem": str(error)}
+        return {"name": name, "status": status and _status(status), "problem": ""}
+
+    async def run_schedule(self, name: str) -> Json:
+        """Add a run that is due now, and return its due time."""
+        try:
+            due = await self._client.schedule(key_bytes(name)).run_now()
+        except (LookupError, ValueError) as error:
+            raise SiteError(str(error), 409) from error
+        return {"due": due.isoformat()}
+
+    async def remove_schedule(self, name: str) -> Json:
+        """Delete a schedule with its history, and return whether it existed."""
+        return {"removed": await self._client.schedule(key_bytes(name)).remove()}
+
+
+def _status(status: ScheduleStatus) -> Json:
+    return {
+        "timetable": status.timetable,
+        "next": status.next_due.isoformat(),
+        "overdue": time.time() - status.next_due.timestamp() > OVERDUE_SECONDS,
+        "early": status.ran_early and status.ran_early.isoformat(),
+        "current": status.current and _run(status.current),
+        "success": status.last_success and _run(status.last_success),
+        "error": status.last_error and _run(status.last_error),
+        "failures": [_run(run) for run in reversed(status.failures)],
+    }
+
+
+def _run(run: RunInfo) -> Json:
+    due = " to ".join(one.isoformat() for one in sorted({run.due, run.last_due}))
+    return {"due": due, "state": run.state, "attempts": run.attempts, "error": run.error, "owner": run.owner}

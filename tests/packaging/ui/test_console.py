@@ -2,9 +2,11 @@
 
 import contextlib
 import re
+import time
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,7 +15,7 @@ from playwright.sync_api import Dialog, Page, expect
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import compress
 from raftctl.kubernetes.objects import decode
-from raftkv.client import Client
+from raftkv.client import Client, Run
 from raftkv.testing import until
 from tests.packaging.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
 from tests.support.certificates import Authority
@@ -236,8 +238,8 @@ def test_leases_and_locks_are_listed(page: Page, client: Client, url: str) -> No
 
 
 @both_servers
-def test_queues_and_schedules_are_listed(page: Page, client: Client, url: str) -> None:
-    mail, tick = client.queue("app/mail"), client.schedule("app/tick", every=1)
+def test_a_queue_and_a_schedule_of_one_name_are_listed(page: Page, client: Client, url: str) -> None:
+    mail, tick = client.queue("app/mail"), client.schedule("app/mail", every=1)
     for delay in (0, 0, 0, 600):
         mail.put("", delay=delay)
     mail.claim(ttl=600, timeout=0).reject("no such address")
@@ -245,8 +247,51 @@ def test_queues_and_schedules_are_listed(page: Page, client: Client, url: str) -
         page.goto(url + "#queues?prefix=app/")
         queue, schedule = (named(page, "region", name).get_by_role("cell") for name in ("Queues", "Schedules"))
         expect(queue).to_have_text(["app/mail", "1", "2", "1", "0", tick.owner(), "no such address"])
-        expect(schedule).to_contain_text(["app/tick", "every 1 s", run.due.isoformat(), tick.owner()])
+        expect(schedule.first).to_have_text("app/mailevery 1 s")
+        expect(schedule.nth(2)).to_have_text(f"{run.due.isoformat()}running{tick.owner()}")
         check_usable(page)
+
+
+@one_server
+def test_a_schedule_is_inspected_run_and_removed(page: Page, client: Client, url: str) -> None:
+    def run_now() -> Run[bytes]:
+        named(page, "button", "Run now").click()
+        save(page, "Run")
+        expect(cells.nth(2)).to_contain_text("waits for a worker")
+        return schedule.claim(ttl=600, timeout=60)
+
+    schedule = client.schedule(b"report\xff", cron="0 3 29 2 *", timezone="Europe/Berlin")
+    with pytest.raises(TimeoutError):
+        schedule.claim(timeout=0)
+    page.goto(url + "#queues")
+    cells, due = named(page, "region", "Schedules").get_by_role("cell"), schedule.status().next_due.isoformat()
+    expect(cells).to_have_text([r"report\xff0 3 29 2 * (Europe/Berlin)", due, "", "", "", "Run now Remove"])
+
+    (failed := run_now()).reject("the printer is on fire")
+    (completed := run_now()).complete()
+    expect(cells.nth(3)).to_have_text(completed.due.isoformat())
+    expect(cells.nth(4)).to_have_text(f"{failed.due.isoformat()}the printer is on fire")
+    failures = named(page, "region", "Failed and missed runs").get_by_role("cell")
+    expect(failures).to_have_text([r"report\xff", failed.due.isoformat(), "given up", "1", "the printer is on fire"])
+    check_usable(page)
+
+    named(page, "button", "Remove").click()
+    save(page, "Remove")
+    expect(page.get_by_text("No schedule was found.")).to_be_visible()
+    assert schedule.status() is None
+
+
+@one_server
+def test_schedules_that_do_not_run_are_marked(page: Page, client: Client, url: str, monkeypatch: Any) -> None:
+    for name, clocks in (("a", [0]), ("b", [time.time(), time.time() + 7200]), ("c", [0])):
+        for now in clocks:
+            monkeypatch.setattr("raftkv.client._sync.recipes.schedule.time", SimpleNamespace(time=now.__float__))
+            with contextlib.suppress(TimeoutError):
+                client.schedule(name, every=3600).claim(ttl=600, timeout=0).complete()
+    client.put("c.raftkv-schedule/schedule", "damaged")
+    page.goto(url + "#queues")
+    rows = named(page, "region", "Schedules").get_by_role("row")
+    expect(rows).to_contain_text(["Name", "overdue: no worker", "ran early", "cannot be read"])
 
 
 @one_server
