@@ -83,6 +83,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/python scripts/sync_client.py --check
 	@$(BIN)/python -m scripts.settings --check
 	@$(BIN)/python -m scripts.start_table --check
+	@$(BIN)/python -m scripts.api_reference --check
 	@$(BIN)/python -m scripts.simulation --check
 	@$(BIN)/python -m tests.simulation.mutants > /dev/null
 	@$(BIN)/python -m scripts.kubernetes.generate --check
@@ -91,11 +92,12 @@ format: $(READY) ## format the code and sort its imports
 	@$(BIN)/ruff check --fix .
 	@$(BIN)/ruff format .
 
-generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous client, tables in the docs and Kubernetes' types
+generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous client, parts of the docs and Kubernetes' types
 	@$(BIN)/python scripts/proto.py
 	@$(BIN)/python scripts/sync_client.py
 	@$(BIN)/python -m scripts.settings
 	@$(BIN)/python -m scripts.start_table
+	@$(BIN)/python -m scripts.api_reference
 	@$(BIN)/python -m scripts.simulation
 	@if command -v go >/dev/null; then $(BIN)/python -m scripts.kubernetes.generate; \
 	else echo "Kubernetes' types are not regenerated: Go is not installed"; fi

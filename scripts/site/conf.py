@@ -1,16 +1,16 @@
-"""Sphinx's settings, and the hooks that adapt the pages and docstrings to it."""
+"""Sphinx's settings, and the hooks that adapt the pages to it."""
 
 from pathlib import Path
 from typing import Any
 
 from raftkv import __version__
-from scripts.site import client_api, markup, reference
+from scripts.site import markup, reference
 
 ROOT = Path(__file__).parents[2]
 
 project = "raftkv"
 release = __version__
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
+extensions = ["myst_parser"]
 
 root_doc = "docs/README"
 include_patterns = ["*.md", "docs/**", "benchmarks/**", "deploy/**", "examples/**", "tests/README.md"]
@@ -20,14 +20,6 @@ myst_heading_anchors = 4
 highlight_language = "none"
 # Smart quotes would turn the two hyphens of a flag into a dash.
 smartquotes = False
-
-default_role = "py:obj"
-autodoc_member_order = "bysource"
-autodoc_preserve_defaults = True
-autoclass_content = "both"
-add_module_names = False
-toc_object_entries_show_parents = "hide"
-python_maximum_signature_line_length = 90
 
 html_theme = "furo"
 html_title = f"raftkv {release}"
@@ -39,13 +31,11 @@ def setup(app: Any) -> None:
     """Register the hooks."""
     app.connect("source-read", _complete_page)
     app.connect("doctree-read", _link_directories)
-    app.connect("doctree-resolved", _hide_private_paths)
-    app.connect("autodoc-process-docstring", _convert_docstring)
     app.connect("build-finished", _write_entry_page)
 
 
 def _complete_page(app: Any, name: str, source: list[str]) -> None:
-    source[0] = client_api.filled(reference.filled(source[0]))
+    source[0] = reference.filled(source[0])
     if name == root_doc:
         source[0] += markup.navigation(source[0], app.env.found_docs)
     elif name == "docs/decisions/README":
@@ -63,16 +53,6 @@ def _link_directories(app: Any, document: Any) -> None:
             link.attributes.update(refdomain="doc", reftarget=f"{directory.relative_to(ROOT)}/README", reftargetid=None)
         else:
             link.replace_self(link.children)
-
-
-def _hide_private_paths(_app: Any, document: Any, _name: str) -> None:
-    """Remove the tooltips of links that name the private module in which a class is defined."""
-    for link in document.findall(lambda node: node.tagname == "reference" and "._" in node.get("reftitle", "")):
-        del link["reftitle"]
-
-
-def _convert_docstring(_app: Any, _kind: str, _name: str, _object: object, _options: object, lines: list[str]) -> None:
-    lines[:] = list(markup.restructured(lines))
 
 
 def _write_entry_page(app: Any, _: Exception | None) -> None:

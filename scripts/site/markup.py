@@ -1,11 +1,8 @@
-"""Adds the markup that only Sphinx needs, so that pages and docstrings can do without it."""
+"""Adds the markup that only Sphinx needs, so that pages can do without it."""
 
 import posixpath
 import re
-from collections.abc import Iterable, Iterator
-
-_FIELDS = {"Args:": "param", "Raises:": "raises"}
-"""Sphinx's name for the entries below each heading of a docstring."""
+from collections.abc import Iterable
 
 
 def navigation(contents: str, pages: Iterable[str]) -> str:
@@ -25,18 +22,3 @@ def navigation(contents: str, pages: Iterable[str]) -> str:
         for caption, entries in sections.items()
         if entries
     )
-
-
-def restructured(docstring: Iterable[str]) -> Iterator[str]:
-    """Yield a docstring as reStructuredText: `Args:` and `Raises:` as fields, and indented paragraphs as examples."""
-    indented, field, before = False, "", ""
-    for line in docstring:
-        field = _FIELDS.get(line, field) if line else ""
-        if field:
-            yield "" if line in _FIELDS else re.sub(r"^    (\w[\w., ]*):", rf":{field} \1:", line)
-        elif line != "Example:":
-            if line.startswith("    ") and not indented and before in ("", "Example:"):
-                yield from ("", ".. code-block:: python", "")
-            yield line
-        indented = line.startswith(" ") and not field if line else indented
-        before = line

@@ -12,18 +12,9 @@ import click
 
 import raftkv.main
 from raftctl.main import raftctl
-from raftkv.client import rpcs
 from raftkv.testing import MemberGroup
 
 _SCRAPE_SECONDS = 60
-_MODULES = (
-    "raftkv.client.codecs",
-    "raftkv.client.rpcs",
-    "raftkv.embed",
-    "raftkv.errors",
-    "raftkv.testing",
-    "raftkv.testing.workload",
-)
 
 
 def filled(page: str) -> str:
@@ -73,27 +64,9 @@ def _metrics() -> Iterator[str]:
         yield f"| `{name}` | {kind} | {description} |"
 
 
-def _module(name: str) -> Iterator[str]:
-    # Inherited methods are shown, because most base classes are not public. Those of Python's own classes are not.
-    bases = "object, BaseException, tuple, dict, int, str, Enum, Mapping, Sequence, OSError"
-    yield f"```{{eval-rst}}\n.. automodule:: {name}\n   :members:\n   :undoc-members:\n   :inherited-members: {bases}"
-    yield "   :special-members: __enter__, __aenter__, __iter__, __aiter__\n   :show-inheritance:\n```"
-
-
-def _rpcs() -> Iterator[str]:
-    """List the constants of `rpcs`. Sphinx would leave them out, because they have no docstrings."""
-    yield "| constant | method | request | response | repeatable |\n|---|---|---|---|---|"
-    for name, rpc in vars(rpcs).items():
-        if isinstance(rpc, rpcs.Rpc):
-            messages = f"`{rpc.request.__name__}` | `{rpc.response.__name__}`"
-            yield f"| `{name}` | `{rpc.path}` | {messages} | {'yes' if rpc.repeatable else 'no'} |"
-
-
 _PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "raftkv --help": _server_commands,
     "raftctl --help": partial(_client_commands, raftctl, "raftctl"),
     "raftctl options": _global_flags,
     "metrics": _metrics,
-    "rpcs": _rpcs,
-    **{name: partial(_module, name) for name in _MODULES},
 }
