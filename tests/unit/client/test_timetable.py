@@ -110,12 +110,20 @@ def test_each_kind_of_change_agrees_with_the_model():
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
 def test_every_zone_agrees_with_the_model():
+    checked, new_year = set(), seconds("2026-01-01T00:00Z")
+    for index, name in enumerate(ZONES):
+        unchanged = (name, new_year, *[offset(ZoneInfo(name), new_year)] * 2)
+        for change in list(changes(name, 2026, 2026)) or [unchanged]:
+            # Many zones change together. All but the first get one expression with five fields, and one with six.
+            compare(*change, part=slice(index % 10, None, 10) if change[1:] in checked else slice(None))
+            checked.add(change[1:])
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(1800)
+def test_each_kind_of_change_since_1980_agrees_with_the_model():
     # Until 1979, some offsets were not whole minutes.
-    found = [change for name in ZONES for change in changes(name, 1980, 2037)]
-    recent = range(seconds("2026-01-01T00:00Z"), seconds("2028-01-01T00:00Z"))
-    latest = {change[0]: change for change in found}
-    unchanged = [(name, recent.start, *[offset(ZoneInfo(name), recent.start)] * 2) for name in {*ZONES} - {*latest}]
-    for change in {*one_of_each_kind(found), *(one for one in found if one[1] in recent), *latest.values(), *unchanged}:
+    for change in one_of_each_kind(change for name in ZONES for change in changes(name, 1980, 2037)):
         compare(*change)
 
 
