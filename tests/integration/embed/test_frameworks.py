@@ -62,7 +62,7 @@ def check_reports_through_a_restart(database, capfd):
 
     def order(cents, revenue):
         database.query(f"INSERT INTO shop_order (placed, cents) VALUES (now(), {cents})")
-        until(lambda: (revenue,) in database.query("SELECT cents FROM shop_report"), "the order is in a report")
+        until(lambda: (revenue,) in database.query("SELECT cents FROM shop_report"), "a report has it", pause=0.3)
 
     order(100, revenue=100)
     database.stop()
