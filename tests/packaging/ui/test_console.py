@@ -257,7 +257,7 @@ def test_a_schedule_is_inspected_run_and_removed(page: Page, client: Client, url
     def run_now() -> Run[bytes]:
         named(page, "button", "Run now").click()
         save(page, "Run")
-        expect(cells.nth(2)).to_contain_text("waits for a worker")
+        expect(cells.nth(1)).not_to_contain_text(due)
         return schedule.claim(ttl=600, timeout=60)
 
     schedule = client.schedule(b"report\xff", cron="0 3 29 2 *", timezone="Europe/Berlin")
