@@ -51,25 +51,16 @@ def database(shop):
         yield server
 
 
-def check_reports_through_a_restart(database, capfd):
-    """Check that the reports continue after the database was down, and return the log up to then."""
-    log = ""
-
-    def has_failed():
-        nonlocal log
-        log += capfd.readouterr().err
-        return "OperationalError" in log
-
+def check_reports_through_a_restart(database, read_log):
     def order(cents, revenue):
         database.query(f"INSERT INTO shop_order (placed, cents) VALUES (now(), {cents})")
         until(lambda: (revenue,) in database.query("SELECT cents FROM shop_report"), "a report has it", pause=0.3)
 
     order(100, revenue=100)
     database.stop()
-    until(has_failed, "a failure is logged")
+    until(lambda: "OperationalError" in read_log(), "a failure is logged")
     database.start()
     order(20, revenue=120)
-    return log
 
 
 @pytest.mark.parametrize("server", ["gunicorn", "uwsgi"])
@@ -79,16 +70,20 @@ def test_the_lines_for_django_outlast_a_restart_of_the_database(root, shop, data
     else:
         command = [sys.executable, "-m", "gunicorn", "--bind", f"unix:{root}/http", "shop.wsgi"]
     with process_group(shop, command):
-        check_reports_through_a_restart(database, capfd)
+        check_reports_through_a_restart(database, lambda: capfd.readouterr().err)
 
 
-def test_the_lines_for_celery_lose_no_report_in_a_restart_of_the_database(shop, database, capfd):
-    # This broker exists only inside the worker's main process, which also runs the schedule.
-    command = ["-m", "celery", "-A", "shop.tasks", "worker", "--concurrency=1", "--loglevel=info"]
-    with application(shop, *command, CELERY_BROKER_URL="memory://"):
-        failure = check_reports_through_a_restart(database, capfd)
-        task = re.search(r"(\[[\w-]+\]) retry: .*OperationalError", failure)[1]
-        until(lambda: f"{task} succeeded" in capfd.readouterr().err, "the task that failed has succeeded")
+def test_the_lines_for_celery_lose_no_report_in_a_restart_of_the_database(shop, database):
+    # A child process sends the retries, so the broker cannot be in memory.
+    (shop / "broker").mkdir()
+    options = {"data_folder_in": "broker", "data_folder_out": "broker", "polling_interval": 0.1}
+    (shop / "config.py").write_text(f"broker_transport_options = {options}\nworker_prefetch_multiplier = 0\n")
+    command = ["-m", "celery", "-A", "shop.tasks", "worker", "--concurrency=1", "--loglevel=info", "--logfile=log"]
+    log = shop / "log"
+    with application(shop, *command, CELERY_BROKER_URL="filesystem://", CELERY_CONFIG_MODULE="config"):
+        check_reports_through_a_restart(database, log.read_text)
+        task = re.search(r"(\[[\w-]+\]) retry: .*OperationalError", log.read_text())[1]
+        until(lambda: f"{task} succeeded" in log.read_text(), "the task that failed has succeeded")
 
 
 @pytest.mark.parametrize("option", ["--master", "--processes=1"])
