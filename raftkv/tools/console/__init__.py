@@ -46,9 +46,10 @@ def connect(
         objects: shows stored objects as YAML; None: all values are shown as text or hexadecimal.
     """
     keys, listings, diagnosis = KeyBrowser(client, objects), Listings(client), Diagnosis(client, tls)
-    site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.save, keys.delete, keys.changes)
+    queues = Queues(client)
+    site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.changes)
+    writes = (keys.save, keys.delete, queues.run_schedule, queues.remove_schedule)
+    site.add_calls(*writes)
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
     site.add_calls(diagnosis.doctor, diagnosis.usage)
-    queues = Queues(client)
     site.add_calls(queues.queue_names, queues.queue, queues.schedule)
-    site.add_calls(queues.run_schedule, queues.remove_schedule)
