@@ -184,9 +184,10 @@ def crashes(month):
         month.settle()
         month.job(faults, error)
         month.finish_day()
+    workers = list(month.workers)
     month.night("crash-afterwards")
     month.settle()
-    until(lambda: any(worker.poll() for worker in month.workers), "the worker has crashed")
+    until(lambda: any(worker.poll() for worker in workers), "the worker has crashed")
     month.finish_day()
 
 
