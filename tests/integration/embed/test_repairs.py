@@ -83,10 +83,10 @@ def test_tls_in_one_step_is_refused_and_the_steps_in_the_error_lose_no_lock(root
         with ThreadPoolExecutor(1) as pool:
             moved = pool.submit(member(root / "a", meanwhile, **steps["a"]).reconcile, timeout=120)
             until(lambda: "reconcile is waiting" in caplog.text or moved.done(), "the last copy is missed")
-            if wanted:
+            if "tls" in wanted:
                 assert all(url.startswith("http:") for url in copies.voters().values())
             with pytest.raises(SettingsConflict):
-                copies.attach("c" if back and not wanted else "a", peers, **wanted)
+                copies.attach("a" if "tls" in wanted else "c", peers, **wanted)
             copies.attach("c", meanwhile, **steps["c"])
             moved.result()
         for name in "abc":
