@@ -321,6 +321,13 @@ class AuthNotEnabled(EtcdError):
     TEXT = "etcdserver: authentication is not enabled"
 
 
+class AuthenticationOff(EtcdError):
+    """A member with `--fail-closed` serves only root while authentication is off. Only raftkv returns this error."""
+
+    CODE = Code.PERMISSION_DENIED
+    TEXT = "raftkv: authentication is off, so only root is served: enable it with `raftctl cluster grant`"
+
+
 class InvalidAuthToken(EtcdError):
     """The token is malformed, unknown or expired."""
 

@@ -103,14 +103,16 @@ class Ancestry(_message.Message):
     def __init__(self, root: _Optional[str] = ..., parent: _Optional[str] = ..., revision: _Optional[int] = ..., restored: bool = ..., forced: bool = ...) -> None: ...
 
 class Caller(_message.Message):
-    __slots__ = ("user", "revision", "member")
+    __slots__ = ("user", "revision", "member", "needs_auth")
     USER_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_AUTH_FIELD_NUMBER: _ClassVar[int]
     user: str
     revision: int
     member: bool
-    def __init__(self, user: _Optional[str] = ..., revision: _Optional[int] = ..., member: bool = ...) -> None: ...
+    needs_auth: bool
+    def __init__(self, user: _Optional[str] = ..., revision: _Optional[int] = ..., member: bool = ..., needs_auth: bool = ...) -> None: ...
 
 class LogIn(_message.Message):
     __slots__ = ("name", "token_prefix", "revision")

@@ -291,7 +291,7 @@ class ProbeResponse(_message.Message):
     def __init__(self, connected: bool = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
 
 class RelayedCall(_message.Message):
-    __slots__ = ("call", "metadata", "certificate_user")
+    __slots__ = ("call", "metadata", "certificate_user", "identity")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -302,10 +302,12 @@ class RelayedCall(_message.Message):
     CALL_FIELD_NUMBER: _ClassVar[int]
     METADATA_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATE_USER_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
     call: _members_pb2.RelayRequest
     metadata: _containers.ScalarMap[str, str]
     certificate_user: str
-    def __init__(self, call: _Optional[_Union[_members_pb2.RelayRequest, _Mapping]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., certificate_user: _Optional[str] = ...) -> None: ...
+    identity: str
+    def __init__(self, call: _Optional[_Union[_members_pb2.RelayRequest, _Mapping]] = ..., metadata: _Optional[_Mapping[str, str]] = ..., certificate_user: _Optional[str] = ..., identity: _Optional[str] = ...) -> None: ...
 
 class RelayedAnswer(_message.Message):
     __slots__ = ("code", "message", "response")

@@ -11,4 +11,5 @@
 - `times`: points in time, as flags accept them.
 - `drain`: how a member sends raftkv's client to another member.
 - `overload`: how a member refuses requests at its limits.
+- `tls_report`: what a member reports about its certificates, CAs and revocations.
 """

@@ -31,7 +31,9 @@ def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Ca
     """
     head = _ID.pack(_ID_TAG, proposal_id) + _TAGS[operation] + varint(len(request))
     if caller is not None:
-        who = log_pb2.Caller(user=caller.user, revision=caller.revision, member=caller.member).SerializeToString()
+        who = log_pb2.Caller(
+            user=caller.user, revision=caller.revision, member=caller.member, needs_auth=caller.needs_auth
+        ).SerializeToString()
         # The request comes last, because it is appended unchanged.
         head = _TAGS["caller"] + varint(len(who)) + who + head
     return b"".join((_PROPOSAL_TAG, varint(len(head) + len(request)), head, request))

@@ -314,6 +314,8 @@ class ReplicatedState:
             try:
                 if self.auth.enabled:
                     yield from self.authorizer.check_proposal(name, proposal.message)
+                elif proposal.message.HasField("caller") and proposal.message.caller.needs_auth:
+                    raise errors.AuthenticationOff
                 # Only a general transaction can be too large to check in one step.
                 if name == "txn" and simple is None:
                     yield from self.alarms.check_task(name, proposal.message)

@@ -11,6 +11,7 @@
 - `memory_queue`: lets large writes and snapshots wait for memory.
 - `audit`, `call_checks`: the interceptors, in the order in which a call passes them.
 - `access`: what each RPC requires of its caller.
+- `fail_closed`: refuses all but root while authentication is off.
 - `audit_fields`, `audit_log`: what the audit log records, and its file.
 - `drain`, `local_calls`: move clients to other members, except for the calls that need no quorum.
 """

@@ -77,6 +77,12 @@ def caller(context: Context) -> Caller:
     return NOBODY if found is None else found
 
 
+def check_auth_is_on(replica: ReplicaApi, context: Context) -> None:
+    """Raise AuthenticationOff if a call needs authentication, and that has been disabled since the call arrived."""
+    if context.needs_auth and not replica.state.auth.enabled:
+        raise errors.AuthenticationOff
+
+
 async def authenticate(replica: ReplicaApi, context: Context, *, wait: bool = True) -> Caller:
     """Identify the caller by its token or client certificate, and record it in the context.
 
@@ -84,8 +90,11 @@ async def authenticate(replica: ReplicaApi, context: Context, *, wait: bool = Tr
 
     Raises:
         InvalidAuthToken: the token is invalid or has expired.
+        AuthenticationOff: as `check_auth_is_on`.
     """
-    context.caller = await replica.authenticator.identify(context.metadata, context.certificate_user, wait=wait)
+    found = await replica.authenticator.identify(context.metadata, context.certificate_user, wait=wait)
+    check_auth_is_on(replica, context)
+    context.caller = found._replace(needs_auth=True) if found is not None and context.needs_auth else found
     if context.caller is not None:
         # This member may not have known the token yet when the request arrived.
         context.trust_connection()
@@ -122,9 +131,14 @@ async def call_authorized(
     await authorize(replica, rule, context)
     while True:
         try:
-            return await handler(request, context)
+            response = await handler(request, context)
         except errors.AuthOldRevision:
             await reauthenticate(replica, context)
+        else:
+            # A handler checks no permissions while authentication is off. A write has been checked in its log entry.
+            if rule in (Rule.KEYS, Rule.ROOT_OR_SELF) and not context.writes:
+                check_auth_is_on(replica, context)
+            return response
 
 
 async def authorize(replica: ReplicaApi, rule: Rule, context: Context) -> None:
@@ -188,6 +202,7 @@ async def propose_as_caller(
         context: the call. Its caller's permissions are checked when the entry is applied.
         cost_bytes: the space that the operation needs in the store.
     """
+    context.writes = True
     while True:
         try:
             return await replica.admission.propose(operation, request, context.caller, cost_bytes)

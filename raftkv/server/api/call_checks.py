@@ -1,10 +1,10 @@
 """The interceptor that checks every call before its handler runs.
 
 It refuses a call if it is drained, if the member is a learner and learners do not support the call, if the caller
-requires a leader and there is none, or if the access rule forbids the call.
+requires a leader and there is none, or if the access rule or --fail-closed forbids the call.
 """
 
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
 from raftkv.server.api.drain import ClientDrain, awaits_quorum, requires_leader, with_quorum
+from raftkv.server.api.fail_closed import FailClosed
 from raftkv.server.api.local_calls import RELAY, STATUS
 from raftkv.transport.grpc import Context, FramedMessages, Kind, Method, Response, respond_after
 
@@ -42,7 +43,18 @@ def check_learner_support(path: str, request: bytes = b"") -> None:
         raise errors.NotSupportedForLearner
 
 
-def with_call_checks(replica: ReplicaApi, path: str, method: Method, drain: ClientDrain | None = None) -> Method:
+async def _once_confirmed(fail_closed: FailClosed, call: Callable[[], Awaitable[Response]]) -> Response:
+    await fail_closed.confirm()
+    return await call()
+
+
+def with_call_checks(
+    replica: ReplicaApi,
+    path: str,
+    method: Method,
+    drain: ClientDrain | None = None,
+    fail_closed: FailClosed | None = None,
+) -> Method:
     """Return the method with an interceptor that runs the checks common to all calls.
 
     Args:
@@ -50,6 +62,7 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, drain: Clie
         path: the gRPC path, which selects the access rule.
         method: the method to wrap.
         drain: selects the calls that are sent to other members; None: no call is.
+        fail_closed: refuses calls while authentication is off; None: everyone is served then.
 
     Raises:
         RuntimeError: the access rule cannot be enforced for this kind of method.
@@ -71,6 +84,8 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, drain: Clie
                 raise errors.NoLeader
             if awaits_quorum(path, request, context):
                 return with_quorum(leadership, partial(unary, request, context))
+        if fail_closed is not None and fail_closed.must_wait(context):
+            return _once_confirmed(fail_closed, partial(unary, request, context))
         if auth.enabled and restricted:
             return call_authorized(replica, rule, handler, request, context)
         response: Awaitable[Response] = handler(request, context)
@@ -87,6 +102,8 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method, drain: Clie
             # Wait for a leader, and send `NoLeader` only after three election timeouts without one. Clients often
             # resume their watches during an election, and etcd's client gives up a watch that ends with this error.
             return respond_after(partial(leadership.wait, indefinitely=False), partial(stream, request, context))
+        if fail_closed is not None and fail_closed.must_wait(context):
+            return respond_after(fail_closed.confirm, partial(stream, request, context))
         if auth.enabled and restricted:
             return respond_after(partial(authorize, replica, rule, context), partial(handler, request, context))
         responses: AsyncIterator[bytes | FramedMessages] = handler(request, context)

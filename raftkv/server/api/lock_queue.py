@@ -267,7 +267,9 @@ def recheck_read(replica: ReplicaApi, prefix: bytes, context: Context) -> None:
 
     Raises:
         StatusError: UNKNOWN, if the caller has lost that permission.
+        AuthenticationOff: as `access.check_auth_is_on`.
     """
+    access.check_auth_is_on(replica, context)
     if replica.state.auth.enabled:
         with without_codes():
             replica.state.auth.recheck_read(access.caller(context).user, _below(prefix))

@@ -6,7 +6,7 @@ from typing import Final
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import caller
+from raftkv.server.api.access import caller, check_auth_is_on
 from raftkv.store.mvcc import RangeStream
 from raftkv.store.mvcc.interval import interval
 from raftkv.transport.grpc import Context
@@ -33,6 +33,7 @@ async def range_stream(
     stream = RangeStream(replica.state.store, wanted, max_bytes)
     while True:
         part = await replica.scheduler.run(stream.next_part, account=context.account)
+        check_auth_is_on(replica, context)
         if replica.state.auth.enabled:
             replica.state.auth.recheck_read(caller(context).user, interval(wanted.key, wanted.range_end))
         if part.last:

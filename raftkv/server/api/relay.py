@@ -9,6 +9,7 @@ from typing import NamedTuple
 from urllib.parse import parse_qs
 
 from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
+from raftkv.protocol import tls_report
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.local_calls import RANGE
 from raftkv.server.api.messages import decode
@@ -19,7 +20,7 @@ MAX_SECONDS = 3600.0
 """Longest time for a relayed call."""
 MAX_REQUEST_BYTES = 1024
 """Largest path and request of a relayed call."""
-PAGES = ("/metrics", "/readyz")
+PAGES = ("/metrics", "/readyz", tls_report.PATH)
 """The pages that are relayed."""
 _MAINTENANCE = [f"/etcdserverpb.Maintenance/{one}" for one in ("Status", "Alarm", "HashKV", "Defragment", "MoveLeader")]
 _HEALTH_READ = rpc_pb2.RangeRequest(key=b"health").SerializeToString()
@@ -42,7 +43,9 @@ async def send(peers: PeerClient, call: members_pb2.RelayRequest, context: Conte
     """
     _check(call)
     metadata = {name: str(context.metadata[name]) for name in _METADATA if name in context.metadata}
-    relayed = peer_pb2.RelayedCall(call=call, metadata=metadata, certificate_user=context.certificate_user)
+    relayed = peer_pb2.RelayedCall(
+        call=call, metadata=metadata, certificate_user=context.certificate_user, identity=context.identity
+    )
     left = MAX_SECONDS if context.deadline is None else context.deadline - asyncio.get_running_loop().time()
     try:
         # The caller's own deadline ends the call first, so that it can tell a timeout from a refusal.
@@ -78,7 +81,8 @@ class Receiver(NamedTuple):
             return body
         headers = [(name.encode(), value.encode()) for name, value in relayed.metadata.items()]
         host, _, port = context.peer.rpartition(":")
-        inner = Context(headers, (host, int(port)) if host else None, context.deadline, relayed.certificate_user)
+        sender = (host, int(port)) if host else None
+        inner = Context(headers, sender, context.deadline, relayed.certificate_user, identity=relayed.identity)
         response = await self.methods[path].handler(relayed.call.request, inner)
         if path == RANGE:
             # Only the success of the read matters, and a value could be large.

@@ -17,6 +17,7 @@ from raftkv.server.api.call_checks import with_call_checks
 from raftkv.server.api.cluster import ClusterService
 from raftkv.server.api.drain import ClientDrain
 from raftkv.server.api.election import ElectionService
+from raftkv.server.api.fail_closed import FailClosed
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.lock import LockService
@@ -55,6 +56,7 @@ def client_methods(
     caught_up: asyncio.Event | None = None,
     drain: ClientDrain | None = None,
     audit: AuditLog | None = None,
+    fail_closed: FailClosed | None = None,
 ) -> dict[str, Method]:
     """Return the methods by path, with their checks and the audit log.
 
@@ -65,6 +67,7 @@ def client_methods(
         caught_up: set once the replica has caught up since its start; None: it has.
         drain: selects the calls that are sent to other members; None: no call is.
         audit: the audit log; None: calls are not recorded.
+        fail_closed: refuses calls while authentication is off; None: everyone is served then.
 
     Raises:
         RuntimeError: a method cannot be served safely, for example because it has no access rule.
@@ -85,9 +88,10 @@ def client_methods(
     by_class = {type(service): service for service in services}
     methods = {path: Method(kind, getattr(by_class[owner], handler)) for path, kind, owner, handler in _rpcs()}
     public = health.methods(lambda: not replica.status.failed and not absence(), partial(replica.until, lazy=True))
-    public |= reflection.methods({path.split("/")[1] for path in (*methods, *public)})
+    for path, method in reflection.methods({path.split("/")[1] for path in (*methods, *public)}).items():
+        public[path] = method if fail_closed is None else fail_closed.guard_stream(method)
     check_access_rules((*methods, *public))
-    methods = {path: with_call_checks(replica, path, method, drain) for path, method in methods.items()}
+    methods = {path: with_call_checks(replica, path, method, drain, fail_closed) for path, method in methods.items()}
     methods |= public
     if audit is not None:
         methods = {

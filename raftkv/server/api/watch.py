@@ -275,7 +275,7 @@ class _Stream:
             EtcdError: UNAVAILABLE if the member cannot tell yet. This ends the stream, which clients resume.
         """
         if not self._replica.state.auth.enabled:
-            return None
+            return errors.AuthenticationOff() if self._context.needs_auth else None
         try:
             try:
                 await self._check(request)

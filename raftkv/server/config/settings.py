@@ -209,6 +209,11 @@ class Config:
         "Tokens for logged-in users: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.",
         group="Security",
     )
+    fail_closed: bool = _setting(
+        False,
+        "Never forget a revoked certificate, and serve only root, members and Unix sockets while authentication is "
+        "off. `raftctl cluster` sets this.",
+    )
     auth_token_ttl_seconds: int = _setting(
         300, "Seconds after which an unused simple token expires.", kinds.integer(metavar="SECONDS")
     )

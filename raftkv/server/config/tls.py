@@ -107,11 +107,12 @@ def dial_tls(config: Config) -> DialTls:
 
 
 def _protocol(config: Config) -> dict[str, Any]:
-    """Return the arguments for the versions and ciphers of `Tls` and `DialTls`."""
+    """Return the arguments that `Tls` and `DialTls` have in common."""
     ciphers = openssl_ciphers(config)
     # Without a cipher suite for TLS 1.2, only TLS 1.3 can be used.
     low = "TLS1.3" if config.cipher_suites and not ciphers else config.tls_min_version
-    return {"minimum": VERSIONS[low], "maximum": VERSIONS.get(config.tls_max_version), "ciphers": ciphers}
+    versions = {"minimum": VERSIONS[low], "maximum": VERSIONS.get(config.tls_max_version)}
+    return {**versions, "ciphers": ciphers, "generated": config.fail_closed}
 
 
 def _path(name: str) -> Path | None:

@@ -28,6 +28,8 @@ PREPARED = "prepared"
 """Name of the directory in which --restore-from rebuilds a store (`raftkv.server.restore.prepared`)."""
 _EMBED = "embed"
 """Name of the directory beside `member` through which the processes of an application share an embedded member."""
+REVOKED = "revoked"
+"""Name of the directory beside `member` that records revoked certificates. It outlasts a restore and a rejoin."""
 _FIXTURES = "fixtures"
 _IGNORED = frozenset({"lost+found"})
 """Entries of a newly created file system."""
@@ -72,7 +74,7 @@ class DataDir:
     @property
     def other_files(self) -> list[str]:
         """Names of the entries that other programs have put beside `member`, known once locked."""
-        return sorted(self._beside - {_FIXTURES, _EMBED})
+        return sorted(self._beside - {_FIXTURES, _EMBED, REVOKED})
 
     def warnings(self) -> list[str]:
         """Return what is unusual about the locked directory, one line each."""

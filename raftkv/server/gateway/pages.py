@@ -12,6 +12,7 @@ from functools import partial
 from raftkv import ETCD_API_VERSION, __version__
 from raftkv.backup.snapshot.etcd_writer import member_json
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.tls_report import TlsReport
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.gateway.health import HealthChecks
 from raftkv.server.gateway.router import Page, PageResponse, Query
@@ -92,6 +93,11 @@ async def variables_page(replica: ReplicaApi, query: Query) -> PageResponse:
     }
     variables = {"file_descriptor_limit": resources.file_limit(), "raft.status": status}
     return PageResponse(200, json.dumps(variables).encode(), ((b"content-type", b"application/json; charset=utf-8"),))
+
+
+async def certificates_page(report: Callable[[], TlsReport], query: Query) -> PageResponse:
+    """Return /certificates."""
+    return PageResponse(200, report().encode(), ((b"content-type", b"application/json"),))
 
 
 async def _version(query: Query) -> PageResponse:

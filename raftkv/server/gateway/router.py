@@ -60,6 +60,7 @@ class Router:
         gateway: ASGIApp | None = None,
         origins: Collection[str] | None = None,
         auth_enabled: Callable[[], bool] = lambda: False,
+        page_refusal: Callable[[Scope], str] = lambda scope: "",
     ) -> None:
         """Create the router of one port.
 
@@ -70,7 +71,9 @@ class Router:
                 OPTIONS is not answered.
             auth_enabled: returns whether authentication is enabled. While it is, the gateway refuses clients whose
                 certificate has a common name, as etcd does, because it cannot authenticate them by that name.
+            page_refusal: returns why a request may not see its page, or an empty string.
         """
+        self._page_refusal = page_refusal
         self._auth_enabled = auth_enabled
         self._pages = pages
         self._gateway = gateway
@@ -106,6 +109,8 @@ class Router:
             return _NOT_FOUND
         if scope["method"] != "GET" and scope["path"] != _ANY_METHOD:
             return _WRONG_METHOD
+        if refusal := self._page_refusal(scope):
+            return PageResponse(403, f"{refusal}\n".encode(), ONLY_TEXT)
         return await page(parse_qs(scope.get("query_string", b"").decode("latin-1"), keep_blank_values=True))
 
 

@@ -6,7 +6,7 @@
 - `resource_scope`: the resources that are closed together when a replica, a repair or a rejoin ends.
 - `starter`: acts on the decisions of `raftkv.server.start` until the data is open.
 - `launcher`: starts a replica with it. `first_election` speeds up the start of a new cluster.
-- `peer_port`, `client_port`: what the ports serve. `listeners` binds them.
+- `peer_port`, `client_port`: what the ports serve. `listeners` binds them, and `member_tls` has their certificates.
 - `gate`: lets the calls of clients wait until the member can serve them.
 - `yielding`: finds out whether the history must yield to another one.
 - `timers`: lets leases and automatic compaction continue across starts.

@@ -6,11 +6,13 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from raftkv import errors
+from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE
 from raftkv.server.api.drain import ClientDrain
+from raftkv.server.api.fail_closed import is_exempt
 from raftkv.server.api.relay import Receiver
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
@@ -27,6 +29,7 @@ from raftkv.server.gateway import (
 from raftkv.server.gateway.backup_metrics import without_archive_url
 from raftkv.server.gateway.certificate_metrics import CertificateMetrics
 from raftkv.server.gateway.metrics import Metrics, counter, gauge, starting_metrics
+from raftkv.server.gateway.pages import certificates_page
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.gate import ClientGate, unavailable
 from raftkv.server.member.listeners import Listeners
@@ -39,7 +42,7 @@ from raftkv.system.histogram import Histogram
 from raftkv.transport.grpc import App, ClientVersionCounter, Context, Multiplexer
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.account import Role
-from raftkv.transport.http.asgi import Scope
+from raftkv.transport.http.asgi import IDENTITY, Scope
 from raftkv.transport.peer import PeerTransport
 
 logger = logging.getLogger(__name__)
@@ -125,8 +128,10 @@ class ClientPort:
             urgent={*ESSENTIAL, *gateway_paths(ESSENTIAL), *PROBES},
             lasting={*LASTING, *gateway_paths(LASTING)},
         )
-        self._pages = client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
-        self._relayed = Receiver(self._gate.methods, metrics_pages(self._checks, self._render_metrics))
+        self._monitoring = metrics_pages(self._checks, self._render_metrics)
+        self._monitoring[tls_report.PATH] = partial(certificates_page, self._report_tls)
+        self._pages = self._monitoring | client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
+        self._relayed = Receiver(self._gate.methods, self._monitoring)
         current.subscribe(self._follow_state)
 
     async def start(self, monitors: Listeners) -> None:
@@ -193,10 +198,22 @@ class ClientPort:
         shared = gauge("raftkv_shared_ca", "1 if the peer port trusts the CA of users.", self._users_pass_as_members())
         return self._replica_metrics() + b"".join(part.render() for part in parts) + (drain + shared).encode()
 
-    def _requires_login(self) -> bool:
-        """Return whether authentication is known to be enabled."""
-        is_current = self._replica_with_data() is not None and self._current.state is not State.CATCHING_UP
-        return is_current and self._replica is not None and self._replica.state.auth.enabled
+    def _auth_enabled(self) -> bool | None:
+        """Return whether authentication is enabled; None until this member has caught up."""
+        replica = self._replica_with_data()
+        return None if replica is None or self._current.state is State.CATCHING_UP else replica.state.auth.enabled
+
+    def _page_refusal(self, scope: Scope) -> str:
+        """Apply --fail-closed to the pages that are not for monitoring."""
+        if not self._config.fail_closed or scope["path"] in self._monitoring or is_exempt(scope.get(IDENTITY, "")):
+            return ""
+        if self._replica is not None and self._replica.state.auth.enabled:
+            return ""
+        return self._gate.reason if self._auth_enabled() is None else errors.AuthenticationOff.TEXT
+
+    def _report_tls(self) -> tls_report.TlsReport:
+        refused_calls = 0 if self._gate.fail_closed is None else self._gate.fail_closed.refused_calls
+        return self._listeners.tls.report(auth_enabled=self._auth_enabled(), refused_calls=refused_calls)
 
     # The servers, which outlast a replica so that calls can wait for the next one
 
@@ -212,7 +229,8 @@ class ClientPort:
                 self._pages,
                 gateway=gateway if config.enable_grpc_gateway else None,
                 origins=config.cors,
-                auth_enabled=self._requires_login,
+                auth_enabled=lambda: bool(self._auth_enabled()),
+                page_refusal=self._page_refusal,
             )
             self._follow_state()
             self._accepting = asyncio.ensure_future(

@@ -15,6 +15,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE
 from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
+from raftkv.server.api.fail_closed import FailClosed
 from raftkv.server.api.local_calls import KEEP_HISTORY, RELAY, STATUS
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
@@ -67,6 +68,8 @@ class ClientGate:
         self._drain = drain
         self._load = load
         self._replica: ReplicaApi | None = None
+        self.fail_closed: FailClosed | None = None
+        """Refuses calls while authentication is off; None without --fail-closed, or without a replica."""
         self._caught_up = asyncio.Event()
         self._closed = self._has_yielded = False
         self._waiters: dict[asyncio.Future[None], None] = {}
@@ -100,6 +103,7 @@ class ClientGate:
     def attach(self, replica: ReplicaApi, audit: AuditLog | None = None) -> None:
         """Pass calls to a replica, as far as the member's state allows, until `detach`."""
         self._replica, self._caught_up = replica, asyncio.Event()
+        self.fail_closed = FailClosed(replica) if self._config.fail_closed else None
         methods = client_methods(
             self._config,
             replica,
@@ -107,13 +111,14 @@ class ClientGate:
             caught_up=self._caught_up,
             drain=self._drain,
             audit=audit,
+            fail_closed=self.fail_closed,
         )
         self._handlers = {path: method.handler for path, method in methods.items()}
         self._follow_state()
 
     async def detach(self) -> None:
         """End the calls that have reached the replica: streams at once, and others after `GRACE_SECONDS`."""
-        self._replica, self._handlers = None, {}
+        self._replica, self._handlers, self.fail_closed = None, {}, None
         self._follow_state()
         error = partial(unavailable, self.reason)
         calls = {context: scope for scope, context in self.app.running_calls() if not context.waits}

@@ -8,14 +8,13 @@ import socket
 
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.flag_types import socket_path
-from raftkv.server.config.tls import listener_tls
 from raftkv.server.config.tls_settings import Port
+from raftkv.server.member.member_tls import MemberTls
 from raftkv.server.member.resource_scope import completed
 from raftkv.server.ports import bind
 from raftkv.transport.http import HttpServer, ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.http.connection_budget import ConnectionBudget
-from raftkv.transport.http.tls import ListenerTls
 
 _REMEDIES = {
     errno.EADDRINUSE: "stop the program that uses it, or choose another",
@@ -42,6 +41,8 @@ class Listeners:
         budget: ConnectionBudget,
         closing: contextlib.AsyncExitStack,
         bound: dict[str, socket.socket] | None = None,
+        *,
+        tls: MemberTls,
     ) -> None:
         """Bind every URL of a flag.
 
@@ -52,6 +53,7 @@ class Listeners:
             budget: shared by all ports of the member.
             closing: receives the callback that closes the sockets.
             bound: sockets that listen already, by URL. Those of this flag are taken out of it.
+            tls: the member's certificates.
 
         Raises:
             StartError: a URL cannot be served.
@@ -62,8 +64,7 @@ class Listeners:
         self._urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
         self._sockets: list[socket.socket] = []
         self._servers: list[HttpServer] = []
-        self._tls: ListenerTls | None = None
-        """The loaded certificates, kept between servers so that a repair cannot fail on half-rotated files."""
+        self.tls = tls
         closing.callback(self.unbind)
         for url in self._urls:
             self._sockets.append(bound.pop(url) if bound and url in bound else self._bind(flag, url))
@@ -88,7 +89,7 @@ class Listeners:
                 app,
                 _duplicate(listener),
                 max_concurrent_streams=self._config.max_concurrent_streams,
-                tls=self._tls_of(url),
+                tls=self.tls.listener(self._port, url),
                 load=load,
                 budget=self.budget,
                 ping_seconds=ping_seconds,
@@ -99,14 +100,6 @@ class Listeners:
         self.addresses = tuple(
             url if socket_path(url) else server.address for url, server in zip(self._urls, self._servers, strict=True)
         )
-
-    def _tls_of(self, url: str) -> ListenerTls | None:
-        rules = listener_tls(self._config, self._port, url)
-        if rules is None:
-            return None
-        # All https URLs of a port have the same rules.
-        self._tls = self._tls or ListenerTls(rules)
-        return self._tls
 
     async def hand_over(self) -> None:
         """Give up the addresses, and move the clients to other members gradually. Call `stop` afterwards."""

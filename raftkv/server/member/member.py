@@ -26,6 +26,7 @@ from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.listeners import Listeners
+from raftkv.server.member.member_tls import MemberTls
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
@@ -164,16 +165,18 @@ class MemberServer:
         config, current, scope, repairs = self.config, self._current, ResourceScope(), RepairStatus()
         check_config(config)
         backup = Backup(config, scope)
-        connections = ConnectionBudget(self.memory)
-        clients = Listeners(config, "listen-client-urls", "client", connections, self._exit, self._bound)
-        peers = Listeners(config, "listen-peer-urls", "peer", connections, self._exit)
-        monitors = Listeners(config, "listen-metrics-urls", "client", connections, self._exit)
+        connections, tls = ConnectionBudget(self.memory), MemberTls(config)
+        clients = Listeners(config, "listen-client-urls", "client", connections, self._exit, self._bound, tls=tls)
+        peers = Listeners(config, "listen-peer-urls", "peer", connections, self._exit, tls=tls)
+        monitors = Listeners(config, "listen-metrics-urls", "client", connections, self._exit, tls=tls)
         data_dir = DataDir(config.data_dir, etcd_import_command(config))
         data_dir.lock()
         self._exit.callback(data_dir.close)
         for warning in data_dir.warnings():
             logger.warning(warning)
         make_files(config)
+        self._exit.callback(tls.stop)
+        tls.start()
         self._listeners = {"client": clients, "peer": peers}
         audit = self._open_audit_log()
         client_port = ClientPort(config, clients, scope, current, repairs, backup, memory=self.memory, audit=audit)
@@ -190,6 +193,7 @@ class MemberServer:
             peers,
             client_port,
             backup,
+            dial=tls.dialer(),
             memory=self.memory,
             audit=audit,
             clock=self._clock,

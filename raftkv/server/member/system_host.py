@@ -19,7 +19,6 @@ from raftkv.replica.state.membership import Membership
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.assembly import assemble, replica_options
 from raftkv.server.config import Config
-from raftkv.server.config.tls import dial_tls
 from raftkv.server.datadir.data_dir import member_directory
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.volume import DataVolume
@@ -74,6 +73,7 @@ class SystemHost:
         client_port: ClientPort,
         backup: Backup,
         *,
+        dial: Dialer,
         memory: MemoryBudget,
         audit: AuditLog | None,
         clock: Callable[[], float],
@@ -87,6 +87,7 @@ class SystemHost:
             peer_port: the bound sockets of --listen-peer-urls.
             client_port: serves the clients.
             backup: attached to each new replica.
+            dial: connects to the other members.
             memory: the member's budget.
             audit: the audit log, if any.
             clock: returns monotonic seconds, for the replica.
@@ -100,7 +101,7 @@ class SystemHost:
         self._backup = backup
         self._clock = clock
         self._collect_garbage = collect_garbage
-        self._dial = Dialer(dial_tls(config))
+        self._dial = dial
         self._rng = random.Random()
         self._flush_seconds = Histogram()
         self._log_disk = OsDisk()

@@ -18,12 +18,14 @@ READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, au
 class Caller(NamedTuple):
     """The identity behind a request: a user, and the auth revision at which it was authenticated.
 
-    If `member` is set, the request comes from a raftkv member itself.
+    If `member` is set, the request comes from a raftkv member itself. If `needs_auth` is set, it fails while
+    authentication is off.
     """
 
     user: str = ""
     revision: int = 0
     member: bool = False
+    needs_auth: bool = False
 
 
 MEMBER = Caller(member=True)

@@ -294,6 +294,7 @@ class AuthStore:
             self._switch(on=False)
             self._revoke_tokens(None)
             self._commit()
+            self._revoked(None)
 
     def _switch(self, *, on: bool) -> None:
         self.enabled = on

@@ -9,6 +9,7 @@ keys that it changes are left out, because either state may be the true one.
 
 from collections.abc import Iterable
 
+from raftkv import errors
 from raftkv.backup.snapshot.conversion import ALL_KEYS
 from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.pb import log_pb2, rpc_pb2
@@ -106,6 +107,8 @@ class SalvageReplay:
         """
         state, name, message = self.state, proposal.operation, proposal.message
         state.alarms.check(name, message)
+        if not state.auth.enabled and message.caller.needs_auth:
+            raise errors.AuthenticationOff
         if not state.auth.enabled or message.caller.member:
             return ""
         uses_lease = name == "lease_revoke" or any(put.lease for put in all_puts(proposal))

@@ -43,6 +43,7 @@ from raftkv.transport.http.asgi import (
     CERTIFICATE_USER,
     COUNTED_STREAM,
     DIRECT,
+    IDENTITY,
     TEXT,
     TRY_SEND,
     ASGIApp,
@@ -380,7 +381,8 @@ def _context(
     timeout = headers.get(b"grpc-timeout")
     deadline = None if timeout is None else deadline_of(timeout)
     user, account = scope.get(CERTIFICATE_USER, ""), scope.get(ACCOUNT)
-    return Context(scope["headers"], scope.get("client"), deadline, user, cancel_scope, push, try_send, account)
+    peer, identity = scope.get("client"), scope.get(IDENTITY, "")
+    return Context(scope["headers"], peer, deadline, user, cancel_scope, push, try_send, account, identity)
 
 
 def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:

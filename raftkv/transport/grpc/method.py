@@ -50,6 +50,7 @@ class Context:
         push: StreamResponses | None = None,
         try_send: Callable[[FramedMessages], bool] | None = None,
         account: Account | None = None,
+        identity: str = "",
     ) -> None:
         """Describe a call that has just arrived.
 
@@ -62,6 +63,7 @@ class Context:
             push: sends responses of a streaming call from outside its handler, if the server supports that.
             try_send: `StreamResponses.try_send`, if the server supports only that.
             account: that of the call's connection, if the server keeps one.
+            identity: what the connection has proved (`raftkv.transport.http.asgi.IDENTITY`).
         """
         self.account = account
         """The memory of the call's connection, if the server counts it."""
@@ -72,6 +74,10 @@ class Context:
         """Loop time (seconds) at which the call ends; None: never."""
         self.certificate_user = certificate_user
         """User named by the client's certificate, or an empty string."""
+        self.identity = identity
+        """What the connection has proved, or an empty string."""
+        self.needs_auth = False
+        """Whether the call is refused while authentication is off; set by an interceptor."""
         self.caller: Any = None
         """The authenticated caller; set by an interceptor."""
         self.writes = False

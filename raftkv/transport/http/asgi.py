@@ -34,6 +34,12 @@ ACCOUNT = "raftkv.account"
 CERTIFICATE_USER = "raftkv.certificate_user"
 """Key in a scope: the user named by the client's certificate, or an empty string."""
 
+IDENTITY = "raftkv.identity"
+"""Key in a scope: what the connection has proved. That is `UNIX_SOCKET`, or else the original `CERTIFICATE_USER`, which
+the JSON gateway clears."""
+UNIX_SOCKET = "unix:"
+"""The `IDENTITY` of a connection to a Unix socket, which the file system has admitted."""
+
 TEXT: Headers = ((b"content-type", b"text/plain; charset=utf-8"),)
 ONLY_TEXT: Headers = (*TEXT, (b"x-content-type-options", b"nosniff"))
 """Headers that also stop browsers from guessing another content type."""

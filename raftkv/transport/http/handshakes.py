@@ -20,7 +20,7 @@ from typing import cast
 from raftkv.transport.http.account import Account
 from raftkv.transport.http.limits import is_logged, peer_closed
 from raftkv.transport.http.pacer import Pacer
-from raftkv.transport.http.tls import ListenerTls, untrusted
+from raftkv.transport.http.tls import ListenerTls
 from raftkv.transport.http.tls_transport import RECORD_BYTES, TlsTransport
 
 logger = logging.getLogger(__name__)
@@ -136,7 +136,8 @@ class Handshakes:
         """Log why a handshake has failed."""
         if isinstance(error, ssl.SSLCertVerificationError):
             if is_logged(self._untrusted):
-                logger.warning("rejected the certificate of a connection at %s: %s", self._address, untrusted(error))
+                reason = self._tls.untrusted(error)
+                logger.warning("rejected the certificate of a connection at %s: %s", self._address, reason)
             self._untrusted += 1
         else:
             logger.debug("a TLS handshake failed: %s", error)

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from raftkv.transport.http.account import Account
-from raftkv.transport.http.asgi import ACCOUNT, CERTIFICATE_USER, Headers, Scope
+from raftkv.transport.http.asgi import ACCOUNT, CERTIFICATE_USER, IDENTITY, UNIX_SOCKET, Headers, Scope
 from raftkv.transport.http.hpack import ENTRY_BYTES, Decoder
 
 MAX_HEADER_BYTES: Final = 256 << 10
@@ -171,7 +171,9 @@ def _is_name(name: bytes) -> bool:
 def connection_scope(transport: asyncio.BaseTransport, user: str, account: Account) -> Scope:
     """Return the entries of an ASGI scope that are the same for all requests of a connection."""
     client, server = address_of(transport, "peername"), address_of(transport, "sockname")
-    return {"client": client, "server": server, CERTIFICATE_USER: user, ACCOUNT: account}
+    # A TCP connection that has been reset may lack addresses too, but only a Unix socket has a path.
+    identity = UNIX_SOCKET if isinstance(transport.get_extra_info("sockname"), str | bytes) else user
+    return {"client": client, "server": server, CERTIFICATE_USER: user, IDENTITY: identity, ACCOUNT: account}
 
 
 def address_of(transport: asyncio.BaseTransport, which: str) -> tuple[str, int] | None:

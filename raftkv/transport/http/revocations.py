@@ -4,9 +4,13 @@ OpenSSL's own check is not used, because it refuses every certificate whose CA h
 it. As in etcd, the signatures and dates of the lists are ignored: the file is trusted like the CA file.
 
 A file that is cut between two lists looks valid. So a list stays in force until another of the same issuer replaces it.
+
+An older list looks valid too. With a record, every entry therefore stays in force for good. The record is a text file
+with a line for each entry: the serial number in hexadecimal, a space, and the issuer's name as a JSON string.
 """
 
 import asyncio
+import json
 import logging
 import ssl
 import sys
@@ -15,7 +19,8 @@ from collections import Counter
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.system.files import stamp
+from raftkv.protocol.tls_report import series
+from raftkv.system.files import replacing, stamp, sync_name
 
 logger = logging.getLogger(__name__)
 
@@ -43,20 +48,29 @@ _Lists = dict[tuple[str, int], set[_Serial]]
 class Revocations:
     """The lists in one file, and the open connections that they have admitted."""
 
-    def __init__(self, path: Path) -> None:
-        """Load one list in DER, or any number of them in PEM.
+    def __init__(self, path: Path, record: Path | None = None) -> None:
+        """Load one list in DER, or any number of them in PEM. `record` is the file that keeps all entries ever seen.
 
         Raises:
-            ValueError: the file is missing or invalid.
+            ValueError: the lists are missing or invalid, or the record cannot be read.
         """
         self._path = path
         self._stamp = stamp(path)
-        self._lists = _read(path)
-        self._revoked = _entries(self._lists)
+        self._record = None if record is None else _Record(record)
+        self._lists: _Lists = {}
+        self._revoked: set[_Serial] = set()
+        self.unlisted: frozenset[int] = frozenset()
+        """The serial numbers that stay revoked although the file lacks them."""
+        self._accept(_read(path))
         self._problem = ""
         """Why the last reload failed. It is logged only once."""
         self._chains: dict[asyncio.Transport, list[_Serial]] = {}
         self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def serials(self) -> frozenset[int]:
+        """All revoked serial numbers."""
+        return frozenset(one.number for one in self._revoked)
 
     def admit(self, transport: asyncio.Transport) -> None:
         """Check a connection after its handshake, and abort it if its chain is revoked later.
@@ -64,7 +78,7 @@ class Revocations:
         Raises:
             CertificateRefused: the certificate, or that of one of its CAs, is revoked.
         """
-        self._reload()
+        self.reload()
         chain = _chain(transport.get_extra_info("ssl_object"))
         if refusal := self._refusal(chain):
             raise CertificateRefused(refusal)
@@ -72,14 +86,22 @@ class Revocations:
         self._timer = self._timer or asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check)
 
     def _refusal(self, chain: list[_Serial]) -> str:
-        return next((f"certificate serial {one.number:x} revoked" for one in chain if one in self._revoked), "")
+        return next((f"certificate serial {one.number:x} revoked" for one in chain if self._is_revoked(one)), "")
+
+    def _is_revoked(self, serial: _Serial) -> bool:
+        if self._record is not None and _Serial(series(serial.number), serial.issuer) in self._revoked:
+            return True
+        return serial in self._revoked
 
     def _check(self) -> None:
         self._chains = {transport: chain for transport, chain in self._chains.items() if not transport.is_closing()}
         self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check) if self._chains else None
-        self._reload()
+        self.reload()
 
-    def _reload(self) -> None:
+    def reload(self) -> None:
+        """Load the file again if it has changed, and abort the connections that it revokes. Errors are logged."""
+        if self._record is not None:
+            self._record.save()
         found = stamp(self._path)
         if found == self._stamp:
             return
@@ -91,15 +113,79 @@ class Revocations:
                 logger.warning("%s; still using the previous list", error)
             return
         self._stamp, self._problem = found, ""
-        self._lists |= lists
-        self._revoked = _entries(self._lists)
-        if {one.number for one in self._revoked} != {one.number for one in _entries(lists)}:
-            issuers = "; ".join(sorted(issuer for issuer, _ in self._lists.keys() - lists.keys()))
-            logger.warning("%s lacks a list of %s; still using the previous list until a restart", self._path, issuers)
+        self._accept(lists)
         ended = [one for one, chain in self._chains.items() if self._refusal(chain) and not one.is_closing()]
         logger.info("reloaded the revocation list %s, which closes %d connections", self._path, len(ended))
         for transport in ended:
             transport.abort()
+
+    def _accept(self, lists: _Lists) -> None:
+        self._lists |= lists
+        self._revoked = _entries(self._lists) if self._record is None else self._record.add(_entries(lists))
+        self.unlisted = self.serials - {one.number for one in _entries(lists)}
+        if self.unlisted and self._record is not None:
+            logger.warning(
+                "%s lacks %d of the revocations that this member has seen, which stay in force. It comes from an older "
+                "copy of the cluster's directory: run `raftctl cluster sync`, and copy the folders again",
+                self._path,
+                len(self.unlisted),
+            )
+        elif self.unlisted:
+            issuers = "; ".join(sorted(issuer for issuer, _ in self._lists.keys() - lists.keys()))
+            logger.warning("%s lacks a list of %s; still using the previous list until a restart", self._path, issuers)
+
+
+class _Record:
+    """All entries that have ever been seen, and their file."""
+
+    def __init__(self, path: Path) -> None:
+        """Read the file, if it exists. Raise ValueError if that fails, because revoked certificates would work."""
+        self._path = path
+        self._entries: set[_Serial] = set()
+        self._unsaved = self._has_warned = False
+        try:
+            lines = path.read_bytes().splitlines()
+        except FileNotFoundError:
+            lines = []
+        except OSError as error:
+            reason = (error.strerror or str(error)).lower()
+            raise ValueError(f"cannot read the revoked certificates in {path}: {reason}: correct that") from error
+        for number, line in enumerate(lines, 1):
+            serial, _, issuer = line.partition(b" ")
+            try:
+                # Keep the number even if the rest of its line is damaged.
+                self._entries.add(_Serial(int(serial, 16), None))
+                self._entries.add(_Serial(int(serial, 16), str(json.loads(issuer))))
+            except ValueError:
+                logger.error(
+                    "line %d of %s is damaged, and may have revoked a certificate: copy a current folder", number, path
+                )
+
+    def add(self, entries: set[_Serial]) -> set[_Serial]:
+        """Add and save entries, and return all."""
+        self._unsaved |= not entries <= self._entries
+        self._entries |= entries
+        self.save()
+        return self._entries
+
+    def save(self) -> None:
+        """Write new entries durably. That is rare enough to block. After an error, the next call tries again."""
+        if not self._unsaved:
+            return
+        named = {one for one in self._entries if one.issuer is not None}
+        unnamed = {one.number for one in self._entries} - {one.number for one in named}
+        pairs = [*((one.number, one.issuer) for one in named), *((number, "") for number in unnamed)]
+        try:
+            self._path.parent.mkdir(0o700, exist_ok=True)
+            sync_name(self._path.parent)
+            with replacing(self._path) as file:
+                file.writelines(sorted(f"{number:x} {json.dumps(issuer)}\n".encode() for number, issuer in pairs))
+        except OSError as error:
+            if not self._has_warned:
+                logger.warning("cannot record revoked certificates in %s, and will try again: %s", self._path, error)
+            self._has_warned = True
+        else:
+            self._unsaved = self._has_warned = False
 
 
 def _entries(lists: _Lists) -> set[_Serial]:

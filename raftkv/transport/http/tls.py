@@ -25,28 +25,49 @@ logger = logging.getLogger(__name__)
 _DEFAULT_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """Ciphers for TLS 1.2: Python's default without its CBC suites, which Go does not offer either."""
 _HOST_MISMATCH = 62
+_OUTDATED = (9, 10)
+_UNKNOWN_CA = (2, 19, 20, 21)
 _REMEDIES = {
     7: "if two trusted CAs have the same name, issue certificates with key identifiers (authorityKeyIdentifier and "
     "subjectKeyIdentifier), or rename one CA; otherwise the CA file has another key than the CA that signed",
-    **dict.fromkeys((9, 10), "check the clocks, or renew it"),
+    **dict.fromkeys(_OUTDATED, "check the clocks, or renew it"),
     18: "add it to the CA file. If a CA signed it, its subject equals the CA's: issue it with another subject, or with "
     "key identifiers (authorityKeyIdentifier and subjectKeyIdentifier)",
-    **dict.fromkeys((2, 19, 20, 21), "add the CA that signed it to the CA file"),
+    **dict.fromkeys(
+        _UNKNOWN_CA, "add the CA that signed it to the CA file. If that CA is retired, replace the certificate instead"
+    ),
     26: "issue it with the extended key usages serverAuth and clientAuth",
     _HOST_MISMATCH: "add the host to its subject alternative names",
 }
 """Remedies by OpenSSL's verification error (X509_V_ERR_…). Without key identifiers, OpenSSL finds an issuer by its name
 alone, where Go tries the signature of each candidate. Python has no way to change that."""
+_GENERATED_REMEDIES = {
+    **dict.fromkeys(_OUTDATED, "check the clocks, or run `raftctl cluster renew` and copy the folders"),
+    **dict.fromkeys(
+        _UNKNOWN_CA,
+        "its CA is retired, foreign, or newer than this member's folder. Do not add that CA: run `raftctl cluster "
+        "sync`, and copy the current folders to both sides",
+    ),
+    _HOST_MISMATCH: "give that member its new address with `raftctl cluster move`",
+}
+"""The remedies that differ for files from `raftctl cluster`."""
 
 
 @dataclass(init=False, eq=False, repr=False, frozen=True, slots=True, kw_only=True)
-class _Versions:
-    """TLS versions and ciphers to accept."""
+class _Shared:
+    """The settings that listeners and outgoing connections share."""
 
     minimum: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2
     maximum: ssl.TLSVersion | None = None
     ciphers: tuple[str, ...] = ()
     """Ciphers for TLS 1.2, by their OpenSSL names."""
+    generated: bool = False
+    """Whether the files are from `raftctl cluster`, whose commands are then the remedies."""
+
+    def untrusted(self, error: ssl.SSLCertVerificationError) -> str:
+        """Return why a certificate was refused, with the remedy if there is a usual one."""
+        remedy = (_REMEDIES | _GENERATED_REMEDIES if self.generated else _REMEDIES).get(error.verify_code)
+        return f"{error.verify_message}: {remedy}" if remedy else error.verify_message
 
     def _configure(
         self, context: ssl.SSLContext, certificate: Path | None, key: Path | None, ca: Path | None
@@ -77,7 +98,7 @@ class _Versions:
 
 
 @dataclass(repr=False, frozen=True, slots=True, kw_only=True)
-class Tls(_Versions):
+class Tls(_Shared):
     """TLS settings of a listener. Certificates and keys are PEM files; the revocation list is PEM or DER."""
 
     certificate: Path
@@ -124,7 +145,7 @@ class Tls(_Versions):
 
 
 @dataclass(repr=False, frozen=True, slots=True, kw_only=True)
-class DialTls(_Versions):
+class DialTls(_Shared):
     """TLS settings of connections to other members."""
 
     certificate: Path | None = None
@@ -177,12 +198,6 @@ def _check_host(certificate: Mapping[str, Any], host: str | None) -> None:
         raise error
 
 
-def untrusted(error: ssl.SSLCertVerificationError) -> str:
-    """Return why a certificate was refused, with the remedy if there is a usual one."""
-    remedy = _REMEDIES.get(error.verify_code)
-    return f"{error.verify_message}: {remedy}" if remedy else error.verify_message
-
-
 def _problem(error: Exception, certificate: Path | None, key: Path | None, ca: Path | None) -> str:
     """Explain why TLS files could not be loaded, naming the file if possible."""
     for path, kind in ((certificate, "certificate"), (key, "key"), (ca, "certificate")):
@@ -206,8 +221,8 @@ def _no_password() -> str:
 class ListenerTls:
     """Authenticates the clients of a listener, and reloads its files when they change."""
 
-    def __init__(self, tls: Tls) -> None:
-        """Load the files.
+    def __init__(self, tls: Tls, revocations: Revocations | None = None) -> None:
+        """Load the files. `revocations` is `tls.revoked`, if that is loaded already.
 
         Raises:
             ValueError: a file is missing or invalid.
@@ -217,15 +232,28 @@ class ListenerTls:
         self._stamps = list(map(stamp, self._files))
         self._failure: object = None
         """The stamps and the error of a failed reload, which is logged only once."""
-        self._current = tls.context()
-        self._revocations = None if tls.revoked is None else Revocations(tls.revoked)
+        self.loaded = b"", b""
+        """The certificate and the CA bundle that are in use, in PEM."""
+        self._current = self._load()
+        self._revocations = revocations or (None if tls.revoked is None else Revocations(tls.revoked))
+        self.untrusted = tls.untrusted
+
+    def _load(self) -> ssl.SSLContext:
+        tls = self._tls
+        context = tls.context()
+        try:
+            # A file that changes in between has a new `stamp`, and is loaded again.
+            self.loaded = tls.certificate.read_bytes(), tls.client_ca.read_bytes() if tls.client_ca else b""
+        except OSError as error:
+            raise ValueError(f"cannot use the TLS file {error.filename}: {error.strerror}") from error
+        return context
 
     def current_context(self) -> ssl.SSLContext:
         """Return the context for a new handshake, after loading the files again if they have changed."""
         found = list(map(stamp, self._files))
         if found != self._stamps:
             try:
-                self._current = self._tls.context()
+                self._current = self._load()
             except ValueError as error:
                 # The next handshake tries again: the cause may be a permission or a limit, and fixing that does not
                 # change the file's `stamp`.

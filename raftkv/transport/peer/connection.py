@@ -23,7 +23,7 @@ from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.http.http2 import Http2Connection, SendQueue, unpadded
 from raftkv.transport.http.requests import MAX_HEADER_BYTES
 from raftkv.transport.http.revocations import CertificateRefused, Revocations
-from raftkv.transport.http.tls import DialTls, untrusted
+from raftkv.transport.http.tls import DialTls
 from raftkv.transport.peer.happy_eyeballs import first_connected, open_socket
 from raftkv.transport.peer.resolver import Resolver
 
@@ -371,10 +371,10 @@ class Dialer:
     """Connects to other members, with TLS for https URLs. Certificates are read for every connection, so replaced files
     take effect with the next one."""
 
-    def __init__(self, tls: DialTls | None = None) -> None:
-        """Without `tls`, servers are verified with the system's certificate authorities."""
+    def __init__(self, tls: DialTls | None = None, revocations: Revocations | None = None) -> None:
+        """Without `tls`, the system's CAs verify servers. `revocations` is `tls.revoked`, if that is loaded already."""
         self._tls = tls or DialTls()
-        self._revocations = None if self._tls.revoked is None else Revocations(self._tls.revoked)
+        self._revocations = revocations or (None if self._tls.revoked is None else Revocations(self._tls.revoked))
         self._resolver = Resolver()
         self._preferred: dict[str, str] = {}
         """The address of each host that last accepted a connection."""
@@ -414,7 +414,7 @@ class Dialer:
         except TimeoutError:
             raise ConnectionError(f"no response within {CONNECT_SECONDS:g} s") from None
         except ssl.SSLCertVerificationError as error:
-            raise ConnectionError(f"CERTIFICATE_VERIFY_FAILED: {untrusted(error)}") from error
+            raise ConnectionError(f"CERTIFICATE_VERIFY_FAILED: {self._tls.untrusted(error)}") from error
         except CertificateRefused as error:
             connection.close()
             raise ConnectionError(f"{error}: give that member a new certificate") from error

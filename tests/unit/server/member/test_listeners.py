@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.server.config import Config
 from raftkv.server.member.listeners import Listeners
+from raftkv.server.member.member_tls import MemberTls
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.http.connection_budget import ConnectionBudget
 from tests.support.certificates import Authority, trusting
@@ -21,7 +22,8 @@ async def test_the_next_server_keeps_a_certificate_whose_files_cannot_be_read(tm
     certificate, key = authority.issue("server")
     config = Config(listen_client_urls=("https://127.0.0.1:0",), cert_file=str(certificate), key_file=str(key))
     async with contextlib.AsyncExitStack() as closing, asyncio.timeout(WAIT_SECONDS):
-        listeners = Listeners(config, "listen-client-urls", "client", ConnectionBudget(MemoryBudget()), closing)
+        budget = ConnectionBudget(MemoryBudget())
+        listeners = Listeners(config, "listen-client-urls", "client", budget, closing, tls=MemberTls(config))
         closing.push_async_callback(listeners.stop)
         await listeners.serve(tell_user)
         await listeners.stop()
