@@ -145,10 +145,16 @@ class TlsReport:
         """
         try:
             fields = json.loads(text)
-            plain = (fields[name] for name in ("name", "fail_closed", "auth_enabled", "refused_calls", "folder"))
-            name, fail_closed, auth_enabled, refused, folder = plain
-            return cls(name, fail_closed, auth_enabled, refused, folder, _port(fields["client"]), _port(fields["peer"]))
-        except (KeyError, TypeError) as error:
+            return cls(
+                str(fields["name"]),
+                bool(fields["fail_closed"]),
+                None if fields["auth_enabled"] is None else bool(fields["auth_enabled"]),
+                int(fields["refused_calls"]),
+                str(fields["folder"]),
+                _port(fields["client"]),
+                _port(fields["peer"]),
+            )
+        except (KeyError, TypeError, OverflowError, RecursionError) as error:
             raise ValueError(f"unexpected contents of {PATH}: {error}") from error
 
 
@@ -161,5 +167,6 @@ def _port(fields: dict[str, Any] | None) -> PortReport | None:
 
 
 def _certificate(fields: dict[str, Any]) -> CertificateInfo:
-    others = (fields[name] for name in ("subject", "issuer", "fingerprint", "begins", "ends"))
-    return CertificateInfo(int(fields["serial"], 16), *others)
+    subject, issuer, fingerprint = (str(fields[name]) for name in ("subject", "issuer", "fingerprint"))
+    begins, ends = float(fields["begins"]), float(fields["ends"])
+    return CertificateInfo(int(fields["serial"], 16), subject, issuer, fingerprint, begins, ends)

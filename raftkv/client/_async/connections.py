@@ -195,7 +195,10 @@ class AsyncConnections:
                 if status.code is not Code.DEADLINE_EXCEEDED:
                     self._working.discard(target)
                 tls = self.settings.tls
-                return causes.explain(target, status.code, status.message, certificate=bool(tls and tls.certificate))
+                cause = causes.explain(target, status.code, status.message, certificate=bool(tls and tls.certificate))
+                if tls and tls.certificate and causes.may_be_own_certificate(cause):
+                    return await run_blocking(tls.validity_problem) or cause
+                return cause
         self.rotation.responded(target)
         if self.settings.follow_members:
             self._follower.start(self._follow_members)

@@ -15,6 +15,7 @@ NOT_SENT = "failed to connect"
 
 _NOT_RESOLVED = ("errors resolving", "DNS resolution failed")
 _UNTRUSTED = "the server's certificate is not trusted: give the CA that signed it"
+_EXPIRED = "the server's certificate has expired"
 _NO_CONNECTION = (f"{NOT_SENT} to all addresses; last error", f"{NOT_SENT}:", *_NOT_RESOLVED)
 _REFUSED_STREAM = r"RST_STREAM with error code 7\b"
 """REFUSED_STREAM (RFC 9113, section 8.7). grpcio itself repeats such a call only once."""
@@ -25,13 +26,15 @@ _CAUSES = {
     "No route to host|Network is unreachable": "no route to the host",
     "WRONG_VERSION_NUMBER": "the server does not use TLS: write http://",
     "is not in peer certificate|Hostname Verification": "the server's certificate is not valid for this host name",
-    "certificate has expired": "the server's certificate has expired",
+    "certificate has expired": _EXPIRED,
     # Another CA with the same name, such as one that was created again, fails in the check of the signature.
     "certificate signature failure": f"{_UNTRUSTED}. If two CAs have the same subject, rename one CA",
     "self.signed certificate(?! in)": f"{_UNTRUSTED}. If its subject is that of its CA, issue it with another subject",
     "CERTIFICATE_VERIFY_FAILED|(ECDSA|RSA) routines": _UNTRUSTED,
     "ALERT_CERTIFICATE_REQUIRED": "the server requires a client certificate",
-    "ALERT_UNKNOWN_CA|ALERT_BAD_CERTIFICATE": "the server does not accept the client certificate",
+    "ALERT_UNKNOWN_CA|ALERT_BAD_CERTIFICATE|ALERT_CERTIFICATE_EXPIRED": (
+        "the server does not accept the client certificate"
+    ),
     "(?i)timed out|timeout": NO_RESPONSE,
 }
 # grpcio reports a TLS alert after the handshake as "Unwrap failed".
@@ -84,6 +87,14 @@ def explain(target: str, code: Code, message: str, *, certificate: bool = False)
         problem = "may not trust the" if certificate else "may require a"
         return f"the server closed the connection: it {problem} client certificate, or may not use TLS"
     return f"the server closed the connection: if it uses TLS, write {HTTPS}"
+
+
+def may_be_own_certificate(cause: str) -> bool:
+    """Return whether a result of `explain` is what a client with an expired certificate sees.
+
+    The server's certificate is checked first. If that has expired, the client's has often expired with it.
+    """
+    return "client certificate" in cause or cause == _EXPIRED
 
 
 def explain_exception(target: str, error: OSError | ValueError) -> str:

@@ -4,6 +4,7 @@ import contextlib
 import os
 import socket
 import ssl
+import time
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
@@ -73,6 +74,23 @@ class ClientTls:
         # gRPC cannot skip the verification, so trust the certificate that the server presents now.
         roots, name = self._presented(address, seconds)
         return Credentials(roots, found.key, found.chain, name)
+
+    def validity_problem(self) -> str:
+        """Return why no server accepts the client's certificate at this time, with the remedy; empty if one may."""
+        from raftkv.protocol.tls_report import describe_pem
+
+        try:
+            chain = describe_pem(_pem(self.certificate, "certificate") or b"")
+        except (OSError, ValueError):
+            return ""
+        for one in chain[:1]:
+            begins, ends = (time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(when)) for when in (one.begins, one.ends))
+            if one.ends <= time.time():
+                remedy = "run `raftctl cluster renew`, and copy the folders" if one.cluster else "renew it"
+                return f"the client certificate {self.certificate} expired at {ends}: {remedy}"
+            if one.begins > time.time():
+                return f"the client certificate {self.certificate} is not valid before {begins}: check the clocks"
+        return ""
 
     def _presented(self, address: str, seconds: float) -> tuple[bytes, str]:
         """Return a server's certificate in PEM, and a name for which it is valid."""

@@ -1,11 +1,12 @@
 """Read-only diagnosis of a raftkv or etcd cluster, for `raftctl doctor`, `raftctl du` and the console.
 
 facts     the observations, as plain data
-gather    collects the facts; `pages` fetches /metrics, /readyz and certificates for it
+gather    collects the facts; `pages` fetches /metrics, /readyz and certificates for it, `tls_reports` what members
+          report of their certificates, and `folders` reads the client's own files
 relays    finds a way to members whose client URLs work only on their own machines
 histories sets members of other histories apart, and reports them
-rules     turns facts into a report without I/O, using `availability`, `repairs`, `data`, `speed`, `network` and
-          `backups` (with its table `backup_problems`)
+rules     turns facts into a report without I/O, using `availability`, `repairs`, `data`, `speed`, `network`,
+          `certificates`, `copies` and `backups` (with its table `backup_problems`)
 report    the findings, and the measurements of each member
 remedies  all the advice that a finding can give
 wording   formats numbers and lists

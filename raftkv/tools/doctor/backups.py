@@ -25,26 +25,45 @@ _UNCHECKED = "raftkv_backup_unchecked_seconds"
 
 def age_seconds(facts: Facts) -> float | None:
     """Return the age of the oldest change that is not uploaded; 0: there is none. None: no backup is known to exist."""
-    metrics = _of_leader(facts)
+    return _age_seconds(_of_leader(facts))
+
+
+def _age_seconds(metrics: MetricsPage) -> float | None:
     exists = metrics.total("raftkv_backup_oldest_revision") and not metrics.total(_PROBLEM, kind="missing")
     return metrics.total(_AGE) if exists else None
 
 
 def summary(facts: Facts) -> str:
     """Return a sentence on what the leader has uploaded and checked; empty if no member has --backup-url."""
-    if (age := age_seconds(facts)) is None:
-        wanted = any(_AGE in one.seen.after for one in facts.members)
-        return "Backup: nothing is known to be restorable." if wanted else ""
-    metrics = _of_leader(facts)
-    intact = _checked(facts, "intact", "checksums intact") or "checksums not checked yet"
-    verified = _checked(facts, "verified", "verified (replayed and matched)")
+    if not any(_AGE in one.seen.after for one in facts.members):
+        return ""
+    return f"Backup: {_progress(_of_leader(facts), facts.now)}."
+
+
+def state(metrics: MetricsPage, now: float) -> tuple[str, str]:
+    """Return the backup of a leader with these metrics at a Unix time: a word, and a sentence.
+
+    The word is none, stopped, failing, behind or current.
+    """
+    if _AGE not in metrics:
+        is_stopped = metrics.total("raftkv_backup_stopped")
+        return "stopped" if is_stopped else "none", "The leader has no --backup-url."
+    age, progress = _age_seconds(metrics), _progress(metrics, now)
+    is_behind = age is None or age > OLD_SECONDS + metrics.total("raftkv_backup_interval_seconds")
+    word = "failing" if metrics.total(_PROBLEM) else "behind" if is_behind else "current"
+    return word, f"{progress[0].upper()}{progress[1:]}."
+
+
+def _progress(metrics: MetricsPage, now: float) -> str:
+    if (age := _age_seconds(metrics)) is None:
+        return "nothing is known to be restorable"
+    intact = _checked(metrics, now, "intact", "checksums intact") or "checksums not checked yet"
+    verified = _checked(metrics, now, "verified", "verified (replayed and matched)")
     if metrics.total(_PROBLEM, kind="damaged"):
         intact, verified = "some objects are damaged or lost", verified or "not verified"
     if metrics.total(_PROBLEM, kind="mismatch"):
         verified = "the last verification has failed"
-    return (
-        f"Backup: uploaded up to {f'{duration(age)} ago' if age else 'now'}; {intact}; {verified or 'never verified'}."
-    )
+    return f"uploaded up to {f'{duration(age)} ago' if age else 'now'}; {intact}; {verified or 'never verified'}"
 
 
 def problems(facts: Facts) -> Iterator[Finding]:
@@ -198,12 +217,11 @@ def _setting(metrics: MetricsPage, label: str) -> str:
     return next((labels[label] for labels, _ in metrics.samples(_INFO)), "")
 
 
-def _checked(facts: Facts, check: str, result: str) -> str:
+def _checked(metrics: MetricsPage, now: float, check: str, result: str) -> str:
     """Return `result` with the revision and the time of a check; empty if none has passed."""
-    metrics = _of_leader(facts)
     if not (revision := metrics.total(f"raftkv_backup_{check}_revision")):
         return ""
-    seconds = facts.now - metrics.total(f"raftkv_backup_{check}_timestamp_seconds")
+    seconds = now - metrics.total(f"raftkv_backup_{check}_timestamp_seconds")
     when = f"{duration(max(seconds, 1))} ago" if seconds > -SKEW_SECONDS else "at an unknown time (the clocks differ)"
     return f"{result} up to revision {revision:.0f}, {when}"
 

@@ -6,15 +6,24 @@ from typing import NamedTuple
 
 from raftkv.client import Member, Status
 from raftkv.client._core.cluster import KeyHash
+from raftkv.protocol.tls_report import CertificateInfo
+from raftkv.tools.doctor.folders import OwnFiles
 from raftkv.tools.doctor.pages import MetricsPage
+from raftkv.tools.doctor.tls_reports import Answer
 
 MIN_READS = 5
 """Minimum number of successful reads needed to estimate the latency of a link from the fastest one."""
-CA_CERTIFICATE = "CA certificate"
-"""The `Certificate.use` of the authority that the client trusts."""
 NEEDS_ROOT = "only a user with the role root may request hashes"
 """The value of `Facts.unhashed` if the members have refused the user."""
 _ALARM = re.compile(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
+
+
+def published_release(metrics: MetricsPage, member: int) -> tuple[str, float] | None:
+    """Return the release of raftkv that a member has published, and its highest cluster version; None if unknown."""
+    for labels, number in metrics.samples("raftkv_member_cluster_version"):
+        if labels["member_id"] == f"{member:x}" and labels["version"]:
+            return labels["version"], number
+    return None
 
 
 class Sample(NamedTuple):
@@ -35,14 +44,13 @@ class ReadProbe(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """The validity of a certificate, in Unix time."""
+    """A certificate, and where it was found."""
 
     use: str
     """What it is for, such as "peer certificate"."""
     place: str
     """Its URL or file."""
-    begins: float
-    ends: float
+    info: CertificateInfo
 
 
 @dataclass(slots=True)
@@ -61,6 +69,8 @@ class Observation:
     """Reasons for the failed checks of /readyz, excluding the check `linearizable_read`."""
     hash: KeyHash | None = None
     certificates: list[Certificate] = field(default_factory=list)
+    """Those that its ports have presented or, failing that, that it has reported."""
+    tls: Answer = field(default_factory=Answer)
     is_stranger: bool = False
     """Whether a member of another history runs in this member's place. The observation is then empty."""
 
@@ -75,6 +85,11 @@ class Observation:
         if self.status:
             return self.status.member_id
         return next((int(labels["server_id"], 16) for labels, _ in self.after.samples("etcd_server_id")), 0)
+
+    @property
+    def own(self) -> list[CertificateInfo]:
+        """The member's certificates. If there are any, it is running, even if it refuses the client."""
+        return [one.info for one in self.certificates]
 
     @property
     def history(self) -> str:
@@ -163,11 +178,8 @@ class Observation:
     @property
     def published_version(self) -> str:
         """The version of raftkv that the member has published, with its cluster version; empty if it is unknown."""
-        published = self.after.samples("raftkv_member_cluster_version")
-        for labels, number in published:
-            if labels["member_id"] == f"{self.id:x}" and labels["version"]:
-                return f"raftkv {labels['version']}, which supports cluster version {number:g}"
-        return ""
+        found = published_release(self.after, self.id)
+        return f"raftkv {found[0]}, which supports cluster version {found[1]:g}" if found else ""
 
     @property
     def is_raftkv(self) -> bool:
@@ -213,8 +225,10 @@ class Facts:
     """What members of other histories reported."""
     stray_endpoints: list[Observation] = field(default_factory=list)
     """Given endpoints at which no member of this cluster responded."""
-    certificates: list[Certificate] = field(default_factory=list)
-    """The client's own certificate and CA certificate."""
+    own: OwnFiles = field(default_factory=OwnFiles)
+    """The client's TLS files."""
+    refused: bool = False
+    """Whether no member serves the client, because of certificates or because authentication is off."""
     unhashed: str = ""
     """Why the hashes of the members were not requested, or not all were returned."""
 

@@ -5,19 +5,15 @@ import contextlib
 import math
 import time
 from collections.abc import Sequence
-from pathlib import Path
-
-from cryptography import x509
 
 from raftkv import errors
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member, NotConnected
 from raftkv.client._core.causes import NO_RESPONSE
-from raftkv.client._core.endpoints import HTTPS, RELAY_MARK, target, with_scheme
+from raftkv.client._core.endpoints import HTTPS, target, with_scheme
 from raftkv.errors import NotSupportedForLearner
 from raftkv.protocol.status import Code
-from raftkv.tools.doctor import histories, pages, wording
+from raftkv.tools.doctor import certificates, histories, pages, tls_reports, wording
 from raftkv.tools.doctor.facts import (
-    CA_CERTIFICATE,
     MIN_READS,
     NEEDS_ROOT,
     Certificate,
@@ -27,6 +23,7 @@ from raftkv.tools.doctor.facts import (
     ReadProbe,
     Sample,
 )
+from raftkv.tools.doctor.folders import read_own_files
 from raftkv.tools.doctor.relays import list_members, relayed_endpoints
 
 OBSERVE_SECONDS = 3.0
@@ -37,6 +34,8 @@ HASHED_BYTES = 64 << 20
 """Largest store that is hashed without --hash. Hashing is costly, because it reads every value."""
 _PASSING = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.DATA_LOSS, Code.UNKNOWN)
 """Codes of errors that come from the state of the cluster, and not from the caller's settings."""
+_SERVER_CERTIFICATE = "server certificate"
+_PEER_CERTIFICATE = "peer certificate"
 
 
 class Observer:
@@ -51,7 +50,8 @@ class Observer:
         """Observe the members for `seconds`. With `hash_all`, compare stores of any size, without a time limit.
 
         Raises:
-            ClientError: no endpoint responds to anything, or the cluster refuses the credentials.
+            ClientError: no endpoint responds to anything, or the cluster refuses the credentials, and no finding
+                explains why.
         """
         members, refusal = await self._members()
         given = self._client.endpoints
@@ -66,25 +66,27 @@ class Observer:
             by_id = {one.id: one for one in seen if one.id}
             observed = {one.endpoint: one for one in seen}
             found = []
-            for member, certificates in zip(members, peers, strict=True):
+            for member, presented in zip(members, peers, strict=True):
                 endpoint = advertised[member.id]
                 one = by_id.get(member.id) or (await tasks[endpoint] if endpoint else _without_endpoint(member))
                 observed[one.endpoint] = one
                 if one.id not in (0, member.id):
                     one = Observation(endpoint, f"another member, {one.id:x}, responds at this URL")
-                one.certificates += await certificates
+                one.certificates += await presented
                 found.append(MemberFacts(member, one))
             for task in tasks.values():
                 task.cancel()
-        facts = Facts(found, seconds, time.time(), certificates=self._own_certificates())
+        for one in observed.values():
+            one.certificates += _reported_certificates(one)
+        facts = Facts(found, seconds, time.time(), own=await asyncio.to_thread(read_own_files, self._tls))
         if refusal is None:
             used = {one.seen.endpoint for one in found}
             facts.stray_endpoints = [one for one in seen if one.endpoint not in used and one.id not in advertised]
-        elif any(one.responds for one in seen):
-            facts.unlisted = _cause(refusal)
-            facts.members = [MemberFacts(Member(one.id, one.endpoint, [], [one.endpoint], False), one) for one in seen]
         else:
-            raise refusal
+            facts.unlisted, facts.members = _cause(refusal), list(map(_unlisted, seen))
+            facts.refused = isinstance(refusal, errors.AuthenticationOff) or not any(one.responds for one in seen)
+            if facts.refused and not certificates.explains_refusal(facts):
+                raise refusal
         histories.separate_strangers(facts, list(observed.values()))
         serving = [] if facts.unlisted else [one.seen for one in facts.members if one.seen.serves]
         facts.unhashed = await self._hash(serving, hash_all=hash_all)
@@ -98,7 +100,7 @@ class Observer:
         try:
             return sorted(await list_members(self._client), key=lambda member: member.name), None
         except ClientError as error:
-            passing = error.code in _PASSING or error.message == NotSupportedForLearner.TEXT
+            passing = error.code in _PASSING or isinstance(error, NotSupportedForLearner | errors.AuthenticationOff)
             if not passing or isinstance(error, errors.AuthFailed):
                 raise
             return [], error
@@ -124,8 +126,9 @@ class Observer:
             group.create_task(self._sample(seen, url, times))
             group.create_task(self._read(seen, url, times))
             scraping = group.create_task(self._scrape(seen, url, times[-1]))
-            if url.startswith(HTTPS) and RELAY_MARK not in url:
-                seen.certificates += await self._certificates("server certificate", [url], self._tls or ClientTls())
+            seen.tls = await tls_reports.ask(url, self._tls, self._client.timeout, self._client)
+            if seen.tls.presented:
+                seen.certificates.append(Certificate(_SERVER_CERTIFICATE, url, seen.tls.presented))
         if not scraping.result() and not seen.samples:
             # grpcio reports a TLS handshake that has timed out as a closed connection.
             seen.error = NO_RESPONSE
@@ -197,36 +200,30 @@ class Observer:
 
     async def _peer_certificates(self, member: Member) -> list[Certificate]:
         # No client certificate is needed: with TLS 1.3, a server sends its own before it refuses the client.
-        urls = [url for url in member.peer_urls if url.startswith(HTTPS)]
-        return await self._certificates("peer certificate", urls[:1], ClientTls())
+        for url in [url for url in member.peer_urls if url.startswith(HTTPS)][:1]:
+            if shown := await tls_reports.presented(url, ClientTls(), self._client.timeout):
+                return [Certificate(_PEER_CERTIFICATE, url, shown)]
+        return []
 
-    async def _certificates(self, use: str, urls: Sequence[str], tls: ClientTls) -> list[Certificate]:
-        found = []
-        for url in urls:
-            if data := await pages.certificate(url, tls, self._client.timeout):
-                with contextlib.suppress(ValueError):
-                    found.append(_validity(use, url, x509.load_der_x509_certificate(data)))
-        return found
 
-    def _own_certificates(self) -> list[Certificate]:
-        tls, found = self._tls or ClientTls(), []
-        for use, file in (("client certificate", tls.certificate), (CA_CERTIFICATE, tls.ca)):
-            with contextlib.suppress(OSError, ValueError):
-                if file:
-                    chain = x509.load_pem_x509_certificates(Path(file).read_bytes())
-                    validities = [_validity(use, str(file), one) for one in chain]
-                    # A chain expires with its earliest certificate. For a CA bundle take the latest, because the bundle
-                    # may still contain a CA that was replaced.
-                    found.append((max if file is tls.ca else min)(validities, key=lambda one: one.ends))
-        return found
+def _reported_certificates(seen: Observation) -> list[Certificate]:
+    """Return the certificates that a member reports for the ports that were not reached."""
+    report, uses = seen.tls.report, {one.use for one in seen.certificates}
+    ports = {_SERVER_CERTIFICATE: report.client, _PEER_CERTIFICATE: report.peer} if report else {}
+    # Only the commands of `raftctl cluster` can do without the address of a port.
+    found = {use: port.certificate for use, port in ports.items() if port and port.certificate.cluster}
+    return [Certificate(use, f"the {use} of {one.subject}", one) for use, one in found.items() if use not in uses]
+
+
+def _unlisted(seen: Observation) -> MemberFacts:
+    """Let an endpoint stand for a member. A certificate from `raftctl cluster` has the member's name."""
+    names = (one.subject.partition(":")[2] for one in seen.own if one.cluster)
+    name = next(filter(None, names), seen.endpoint)
+    return MemberFacts(Member(seen.id, name, [], [with_scheme(seen.endpoint)], False), seen)
 
 
 def _without_endpoint(member: Member) -> Observation:
     return Observation("", "it advertises no client URL that can be used" if member.client_urls else "")
-
-
-def _validity(use: str, place: str, found: x509.Certificate) -> Certificate:
-    return Certificate(use, place, found.not_valid_before_utc.timestamp(), found.not_valid_after_utc.timestamp())
 
 
 def _cause(error: ClientError) -> str:

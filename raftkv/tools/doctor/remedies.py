@@ -179,6 +179,19 @@ class Remedy(Enum):
     )
     RENEW_CLIENT = "Issue a new one and replace the file. Verify:"
     RENEW_CA = "Renew it with the same key, so that the certificates that it has signed stay valid. Verify:"
+    RENEW_ALL = "Renew all certificates, and copy the folders of all members and users. Members need no restart."
+    ROTATE_CA = "Replace the CAs. After each step, copy the folders of all members and users."
+    COPY_FOLDERS = (
+        "Copy the current folder to each of these members, or with the Helm chart store its Secrets again. Members "
+        "need no restart, and keep their data."
+    )
+    COPY_CREDENTIALS = "Copy the current folder of this user from the cluster's directory."
+    UPDATE_DIRECTORY = "Use the newest copy of the directory. If that is lost, update this one from the members."
+    REMOVE_REVOKED = "Remove it from the cluster."
+    ENABLE_AUTHENTICATION = (
+        "If keys are missing too, first check that the members have the right data directories. Otherwise enable "
+        "authentication, and repeat `raftctl cluster grant` for each user that the cluster has lost."
+    )
     NAME_PEERS = "Restart each member with the common names of all peer certificates in --peer-cert-allowed-cn."
     BYPASS_PROXY = "If a proxy is in the way, give the members' own client URLs as --endpoints."
     ONE_CLIENT_PORT = "If it is etcd, start it without --listen-client-http-urls, which moves /metrics to another port."

@@ -1,38 +1,12 @@
 """Applies all rules to the facts. Rules use neither I/O nor a clock, so equal facts give equal reports."""
 
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
 
-from raftkv.tools.doctor import availability, backups, data, histories, network, repairs, speed
-from raftkv.tools.doctor.facts import CA_CERTIFICATE, Facts, MemberFacts
+from raftkv.tools.doctor import availability, backups, certificates, data, histories, network, repairs, speed
+from raftkv.tools.doctor.facts import Facts, MemberFacts
 from raftkv.tools.doctor.remedies import Remedy, advise
 from raftkv.tools.doctor.report import SEVERITIES, Finding, MemberReport, Report
-from raftkv.tools.doctor.wording import duration, listed, plural
-
-EXPIRY_SECONDS = 30 * 86400
-"""Time before its expiry from which a certificate is reported."""
-EXPIRY_SHARE = 0.2
-"""Cap on `EXPIRY_SECONDS`, as a share of a certificate's lifetime. Short-lived ones are renewed late by design."""
-
-
-def certificates(facts: Facts) -> Iterator[Finding]:
-    """Report certificates that have expired or will soon."""
-    owned = [([one.name], found) for one in facts.members for found in one.seen.certificates]
-    for names, found in [*owned, *(([], found) for found in facts.certificates)]:
-        left = found.ends - facts.now
-        if left < min(EXPIRY_SECONDS, EXPIRY_SHARE * (found.ends - found.begins)):
-            when = f"expires in {duration(left)}" if left > 0 else f"expired {duration(-left)} ago"
-            own = Remedy.RENEW_CA if found.use == CA_CERTIFICATE else Remedy.RENEW_CLIENT
-            source = f"openssl s_client -connect {found.place.partition('://')[2]} </dev/null | openssl x509"
-            yield Finding(
-                "warning" if left > 0 else "critical",
-                "certificate",
-                names,
-                f"The {found.use} of {names[0] if names else 'this client'} {when}.",
-                [f"{found.place}: valid until {datetime.fromtimestamp(found.ends, UTC):%Y-%m-%d %H:%M} UTC."],
-                advise(Remedy.RENEW_MEMBER if names else own),
-                [f"{source if names else f'openssl x509 -in {found.place}'} -noout -enddate"],
-            )
+from raftkv.tools.doctor.wording import listed, plural
 
 
 def shared_ca(facts: Facts) -> Iterator[Finding]:
@@ -58,6 +32,7 @@ def blind_spots(facts: Facts) -> Iterator[Finding]:
 
 RULES = (
     histories.yielded_histories,
+    *certificates.RULES,
     availability.quorum,
     histories.other_histories,
     data.missing_space,
@@ -83,7 +58,6 @@ RULES = (
     backups.wrong_clock,
     backups.old_backup,
     backups.overdue_checks,
-    certificates,
     repairs.damaged_stores,
     availability.membership,
     shared_ca,
@@ -93,16 +67,17 @@ RULES = (
 
 
 def judge(facts: Facts) -> Report:
-    """Apply all rules."""
-    findings = sorted(
-        (found for rule in RULES for found in rule(facts)), key=lambda one: SEVERITIES.index(one.severity)
-    )
+    """Apply all rules or, if the cluster refuses the client, those that can explain that."""
+    findings = [found for rule in (certificates.RULES if facts.refused else RULES) for found in rule(facts)]
+    findings = sorted(certificates.without_effects(facts, findings), key=lambda one: SEVERITIES.index(one.severity))
     problems = [one for one in findings if one.severity != "note"]
     voters = availability.voters(facts)
     working = sum(availability.works(facts, one) for one in voters)
     tolerated = None
     summary = f"Found {plural(len(problems), 'problem')}." if problems else "Found no problem."
-    if any(one.seen.yields_to for one in facts.members):
+    if facts.refused:
+        summary += " Nothing else was examined, because no member serves this client."
+    elif any(one.seen.yields_to for one in facts.members):
         summary += " The cluster has yielded to another history."
     elif not availability.has_quorum(facts):
         summary += " No given endpoint has a quorum." if facts.unlisted else " The cluster has no quorum."

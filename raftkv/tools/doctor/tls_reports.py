@@ -38,9 +38,10 @@ async def ask(url: str, tls: ClientTls | None, seconds: float, client: AsyncClie
     shown = await presented(url, tls or ClientTls(), seconds)
     if url.startswith(HTTPS) and shown is None:
         return Answer()
-    if report := _decoded(await pages.get(url, PATH, tls, seconds)):
+    page = await pages.get(url, PATH, tls, seconds)
+    if report := _decoded(page):
         return Answer(report, verified=True, presented=shown)
-    if shown is not None:
+    if shown is not None and page == "":
         report = _decoded(await pages.get(url, PATH, replace(tls or ClientTls(), verify=False), seconds))
     return Answer(report, verified=False, presented=shown)
 

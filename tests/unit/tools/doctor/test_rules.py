@@ -11,6 +11,7 @@ from raftkv.client import Member, Status
 from raftkv.client._core.cluster import KeyHash
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import DRAIN_MESSAGE
+from raftkv.protocol.tls_report import CertificateInfo
 from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observation, ReadProbe, Sample
 from raftkv.tools.doctor.histories import separate_strangers
 from raftkv.tools.doctor.network import PINGS
@@ -587,7 +588,8 @@ def test_the_corrupt_alarm_is_no_loss_of_quorum(world: World) -> None:
 )
 def test_certificates(world: World, lifetime: float, left: float, found: list[str]) -> None:
     ends = NOW + left * DAY
-    world.seen[2].certificates = [Certificate("peer certificate", "https://m2:2380", ends - lifetime * DAY, ends)]
+    info = CertificateInfo(1, "m2", "CA", "", ends - lifetime * DAY, ends)
+    world.seen[2].certificates = [Certificate("peer certificate", "https://m2:2380", info)]
     assert world.found() == [f"{severity} certificate m2" for severity in found]
 
 
