@@ -1,5 +1,9 @@
 """console: a browser UI for the cluster."""
 
+import base64
+import contextlib
+import json
+
 import click
 from yaml import YAMLError
 
@@ -20,7 +24,8 @@ from raftkv.tools.doctor.relays import list_members
 @click.command("console", cls=Command)
 @click.option("--listen", default="0", metavar="[HOST:]PORT", help="Address of the page; default: a port on loopback.")
 @switch("--no-browser", help="Print the URL without opening it.")
-def console(*, listen: str, no_browser: bool) -> None:
+@switch("--read-only", help="Refuse to create, edit and delete keys.")
+def console(*, listen: str, no_browser: bool, read_only: bool) -> None:
     """Browse, watch and edit the cluster in a web browser.
 
     The page acts with the credentials of this command. Its URL contains a secret token: treat it like a password.
@@ -28,12 +33,14 @@ def console(*, listen: str, no_browser: bool) -> None:
     \b
     Examples:
       raftctl console
+      raftctl console --credentials raftkv-cluster/users/root --read-only
       raftctl console --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root
       raftctl console --listen 8080 --no-browser
     """
     client = session().async_client()
     site = console_pages()
-    connect(site, client, session().endpoints, session().tls(), ObjectFormat(_to_yaml, _from_yaml))
+    objects = ObjectFormat(_to_yaml, _from_yaml)
+    connect(site, client, session().endpoints, session().tls(), objects, user=_user(), read_only=read_only)
     try:
         listener = bind(listen)
     except ValueError as error:
@@ -47,6 +54,16 @@ def console(*, listen: str, no_browser: bool) -> None:
 
     if number := run_until_signal(run):
         raise Interrupted(number)
+
+
+def _user() -> str:
+    """Return the user that logs in, or that a token names; empty without either."""
+    if token := session()["auth-jwt-token"]:
+        # Only the members can verify the token. They have accepted it before the page is served.
+        with contextlib.suppress(ValueError, LookupError, TypeError):
+            return str(json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))["username"])
+        return "of the token"
+    return session().user
 
 
 def _to_yaml(value: bytes) -> str | None:

@@ -261,6 +261,11 @@ class Session:
         return bool(self._login[0])
 
     @property
+    def user(self) -> str:
+        """The user that logs in with a password; empty if none does."""
+        return self._login[0]
+
+    @property
     def login_seconds(self) -> float | None:
         """--dial-timeout, if it applies. As in etcdctl, it limits only the wait of a command that logs in."""
         seconds: float = self["dial-timeout"]

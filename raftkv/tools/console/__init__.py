@@ -1,6 +1,7 @@
 """A browser UI for any etcd v3 cluster. It reaches the cluster through `raftkv.client`; see docs/guides/console.md.
 
 site       the web server, which exposes Python functions to the page as JSON calls
+header     the calls that name the cluster and the user
 overview   the call for the health of the members
 keys       the calls that browse, edit and watch keys
 values     converts keys and values to and from text
@@ -14,6 +15,7 @@ from pathlib import Path
 
 from raftkv.client import AsyncClient, ClientTls
 from raftkv.tools.console.diagnosis import Diagnosis
+from raftkv.tools.console.header import Header
 from raftkv.tools.console.keys import KeyBrowser
 from raftkv.tools.console.listings import Listings
 from raftkv.tools.console.overview import Overview
@@ -35,6 +37,9 @@ def connect(
     endpoints: list[str],
     tls: ClientTls | None = None,
     objects: ObjectFormat | None = None,
+    *,
+    user: str = "",
+    read_only: bool = False,
 ) -> None:
     """Register the console's calls for a cluster, replacing those of an earlier `connect`.
 
@@ -44,12 +49,19 @@ def connect(
         endpoints: addresses that the overview prefers to the members' advertised URLs.
         tls: TLS settings of `client`, for HTTP requests such as /metrics.
         objects: shows stored objects as YAML; None: all values are shown as text or hexadecimal.
+        user: the login of `client`; empty: none, or that of its certificate.
+        read_only: refuse the calls that write.
     """
     keys, listings, diagnosis = KeyBrowser(client, objects), Listings(client), Diagnosis(client, tls)
     queues = Queues(client)
     site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.changes)
     writes = (keys.save, keys.delete, queues.run_schedule, queues.remove_schedule)
-    site.add_calls(*writes)
+    if read_only:
+        site.refuse_calls("This console was started with --read-only.", *writes)
+    else:
+        site.add_calls(*writes)
+    header = Header(client, tls, user, read_only=read_only)
+    site.add_calls(header.session, header.cluster)
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
     site.add_calls(diagnosis.doctor, diagnosis.usage)
     site.add_calls(queues.queue_names, queues.queue, queues.schedule)

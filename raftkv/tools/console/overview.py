@@ -1,4 +1,4 @@
-"""The members of a cluster: their health, alarms, size and request counters."""
+"""The members of a cluster: their health, alarms, size, certificates, backup and request counters."""
 
 import asyncio
 import re
@@ -7,11 +7,21 @@ from collections import Counter
 
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member, Status
 from raftkv.tools.console.site import Json
-from raftkv.tools.doctor import pages
+from raftkv.tools.doctor import backups, pages
+from raftkv.tools.doctor.certificates import is_due
+from raftkv.tools.doctor.facts import published_release
 from raftkv.tools.doctor.relays import list_members, relayed_endpoints
 
 PROBE_SECONDS = 2.0
 """Time limit for each request to a member, so that a dead member does not hold up the whole overview."""
+_CERTIFICATES = {
+    "cert-file": "server certificate",
+    "trusted-ca-file": "client CA",
+    "peer-cert-file": "peer certificate",
+    "peer-client-cert-file": "peer certificate",
+    "peer-trusted-ca-file": "peer CA",
+}
+"""What the file of each flag is called."""
 _ALARM = re.compile(r"alarm:\s*(\w+)")
 
 
@@ -52,22 +62,45 @@ class Overview:
         found: Json = {"endpoint": endpoint}
         try:
             status = await self._client.admin.status(endpoint, timeout=PROBE_SECONDS)
-            found |= _status(status) | {"requests": await self._requests(endpoint), "time": time.monotonic()}
+            page = await pages.fetch(self._client, endpoint, "/metrics", self._tls, PROBE_SECONDS)
+            found |= _status(status) | _measured(pages.MetricsPage(page or ""), status) | {"time": time.monotonic()}
             if not status.is_learner:
                 found["readSeconds"] = await self._client.admin.health(endpoint, timeout=PROBE_SECONDS)
         except (ClientError, ValueError) as error:
             found["problem"] = str(error)
         return found
 
-    async def _requests(self, endpoint: str) -> dict[str, int] | None:
-        """Return the number of calls by method since the member started; None if it does not serve /metrics."""
-        metrics = pages.MetricsPage(
-            await pages.fetch(self._client, endpoint, "/metrics", self._tls, PROBE_SECONDS) or ""
-        )
-        counts: Counter[str] = Counter()
-        for labels, count in metrics.samples("grpc_server_started_total"):
-            counts[labels["grpc_method"]] += int(count)
-        return +counts if counts else None
+
+def _measured(metrics: pages.MetricsPage, status: Status) -> Json:
+    """Return what only the metrics tell. etcd has just the requests, and a member behind a proxy may have nothing."""
+    found: Json = {"requests": _requests(metrics)}
+    if release := published_release(metrics, status.member_id):
+        found |= {"release": release[0], "certificates": _certificates(metrics)}
+        if status.is_leader:
+            found["backup"] = dict(zip(("state", "note"), backups.state(metrics, time.time()), strict=True))
+    return found
+
+
+def _requests(metrics: pages.MetricsPage) -> dict[str, int] | None:
+    """Return the number of calls by method since the member started; None if it does not serve /metrics."""
+    counts: Counter[str] = Counter()
+    for labels, count in metrics.samples("grpc_server_started_total"):
+        counts[labels["grpc_method"]] += int(count)
+    return +counts if counts else None
+
+
+def _certificates(metrics: pages.MetricsPage) -> list[Json]:
+    """Return the use and the expiry, in Unix time, of each certificate and CA, and whether its renewal is due."""
+    starts = metrics.samples("raftkv_certificate_start_timestamp_seconds")
+    expiries = metrics.samples("raftkv_certificate_expiry_timestamp_seconds")
+    return [
+        {
+            "use": _CERTIFICATES.get(labels["flag"], "certificate"),
+            "ends": ends,
+            "due": is_due(begins, ends, time.time()),
+        }
+        for (labels, ends), (_, begins) in zip(expiries, starts, strict=True)
+    ]
 
 
 def _status(status: Status) -> Json:

@@ -9,6 +9,7 @@ endless responses would block every other request. WebSockets do not count towar
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import json
 import secrets
@@ -78,6 +79,16 @@ class Site:
         a WebSocket, and each result is a message. A function replaces an earlier one of the same name.
         """
         self._calls |= {f"api/{function.__name__}": function for function in functions}
+
+    def refuse_calls(self, reason: str, *functions: Callable[..., Any]) -> None:
+        """Answer the calls of these coroutine functions with the status 403 and a reason, without running them."""
+        for function in functions:
+
+            @functools.wraps(function)
+            async def refuse(**_: object) -> None:
+                raise SiteError(reason, 403)
+
+            self.add_calls(refuse)
 
     def ticket(self) -> str:
         """Return a single-use path segment that redirects to the URL with the token.

@@ -75,8 +75,8 @@ export class KeyDetail {
     const header = html(
       "header",
       html("h2.mono", showKey(key)),
-      button("Edit", () => openEditor(key, current, done), { disabled: !current }),
-      button("Delete", () => confirmDelete(key, current, done), { disabled: !current }),
+      button("Edit", () => openEditor(key, current, done), { class: "writes", disabled: !current }),
+      button("Delete", () => confirmDelete(key, current, done), { class: "writes", disabled: !current }),
     );
     update(this.element, header, html("div.content", this.comparison ? this.past() : this.present()), this.history());
   }

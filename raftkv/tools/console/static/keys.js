@@ -34,7 +34,7 @@ export function keysPage(page) {
   poll(0.3, { signal: page.signal, report() {} }, async () => detail?.stale && detail.load());
   if (query.get("key")) select(query.get("key"), Number(query.get("revision")));
   query.delete("revision");
-  const create = button("New key", () => openEditor(tree.cursor?.parent.path ?? "", null, select));
+  const create = button("New key", () => openEditor(tree.cursor?.parent.path ?? "", null, select), { class: "writes" });
   return html(
     "div.keys",
     html("div.card.pane", html("header", prefixField(page, restart, apply), create), tree.element),

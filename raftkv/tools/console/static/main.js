@@ -1,4 +1,5 @@
+import { sessionLine } from "./header.js";
 import { consolePages } from "./pages.js";
 import { startShell } from "./shell.js";
 
-startShell("console", consolePages);
+startShell("console", consolePages, sessionLine());

@@ -1,4 +1,4 @@
-// The members of the cluster, with health, alarms, size and request rates.
+// The members of the cluster, with health, alarms, size, certificates, backup and request rates.
 
 import { call, poll } from "./api.js";
 import { badge, card, html, stat, svg, table, update } from "./dom.js";
@@ -10,6 +10,8 @@ const REMEDIES = {
   NOSPACE: "The cluster refuses writes. Delete keys and compact. With etcd, also defragment and run raftctl alarm disarm.",
   CORRUPT: "The data of a member differs from that of the others. Replace this member.",
 };
+const BACKUP_TONES = { current: "good", behind: "warn", stopped: "warn", failing: "bad" };
+const DAY_SECONDS = 86400;
 
 export function overviewPage(page) {
   const element = html("div.stack", html("p.empty", "Asking the members…"));
@@ -20,7 +22,7 @@ export function overviewPage(page) {
     const rates = requestRates(previous, members);
     previous = members;
     if (rates) samples = [...samples, rates].slice(-SAMPLES);
-    update(element, summary(members), memberTable(members), requestCharts(members, samples));
+    update(element, summary(members), upkeep(members), memberTable(members), requestCharts(members, samples));
   });
   return element;
 }
@@ -62,6 +64,42 @@ function summary(members) {
   );
 }
 
+/** Return the release, the certificates and the backup. etcd reports none of them. */
+function upkeep(members) {
+  const releases = [...new Set(members.map(({ release }) => release).filter(Boolean))].sort();
+  if (!releases.length) return null;
+  const api = members.find(({ release }) => release).version;
+  const mixed = releases.length > 1;
+  const note = mixed ? "The members run different releases." : `with the API of etcd ${api}`;
+  const { state = "unknown", note: progress = "The leader has not responded." } =
+    members.find(({ backup }) => backup)?.backup ?? {};
+  return html(
+    "div.card.stats",
+    stat("Release", `raftkv ${releases.join(", ")}`, note, mixed ? "warn" : ""),
+    certificates(members),
+    stat("Backup", state[0].toUpperCase() + state.slice(1), progress, BACKUP_TONES[state]),
+  );
+}
+
+const firstToExpire = (certificates = []) => certificates.toSorted((one, other) => one.ends - other.ends)[0];
+const day = (certificate) => new Date(certificate.ends * 1000).toISOString().slice(0, 10);
+const daysLeft = ({ ends }) => Math.floor((ends - Date.now() / 1000) / DAY_SECONDS);
+const expiryTone = (certificate) => (daysLeft(certificate) < 0 ? "bad" : certificate.due ? "warn" : "");
+
+function certificates(members) {
+  const all = members.flatMap(({ name, certificates = [] }) => certificates.map((one) => ({ name, ...one })));
+  const first = firstToExpire(all);
+  if (!first) return stat("Certificates", "None", "The members do not use TLS.");
+  const days = daysLeft(first);
+  const note = `The ${first.use} of ${first.name} ${days < 0 ? "expired" : "expires first,"} on ${day(first)}.`;
+  return stat("Certificates", days < 0 ? "Expired" : `${plural(days, "day")} left`, note, expiryTone(first));
+}
+
+function expiry({ certificates }) {
+  const first = firstToExpire(certificates);
+  return first ? html(`span.date.${expiryTone(first)}`, { title: first.use }, day(first)) : "–";
+}
+
 function role({ leader, learner, term }) {
   if (learner) return badge("learner", "info");
   if (term == null) return "–";
@@ -69,13 +107,16 @@ function role({ leader, learner, term }) {
 }
 
 function memberTable(members) {
-  const headings = ["Member", "Role", "Health", "Endpoint", "Version", "#Term", "#Commit index", "#Size", "#Read"];
+  const tls = members.some(({ certificates }) => certificates?.length);
+  const facts = ["Member", "Role", "Health", "Endpoint", "Version", ...(tls ? ["Expires"] : [])];
+  const headings = [...facts, "#Term", "#Commit index", "#Size", "#Read"];
   const rows = members.map((member) => [
     [html("b", member.name), html("br"), html("small.mono", member.id)],
     role(member),
     member.problem ? html("span.bad", member.problem) : html("span.good", "healthy"),
     html("span.mono", member.endpoint),
-    member.version ?? "–",
+    member.release ?? member.version ?? "–",
+    ...(tls ? [expiry(member)] : []),
     number(member.term),
     number(member.commit),
     size(member.size),

@@ -6,13 +6,14 @@ import { html, update } from "./dom.js";
  * Show the page that the URL's fragment names, by default the first one.
  *
  * A page's `create` returns its element. It receives the fragment's `query`, a `signal` that is aborted when the user
- * leaves the page, and `report`, which shows an error or, without an argument, hides it.
+ * leaves the page, and `report`, which shows an error or, without an argument, hides it. `line` is shown below the
+ * navigation of every page.
  */
-export function startShell(product, pages) {
+export function startShell(product, pages, line = "") {
   const links = Object.entries(pages).map(([name, { title }]) => html("a", { href: `#${name}` }, title));
   const brand = html("span.brand", html("b", "raftkv"), ` ${product}`);
   const main = html("main");
-  document.body.append(html("header.top", brand, html("nav", { "aria-label": "Pages" }, links)), main);
+  document.body.append(html("header.top", brand, html("nav", { "aria-label": "Pages" }, links)), line, main);
   let visit;
 
   function navigate() {
