@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 from raftkv.tools.doctor.availability import voters
-from raftkv.tools.doctor.copies import Copies, authentication_off, missed_copies, revoked_members, unverified
+from raftkv.tools.doctor.copies import Copies, authentication_off, copy_caveats, missed_copies, revoked_members
 from raftkv.tools.doctor.facts import Certificate, Facts
 from raftkv.tools.doctor.remedies import Remedy, advise
 from raftkv.tools.doctor.report import Finding
@@ -63,7 +63,7 @@ def expiry(facts: Facts) -> Iterator[Finding]:
         places.setdefault(f"{datetime.fromtimestamp(found.info.ends, UTC):%Y-%m-%d %H:%M}", []).append(found.place)
     evidence = [f"{listed(some)}: valid until {time} UTC." for time, some in places.items()]
     if all(found.info.cluster for _, found in due):
-        evidence += unverified(facts.members)
+        evidence += copy_caveats(facts.members)
         remedies, commands = _from_directory(facts, copies, rotate=authority is not None)
     else:
         remedies, commands = _from_elsewhere(due)

@@ -6,7 +6,7 @@ client's credentials and the directory around these are each compared with it.
 
 import os
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -171,12 +171,12 @@ class Copies:
         return f"raftctl cluster {words}" + (f" --dir {shlex.quote(directory.path)}" if directory else "")
 
     def copy_commands(self, members: Iterable[MemberFacts]) -> list[str]:
-        """Return the commands that copy the folders of members. FOLDER stands for a path that one has not reported."""
+        """Return the commands that copy the folders of those members that have reported their paths."""
         directory, commands = self._facts.own.directory, []
         for one in members:
             report = one.seen.tls.report
             source = os.path.join(directory.path if directory else DEFAULT_DIRECTORY, "members", one.name)
-            target = report.folder if report else "FOLDER"
+            target = report.folder if report else ""
             url = urlsplit(next(iter((*one.member.peer_urls, *one.member.client_urls)), ""))
             host = url.netloc.rpartition(":")[0]
             if target and not endpoints.is_local(url.netloc):
@@ -194,10 +194,12 @@ class Copies:
         return [f"cp -R {shlex.quote(source)}/. {shlex.quote(os.path.dirname(own.certificate_file) or '.')}"]
 
 
-def unverified(members: Iterable[MemberFacts]) -> list[str]:
-    """Return a line of evidence if the commands have paths that a stranger may have sent."""
-    names = [one.name for one in members if one.seen.tls.report and not one.seen.tls.verified]
-    return [f"{listed(names)} could not be verified, so check the paths before you copy."] if names else []
+def copy_caveats(members: Sequence[MemberFacts]) -> Iterator[str]:
+    """Yield evidence for the members that `Copies.copy_commands` omits, or whose path a stranger may have sent."""
+    if unknown := [one.name for one in members if not (one.seen.tls.report and one.seen.tls.report.folder)]:
+        yield f"No command below copies to {listed(unknown)}, because the path there is unknown."
+    if doubtful := [one.name for one in members if one.name not in unknown and not one.seen.tls.verified]:
+        yield f"{listed(doubtful)} could not be verified, so check the path before you copy."
 
 
 def missed_copies(facts: Facts) -> Iterator[Finding]:
@@ -205,7 +207,7 @@ def missed_copies(facts: Facts) -> Iterator[Finding]:
     copies = Copies(facts)
     gaps = {one.name: found for one in facts.members if (found := copies.gaps(one))}
     behind = [one for one in facts.members if one.name in gaps]
-    evidence = [*(gap.sentence for found in gaps.values() for gap in found), *unverified(behind)]
+    evidence = [*(gap.sentence for found in gaps.values() for gap in found), *copy_caveats(behind)]
     is_critical = facts.refused or any(gap.is_critical for found in gaps.values() for gap in found)
     severity: Severity = "critical" if is_critical else "warning"
     commands = [copies.command("sync"), *copies.copy_commands(behind)]

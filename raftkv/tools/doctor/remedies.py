@@ -186,7 +186,10 @@ class Remedy(Enum):
         "need no restart, and keep their data."
     )
     COPY_CREDENTIALS = "Copy the current folder of this user from the cluster's directory."
-    UPDATE_DIRECTORY = "Use the newest copy of the directory. If that is lost, update this one from the members."
+    UPDATE_DIRECTORY = (
+        "Use the newest copy of the directory. If that is lost, update this one from the members, and then copy the "
+        "folders of all members and users."
+    )
     REMOVE_REVOKED = "Remove it from the cluster."
     ENABLE_AUTHENTICATION = (
         "If keys are missing too, first check that the members have the right data directories. Otherwise enable "
