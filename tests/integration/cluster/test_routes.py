@@ -31,6 +31,7 @@ TABLE = """
     client  stranger /grpc.reflection.          v1.ServerReflection/ServerReflectionInfo
     client  stranger /grpc.reflection.          v1alpha.ServerReflection/ServerReflectionInfo
     client  stranger /                          metrics health version livez readyz debug/vars debug/stacks
+    client  stranger /                          certificates
     client  stranger /livez/                    serializable_read
     client  stranger /readyz/                   data_corruption serializable_read linearizable_read non_learner
     client  user     /etcdserverpb.Cluster/     MemberList
@@ -95,7 +96,7 @@ CREDENTIALS = (
 class Site:
     """A member with users, mutual TLS on all listeners, and a CA for each of clients and members."""
 
-    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
+    def __init__(self, directory: Path, stack: contextlib.ExitStack, *more_flags: str) -> None:
         clients, peers = Authority(directory / "clients", "clients"), Authority(directory / "peers", "peers")
         pairs = {name: clients.issue(name) for name in ("root", "owner", "ann", "roleless", "deleted")} | {
             "": (),
@@ -104,10 +105,11 @@ class Site:
             "expired": clients.issue("root", file="expired", expired=True),
             "revoked": clients.issue("root", file="revoked"),
             "member": peers.issue("root"),
+            "member:a": clients.issue("member:a", file="member-a"),
             "revoked-member": peers.issue("revoked"),
         }
         (metrics,) = free_ports(1)
-        flags = [*CHEAP, "--enable-pprof", f"--listen-metrics-urls=https://127.0.0.1:{metrics}"]
+        flags = [*CHEAP, *more_flags, "--enable-pprof", f"--listen-metrics-urls=https://127.0.0.1:{metrics}"]
         for prefix, ca, revoked in (("", clients, "revoked"), ("peer-", peers, "revoked-member")):
             files = zip(("cert", "key", "trusted-ca"), (*ca.issue("server"), ca.file), strict=True)
             flags += [f"--{prefix}{flag}-file={file}" for flag, file in files]
@@ -245,6 +247,25 @@ def test_every_route_serves_exactly_the_credentials_in_the_table(site, listener,
             if served and path.endswith("/AuthDisable"):
                 site.reset()
     assert "trusts the CA of the clients" not in site.member.log()
+
+
+def test_failing_closed_refuses_users_on_every_route(tmp_path):
+    monitoring = ("/grpc.health.", "/metrics", "/health", "/livez", "/readyz", "/certificates")
+    with contextlib.ExitStack() as stack:
+        site = Site(tmp_path, stack, "--fail-closed")
+        site.reset()
+        site.root.auth.disable()
+        for path in (path for listener, path in ROUTES if listener == "client"):
+            for credential in (Credential("", "owner"), Credential("", "nameless", "root")):
+                for protocol, answer in site.answers("client", path, credential):
+                    refused = errors.AuthenticationOff.TEXT in answer
+                    assert refused != path.startswith(monitoring), (path, protocol, credential, answer)
+        for name in ("root", "member:a"):
+            answers = dict(site.answers("client", "/etcdserverpb.KV/Range", Credential("", name)))
+            answers |= site.answers("client", "/debug/vars", Credential("", name))
+            assert len(answers) == 4
+            assert not [one for one in answers.values() if "error" in one or "raftkv:" in one or "refused" in one]
+        assert site.member.log().count("refusing clients other than root") == 1
 
 
 async def test_the_table_has_every_route_that_a_member_serves(tmp_path, monkeypatch):

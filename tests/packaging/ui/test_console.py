@@ -15,10 +15,12 @@ from playwright.sync_api import Dialog, Page, expect
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import compress
 from raftctl.kubernetes.objects import decode
+from raftkv import __version__
 from raftkv.client import Client, Run
 from raftkv.testing import until
 from tests.packaging.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
 from tests.support.certificates import Authority
+from tests.support.folders import sole_member
 from tests.support.raftctl import LONG_TIMEOUTS, raftctl
 from tests.support.restoring import restored
 from tests.support.servers import KINDS, serve, serve_tls
@@ -428,3 +430,29 @@ def test_a_draft_is_not_discarded_without_asking(page: Page, client: Client, url
     assert client.get("k").value == b'{"a":1,"b":3}'
     page.get_by_role("button", name="version 2").click()
     expect(page.locator("del, ins")).to_have_text(['- "b": 2', '+ "b": 3'])
+
+
+def test_every_page_names_the_cluster_and_the_user_and_read_only_refuses_writes(page: Page, tmp_path: Path) -> None:
+    with sole_member(tmp_path, f"--backup-url=file://{tmp_path}/archive") as root:
+        root.put("a", "1")
+        credentials = f"--credentials={tmp_path}/users/root"
+        with console(root.endpoints[0], credentials, "--read-only") as url:
+            page.goto(url)
+            expect(figure(page, "Release")).to_have_text(f"raftkv {__version__}")
+            expect(figure(page, "Certificates")).to_have_text("364 days left")
+            expect(figure(page, "Backup")).to_have_text("Current")
+            check_usable(page)
+            for link in named(page, "navigation", "Pages").get_by_role("link").all():
+                link.click()
+                line = named(page, "group", "Session")
+                expect(line).to_contain_text(f"Cluster {root.admin.status().cluster_id:x} (a) at 127.0.0.1:")
+                expect(line).to_contain_text("User rootread-only")
+            page.goto(url + "#keys?key=a")
+            expect(named(page, "group", "Value")).to_have_text("1")
+            expect(page.get_by_role("button", name=re.compile("^(Edit|Delete|New key)$"))).to_have_count(0)
+            assert page.evaluate("document.documentElement.scrollHeight <= innerHeight")
+            revision = root.get("a").mod_revision
+            for call, more in (("save", {"text": "2"}), ("delete", {})):
+                response = page.request.post(f"{url}api/{call}", data={"key": "a", "revision": revision} | more)
+                assert (response.status, response.text()) == (403, "This console was started with --read-only.")
+        assert root.get("a").value == b"1"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.transport.http import Tls, revocations
-from raftkv.transport.http.tls import DialTls
+from raftkv.transport.http.tls import DialTls, ListenerTls
 from raftkv.transport.peer.connection import Dialer, UnaryConnection
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, ask, serving
@@ -131,3 +131,45 @@ async def test_a_member_sends_nothing_more_to_a_revoked_member(world):
             await asyncio.sleep(0.01)
         with pytest.raises(ConnectionError, match="revoked: give that member a new certificate"):
             await dialer.connect(url, UnaryConnection(server.address))
+
+
+async def served(world: World, record: Path | None, *clients: ssl.SSLContext) -> list[str]:
+    """Start a listener, and return what it makes of each client."""
+    async with serving(ListenerTls(world.tls, revocations.Revocations(world.lists, record))) as server:
+        return [await ask(server, one) for one in clients]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("serial", [0, 2], ids=["random serials", "equal serials"])
+async def test_a_record_keeps_every_entry(world, tmp_path, serial):
+    (_, ann), (bobs, bob) = world.client(world.east, "ann", serial), world.client(world.west, "bob", serial)
+    record = tmp_path / "revoked/client"
+    world.publish(world.west.revoke(bobs))
+    assert await served(world, record, ann, bob) == ["ann", "refused"]
+    world.publish(world.west.revoke())
+    assert await served(world, record, ann, bob) == ["ann", "refused"]
+    assert await served(world, None, ann, bob) == ["ann", "bob"]
+
+
+async def test_only_with_a_record_does_an_entry_revoke_its_series(world, tmp_path):
+    first = 0xABC << 140
+    (anns, _), (_, renewed) = world.client(world.east, "ann", first), world.client(world.east, "ann2", first + 7)
+    world.publish(world.east.revoke(anns))
+    assert await served(world, tmp_path / "record", renewed) == ["refused"]
+    assert await served(world, None, renewed) == ["ann2"]
+
+
+async def test_a_record_survives_damage_and_failed_writes(world, tmp_path, caplog):
+    record = tmp_path / "missing/revoked/client"
+    world.publish(world.east.revoke(world.client(world.east, "ann", 0xA << 40)[0]))
+    loaded = revocations.Revocations(world.lists, record)
+    loaded.reload()
+    assert (loaded.serials, caplog.text.count("cannot record")) == ({0xA << 40}, 1)
+    (tmp_path / "missing").mkdir()
+    loaded.reload()
+    record.write_bytes(b"\xff\n" + record.read_bytes() + b'b0000000000 "cut')
+    world.publish(world.east.revoke())
+    assert revocations.Revocations(world.lists, record).unlisted == {0xA << 40, 0xB << 40}
+    assert caplog.text.count("is damaged") == 2
+    with pytest.raises(ValueError, match="cannot read the revoked certificates"):
+        revocations.Revocations(world.lists, record.parent)

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, Tls
 from raftkv.transport.http.asgi import CERTIFICATE_USER, Receive, Scope, Send
+from raftkv.transport.http.tls import ListenerTls
 
 WAIT_SECONDS = 90.0
 
@@ -19,7 +20,7 @@ async def tell_user(scope: Scope, receive: Receive, send: Send) -> None:
 
 
 @contextlib.asynccontextmanager
-async def serving(tls: Tls) -> AsyncIterator[HttpServer]:
+async def serving(tls: Tls | ListenerTls) -> AsyncIterator[HttpServer]:
     server = HttpServer(tell_user, listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls)
     await server.start()
     try:

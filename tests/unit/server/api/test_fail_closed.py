@@ -1,0 +1,105 @@
+"""Calls that are in progress when authentication is disabled, or arrive before its enabling is applied."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.replica.replica import Replica
+from raftkv.server.api.call_checks import with_call_checks
+from raftkv.server.api.fail_closed import FailClosed, is_exempt
+from raftkv.server.api.services import client_methods
+from raftkv.server.config import Config
+from raftkv.store.auth.permissions import MEMBER
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.transport.grpc import Context, Method
+from tests.support.replica.idle import leading_replica
+
+KV = "/etcdserverpb.KV/"
+PUT = pb.PutRequest(key=b"/ann/a").SerializeToString()
+
+
+class World:
+    """A sole member with --fail-closed and authentication. ann may write her prefix."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.api, self.auth = replica.api, replica.state.auth
+        for user in ("root", "ann"):
+            self.auth.user_add(pb.AuthUserAddRequest(name=user), b"")
+        self.auth.role_add("ann")
+        permission = {"permType": "READWRITE", "key": b"/ann/", "range_end": b"/ann0"}
+        self.auth.role_grant_permission(pb.AuthRoleGrantPermissionRequest(name="ann", perm=permission))
+        for user in ("root", "ann"):
+            self.auth.user_grant_role(user, user)
+        self.auth.enable()
+        self.fail_closed = FailClosed(self.api)
+        self.methods = client_methods(Config(), self.api, fail_closed=self.fail_closed)
+
+    def call(self, path: str, request: object, user: str = "ann"):
+        return self.methods[path].handler(request, connection_of(user))
+
+
+def connection_of(user: str) -> Context:
+    return Context([], None, None, user, identity=user)
+
+
+@pytest.fixture
+async def world(tmp_path: Path) -> AsyncIterator[World]:
+    replica = await leading_replica(tmp_path, Store(Backend()))
+    yield World(replica)
+    await replica.close()
+
+
+async def write(world: World) -> None:
+    await world.call(KV + "Put", PUT)
+    revision = world.api.state.store.revision
+    disabling = world.api.consensus.propose("auth_disable", b"", MEMBER)
+    assert world.auth.enabled, "the entry only precedes that of the write"
+    try:
+        await world.call(KV + "Put", PUT)
+    finally:
+        await disabling
+        assert world.api.state.store.revision == revision
+
+
+async def read(world: World) -> None:
+    async def handler(request: bytes, context: Context) -> bytes:
+        world.auth.disable()
+        return b"a value that no permission was checked for"
+
+    method = with_call_checks(world.api, KV + "Range", Method.unary(handler), fail_closed=world.fail_closed)
+    await method.handler(b"", connection_of("ann"))
+
+
+async def download(world: World) -> None:
+    """This stream has no cancel scope, like one that a later event loop iteration will end."""
+    await world.call(KV + "Put", PUT)
+    stream = world.call(KV + "RangeStream", pb.RangeRequest(key=b"/ann/a").SerializeToString())
+    waiting = asyncio.ensure_future(anext(stream))
+    await asyncio.sleep(0)
+    world.auth.disable()
+    await waiting
+
+
+@pytest.mark.parametrize("call", [write, read, download])
+async def test_a_call_in_progress_gains_nothing_when_authentication_is_disabled(world: World, call) -> None:
+    with pytest.raises(errors.AuthenticationOff):
+        await call(world)
+    await world.call(KV + "Put", PUT, "root")
+
+
+async def test_a_member_catches_up_before_it_refuses(world: World) -> None:
+    world.auth.disable()
+    waiting = world.call(KV + "Put", PUT)
+    world.auth.enable()
+    await waiting
+    assert world.fail_closed.refused_calls == 0
+
+
+def test_only_root_members_and_unix_sockets_are_exempt() -> None:
+    assert all(map(is_exempt, ("root", "member:a", "unix:")))
+    assert not any(map(is_exempt, ("", "Root", "root2", "member", "unix", "ops")))
