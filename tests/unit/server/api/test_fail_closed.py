@@ -1,7 +1,7 @@
 """Calls that are in progress when authentication is disabled, or arrive before its enabling is applied."""
 
-import asyncio
 from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -37,7 +37,7 @@ class World:
             self.auth.user_grant_role(user, user)
         self.auth.enable()
         self.fail_closed = FailClosed(self.api)
-        self.methods = client_methods(Config(), self.api, fail_closed=self.fail_closed)
+        self.methods = client_methods(Config(max_request_bytes=1000), self.api, fail_closed=self.fail_closed)
 
     def call(self, path: str, request: object, user: str = "ann"):
         return self.methods[path].handler(request, connection_of(user))
@@ -48,10 +48,9 @@ def connection_of(user: str) -> Context:
 
 
 @pytest.fixture
+@asynccontextmanager
 async def world(tmp_path: Path) -> AsyncIterator[World]:
-    replica = await leading_replica(tmp_path, Store(Backend()))
-    yield World(replica)
-    await replica.close()
+    yield World(await leading_replica(tmp_path, Store(Backend())))
 
 
 async def write(world: World) -> None:
@@ -77,12 +76,12 @@ async def read(world: World) -> None:
 
 async def download(world: World) -> None:
     """This stream has no cancel scope, like one that a later event loop iteration will end."""
-    await world.call(KV + "Put", PUT)
-    stream = world.call(KV + "RangeStream", pb.RangeRequest(key=b"/ann/a").SerializeToString())
-    waiting = asyncio.ensure_future(anext(stream))
-    await asyncio.sleep(0)
+    for key in (b"/ann/a", b"/ann/b"):
+        await world.call(KV + "Put", pb.PutRequest(key=key, value=bytes(600)).SerializeToString())
+    stream = world.call(KV + "RangeStream", pb.RangeRequest(key=b"/ann/", range_end=b"/ann0").SerializeToString())
+    await anext(stream)
     world.auth.disable()
-    await waiting
+    await anext(stream)
 
 
 @pytest.mark.parametrize("call", [write, read, download])
@@ -90,6 +89,15 @@ async def test_a_call_in_progress_gains_nothing_when_authentication_is_disabled(
     with pytest.raises(errors.AuthenticationOff):
         await call(world)
     await world.call(KV + "Put", PUT, "root")
+
+
+async def test_an_open_stream_gets_no_new_watcher(world: World) -> None:
+    async def requests() -> AsyncIterator[bytes]:
+        world.auth.disable()
+        yield pb.WatchRequest(create_request={"key": b"/payroll/ann"}).SerializeToString()
+
+    async with aclosing(world.call("/etcdserverpb.Watch/Watch", requests())) as responses:
+        assert errors.AuthenticationOff.TEXT.encode() in (await anext(responses)).data
 
 
 async def test_a_member_catches_up_before_it_refuses(world: World) -> None:
