@@ -68,6 +68,7 @@ def test_a_missed_revocation_is_named_and_cured(site: Site) -> None:
     wait_for(site, stale)
 
 
+@pytest.mark.soak
 def test_a_member_that_missed_a_rotation_is_not_taken_for_down(site: Site) -> None:
     site.run("rotate-ca", "start")
     site.copy()
@@ -97,6 +98,7 @@ def test_expired_certificates_are_one_finding_although_they_lock_the_doctor_out(
     site.check_serving()
 
 
+@pytest.mark.soak
 def test_expiring_cas_are_rotated_and_a_revoked_member_is_removed(site: Site) -> None:
     site.age_the_cas(CA_DAYS - 10)
     site.type_in(advised(endpoints(site), "certificate", Remedy.ROTATE_CA, flags=as_root(site))["commands"])
@@ -110,6 +112,7 @@ def test_expiring_cas_are_rotated_and_a_revoked_member_is_removed(site: Site) ->
     wait_for(site, as_root(site))
 
 
+@pytest.mark.soak
 def test_authentication_that_is_off_is_found_with_any_credentials(site: Site) -> None:
     with site.client("root") as root:
         root.auth.disable()
