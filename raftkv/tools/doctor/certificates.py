@@ -31,7 +31,7 @@ def _own(facts: Facts) -> Iterator[Certificate]:
     own = facts.own
     if own.chain:
         # A chain expires with its earliest certificate.
-        yield Certificate("client certificate", own.certificate_file, min(own.chain, key=lambda one: one.ends))
+        yield Certificate("certificate", own.certificate_file, min(own.chain, key=lambda one: one.ends))
     # The bundle may have a CA that was replaced, or one that `rotate-ca` does not use yet.
     issuers = [one for one in own.authorities if one.cluster and own.chain and one.subject == own.chain[0].issuer]
     if own.authorities:
