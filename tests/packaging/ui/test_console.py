@@ -451,7 +451,7 @@ def test_every_page_names_the_cluster_and_the_user_and_read_only_refuses_writes(
             expect(named(page, "group", "Value")).to_have_text("1")
             expect(page.get_by_role("button", name=re.compile("^(Edit|Delete|New key)$"))).to_have_count(0)
             assert page.evaluate("document.documentElement.scrollHeight <= innerHeight")
-            revision = root.get("a").mod_revision
+            revision = root.get("a").revision
             for call, more in (("save", {"text": "2"}), ("delete", {})):
                 response = page.request.post(f"{url}api/{call}", data={"key": "a", "revision": revision} | more)
                 assert (response.status, response.text()) == (403, "This console was started with --read-only.")
