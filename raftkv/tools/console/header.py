@@ -12,7 +12,13 @@ class Header:
     """Says where the console acts, and as whom."""
 
     def __init__(self, client: AsyncClient, tls: ClientTls | None, user: str, *, read_only: bool) -> None:
-        """`user` describes the login of `client`. If it is empty, the certificate in `tls` names the user."""
+        """Describe one run of the console.
+
+        Args:
+            client, tls: the client of the cluster, and its TLS settings.
+            user: the login of `client`; empty: its certificate names the user, if it has one.
+            read_only: whether the console refuses writes.
+        """
         self._client = client
         self._user = user or next((one.subject for one in read_own_files(tls).chain), "")
         self._read_only = read_only
