@@ -315,9 +315,10 @@ def test_an_isolated_member_catches_up_with_a_valid_peer_certificate(tmp_path: P
         member.stop()
         authority.issue(f"{member.name}-peer", expired=True)
         member.start()
-        assert advised(three.endpoints, "isolated", Remedy.RECONNECT, flags=flags)["members"] == [member.name]
+        assert advised(three.endpoints, "certificate", Remedy.RENEW_MEMBER, flags=flags)["members"] == [member.name]
+        assert "isolated" not in [one["code"] for one in doctor(three.endpoints, "--observe=1s", *flags)["findings"]]
         authority.issue(f"{member.name}-peer")
-        wait_gone(three.endpoints, "isolated", *flags)
+        wait_gone(three.endpoints, "certificate", *flags)
         check_healthy(three)
 
 
