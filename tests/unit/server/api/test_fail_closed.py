@@ -50,7 +50,9 @@ def connection_of(user: str) -> Context:
 @pytest.fixture
 @asynccontextmanager
 async def world(tmp_path: Path) -> AsyncIterator[World]:
-    yield World(await leading_replica(tmp_path, Store(Backend())))
+    made = World(await leading_replica(tmp_path, Store(Backend())))
+    yield made
+    assert made.api.memory.client_bytes == 0
 
 
 async def write(world: World) -> None:
