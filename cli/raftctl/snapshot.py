@@ -9,6 +9,7 @@ import click
 
 from raftctl import golang, kv
 from raftctl.client_errors import failing, text
+from raftctl.current_member import current_endpoint
 from raftctl.failure import BAD_ARGUMENTS, ERROR, INCOMPLETE, NOT_SAVED, Failure
 from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, switch
 from raftctl.ranges import whole
@@ -40,7 +41,8 @@ def save(path: str) -> None:
 
     The snapshot contains all keys and their history at one revision, in etcd's format. FILE is created after the
     snapshot has been verified and synced to disk. --command-timeout does not limit the transfer. A member of raftkv
-    without a quorum sends what it has, and a warning is printed.
+    without a quorum sends what it has, and a warning is printed. Of several endpoints, the command picks a member that
+    is up to date, and names it.
 
     If FILE is -, the snapshot is written to standard output, and is complete only if the exit status is 0.
 
@@ -68,10 +70,10 @@ def save(path: str) -> None:
 def _save(path: str) -> str:
     """Save a snapshot, and return the version of the server; older ones do not report it."""
     endpoints = session().endpoints
-    if len(endpoints) != 1:
-        raise Failure(f"--endpoints {','.join(endpoints)}: a snapshot is saved from exactly one endpoint")
+    if len(endpoints) > 1:
+        endpoints = [when_ready(current_endpoint)]
     try:
-        with session().client() as client, progress_bars() as bars:
+        with session().client(endpoints) as client, progress_bars() as bars:
             receiving = bars.counter("receiving", golang.humanize)
             saved = when_ready(lambda: _receive(client, path, receiving))
     except OSError as error:

@@ -443,7 +443,7 @@ def test_output_matches_etcdctl(kind: str, number: int, case: Case, runs: Callab
 
 def test_a_failed_snapshot_has_the_exit_status_of_etcdctl(tmp_path: Path) -> None:
     with refusing() as dead, serve("raftkv", tmp_path / "server") as live:
-        for endpoints, path in ((f"{live},{dead}", "s.db"), (dead, "s.db"), (live, "none/s.db"), (live, ".")):
+        for endpoints, path in ((f"{dead},{dead}", "s.db"), (dead, "s.db"), (live, "none/s.db"), (live, ".")):
             arguments = ("--endpoints", endpoints, "--dial-timeout", "500ms", "--command-timeout", "500ms")
             arguments += ("snapshot", "save", str(tmp_path / path))
             assert zygote.raftctl(*arguments).status == etcdctl(*arguments).status == 5, arguments
