@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, NamedTuple
 
-from raftkv.server.config import etcd_flags
+from raftkv.server.config import etcd_flags, generated
 from raftkv.server.config import flag_types as kinds
 from raftkv.server.config.settings import Config, ConfigError, check
 from raftkv.server.config.tls_settings import check_tls
@@ -83,7 +83,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     path = next(filter(None, paths))
     # An empty variable counts as unset, as in etcd.
     variables = {flag: _Given(environ[name], name) for name, flag in _VARIABLES.items() if environ.get(name)}
-    settings = {} if path == SYSTEM_FILE and not os.path.exists(path) else _read_file(path)
+    settings, warnings = ({}, []) if path == SYSTEM_FILE and not os.path.exists(path) else _read_files(path)
     given = {**settings, **variables, **arguments}
     _check_variables(environ, given)
     values = {}
@@ -101,6 +101,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     sources = {flag: source for flag, (_, source) in given.items() if source}
     try:
         config = replace(_build(values), sources=sources, first_start_problems=tuple(first_start_problems))
+        config = replace(config, corrections=(*warnings, *config.corrections))
         check(config)
         check_tls(config)
     except ConfigError as error:
@@ -192,16 +193,26 @@ def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
     return given
 
 
-def _read_file(path: str) -> dict[str, _Given]:
-    """Read a YAML file whose keys are names of flags. Empty keys are left out."""
+def _read_files(path: str) -> tuple[dict[str, _Given], list[str]]:
+    """Return the settings in a configuration file and in its local file, if there is one, and any warnings."""
     if path == os.devnull:
         # Supervisors pass this to hide the default file. Their members start faster without the parser.
-        return {}
+        return {}, []
+    settings, text = _read_file(path)
+    if os.path.lexists(local := generated.local_file(path)):
+        settings |= _read_file(local)[0]
+    lost = f"{generated.edit_warning(path)}, or the next copy of the folder erases them"
+    return settings, [lost] if generated.is_edited(text) else []
+
+
+def _read_file(path: str) -> tuple[dict[str, _Given], str]:
+    """Return the settings in a YAML file whose keys are names of flags, and its text. Empty keys are left out."""
     import yaml
 
     try:
         with open(path, encoding="utf-8") as file:
-            root = yaml.compose(file, yaml.SafeLoader)
+            contents = file.read()
+        root = yaml.compose(contents, yaml.SafeLoader)
     except OSError as error:
         raise ConfigError(f"cannot read --config-file {path}: {(error.strerror or str(error)).lower()}") from error
     except (yaml.YAMLError, UnicodeDecodeError) as error:
@@ -212,7 +223,7 @@ def _read_file(path: str) -> dict[str, _Given]:
         beside = os.path.join(os.path.dirname(path), text)
         if flag.endswith("-file") and os.path.isfile(beside):
             settings[flag] = _Given(beside, source)
-    return settings
+    return settings, contents
 
 
 def _file_settings(file: str, node: Any, section: str = "") -> Iterator[tuple[str, _Given]]:

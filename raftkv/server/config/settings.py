@@ -290,7 +290,7 @@ class Config:
     ignored_flags: tuple[str, ...] = ()
     """Given flags of etcd that have no effect here."""
     corrections: tuple[str, ...] = ()
-    """Warnings about values that were out of range, and were replaced as in etcd."""
+    """Warnings about an edited generated file, and about values out of range, which were replaced as in etcd."""
     first_start_problems: tuple[str, ...] = ()
     """Errors in settings that only the first start uses. As in etcd, they do not prevent later starts."""
     sources: dict[str, str] = field(default_factory=dict, compare=False)
