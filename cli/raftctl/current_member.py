@@ -32,7 +32,9 @@ def current_endpoint() -> str:
             # This raises the first endpoint's error.
             next(iter(calls)).result()
         endpoint = max(statuses, key=lambda one: statuses[one].raft_applied_index)
-        print(f"Using the member {_name(client, endpoint, statuses[endpoint].member_id)} at {endpoint}", file=sys.stderr)
+        print(
+            f"Using the member {_name(client, endpoint, statuses[endpoint].member_id)} at {endpoint}", file=sys.stderr
+        )
     return endpoint
 
 
@@ -48,4 +50,4 @@ def _examine(client: Client, endpoint: str) -> tuple[Status, bool]:
 
 def _name(client: Client, endpoint: str, member_id: int) -> str:
     members = client.call(rpcs.MEMBER_LIST, MemberListRequest(), endpoint=endpoint).members
-    return next((one.name for one in members if one.ID == member_id and one.name), f"{member_id:x}")
+    return next((one.name for one in members if member_id == one.ID and one.name), f"{member_id:x}")

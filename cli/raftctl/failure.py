@@ -1,5 +1,7 @@
 """Errors that end a command, and exit statuses: those of etcdctl, and some for `doctor`, a salvage and `lock`."""
 
+import sys
+
 ERROR = 1
 BAD_CONNECTION = 2
 INVALID_INPUT = 3
@@ -33,3 +35,8 @@ class Failure(Exception):
 
 class UsageFailure(Failure):
     """A flag or command is unknown, or a flag's value is invalid."""
+
+
+def warn(problem: str) -> None:
+    """Print a problem that does not end the command to stderr."""
+    print(f"Warning: {problem}.", file=sys.stderr)

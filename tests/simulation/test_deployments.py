@@ -61,7 +61,8 @@ def unit() -> Config:
     text = (ROOT / "deploy/systemd/raftkv.service").read_text()
     (command,) = re.findall(r"(?m)^ExecStart=(.*)", text)
     with tempfile.TemporaryDirectory() as folder:
-        Path(folder, CONFIG).write_text(configuration("a", parse_members("a=a,b=b,c=c", {}), "token", founder=True))
+        members = parse_members("a=a,b=b,c=c", {})
+        Path(folder, CONFIG).write_text(configuration("a", members, "token", "/var/lib/raftkv", founder=True))
         arguments = command.replace("/etc/raftkv", folder).split()[1:]
         return parse(arguments, dict(re.findall(r"(?m)^Environment=(RAFTKV_\w+)=(.*)", text)))
 

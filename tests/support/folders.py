@@ -33,10 +33,10 @@ def on_loopback(*names: str, host: str = "127.0.0.1") -> str:
 
 
 @contextlib.contextmanager
-def sole_member(directory: Path) -> Iterator[Client]:
-    """Prepare and run a cluster of one in `directory`, and yield a client of root."""
+def sole_member(directory: Path, *more: str) -> Iterator[Client]:
+    """Prepare and run a cluster of one in `directory`, with `more` flags, and yield a client of root."""
     prepare(directory, on_loopback("a"))
-    flags = f"--config-file={directory}/members/a/raftkv.yaml", f"--data-dir={directory}/data"
+    flags = f"--config-file={directory}/members/a/raftkv.yaml", f"--data-dir={directory}/data", *more
     with (directory / "log").open("wb") as log:
         process = spawn([sys.executable, "-m", "raftkv", *flags], environment(), log)
     try:

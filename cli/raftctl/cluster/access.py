@@ -2,10 +2,11 @@
 
 import contextlib
 import os
+import shlex
 from collections.abc import Sequence
 
 from raftctl.cluster.inventory import ROOT
-from raftctl.failure import Failure
+from raftctl.failure import Failure, warn
 from raftkv import errors
 from raftkv.client import Client, Permission
 from raftkv.pb import auth_pb2
@@ -18,37 +19,67 @@ def to_prefix(prefix: str, *, read_only: bool) -> Permission:
     return Permission.of(auth_pb2.Permission(permType=kind, key=key, range_end=prefix_end(key)))
 
 
-def require_authentication(client: Client) -> bool:
-    """Enable authentication if it is off, and return whether it was. Without it, any certificate has full access.
+def require_authentication(client: Client, *, fails_closed: bool) -> bool:
+    """Enable authentication if it is off, and return whether it was.
+
+    Members that fail closed serve no application while it is off. Other members give every certificate full access.
 
     Raises:
-        Failure: it is off, and the cluster has keys, whose clients might be locked out.
+        Failure: it is off, and members that do not fail closed have keys, whose clients might be locked out.
     """
     if client.auth.status().enabled:
         return False
     if client.count():
-        raise Failure(
-            "authentication is off, so these credentials would have full access. The cluster has keys, and enabling "
-            "it locks out every client without a user. When they all have one, run `raftctl user add root "
-            "--no-password` and `raftctl auth enable`, and repeat this command"
-        )
+        if not fails_closed:
+            raise Failure(
+                "authentication is off, so these credentials would have full access. The cluster has keys, and "
+                "enabling it locks out every client without a user. When they all have one, run `raftctl user add root "
+                "--no-password` and `raftctl auth enable`, and repeat this command"
+            )
+        warn("clients on a private socket, or with a member's certificate, now need a user and a password")
     grant(client, ROOT, ROOT, ())
     client.auth.enable()
     return True
 
 
 def check_no_other_access(client: Client, user: str, role: str, permissions: Sequence[Permission]) -> None:
-    """Raise Failure if an existing user or role would give new credentials more than was asked for.
+    """Raise Failure if an unrelated user or role would give new credentials more than was asked for.
+
+    A user that has only this role stems from an earlier grant, whose folder is lost or in another copy.
 
     Args:
         client, user, role, permissions: as for `grant`.
     """
     with contextlib.suppress(errors.UserNotFound):
-        if set(client.auth.user_roles(user)) - {role}:
+        if (roles := client.auth.user_roles(user)) == [role]:
+            return
+        if roles:
             raise Failure(f"the user {user} exists, and has other roles: choose another name, or delete the user")
     with contextlib.suppress(errors.RoleNotFound):
         if role != ROOT and any(one not in permissions for one in client.auth.permissions(role)):
-            raise Failure(f"the role {role} exists, and has other permissions: choose another name, or delete the role")
+            remedy = "give a --prefix for each of them, or choose another name"
+            raise Failure(f"the role {role} exists, and has other permissions: {remedy}")
+
+
+def other_access(client: Client, user: str, role: str, permissions: Sequence[Permission]) -> list[str]:
+    """Describe each right of a user beyond `permissions`, with the command that takes it away.
+
+    Args:
+        client, user, role, permissions: as for `grant`.
+    """
+    if role == ROOT:
+        return []
+    found = {
+        f"has the role {other}": ["user", "revoke-role", user, other]
+        for other in client.auth.user_roles(user)
+        if other != role
+    }
+    for one in client.auth.permissions(role):
+        if one not in permissions:
+            keys = f"the keys from {one.key!r} to {one.end!r}" if one.end else f"the key {one.key!r}"
+            span = ["--from-key", "--", one.key] if one.end == "\0" else ["--", one.key, *filter(None, [one.end])]
+            found[f"has {one.access} access to {keys}"] = ["role", "revoke-permission", role, *span]
+    return [f"{user} also {right}. To end that, run `raftctl {shlex.join(words)}`" for right, words in found.items()]
 
 
 def grant(client: Client, user: str, role: str, permissions: Sequence[Permission]) -> None:

@@ -1,5 +1,6 @@
 """A certificate authority (CA)."""
 
+import datetime
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Self
@@ -9,11 +10,12 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftctl.failure import Failure
+from raftkv.protocol import tls_report
 from raftkv.transport.http.certificates import CLOCK_SKEW, Key, in_days, new_key, unsigned
 
 CA_DAYS = 3653
 """Lifetime of a CA: ten years."""
-CERTIFICATE_DAYS = 365
+CERTIFICATE_LIFETIME = datetime.timedelta(days=365)
 """Lifetime of the certificate of a member or a user."""
 _SIGNS_CERTIFICATES_AND_LISTS = x509.KeyUsage(
     digital_signature=False,
@@ -47,18 +49,35 @@ class Authority:
         )
         return cls(builder.sign(key, hashes.SHA256()), key)
 
-    def issue(self, name: str, key: Key, hosts: Sequence[str]) -> x509.Certificate:
-        """Return a client certificate that does not outlast the CA. With `hosts`, it is also a server certificate.
+    def issue(
+        self,
+        name: str,
+        key: Key,
+        hosts: Sequence[str] = (),
+        *,
+        series: int = 0,
+        lifetime: datetime.timedelta = CERTIFICATE_LIFETIME,
+    ) -> x509.Certificate:
+        """Return a client certificate that does not outlast the CA.
+
+        Args:
+            name, key: the holder's common name and key.
+            hosts: the hosts for which it is also a server certificate.
+            series: the series of its serial number; 0: none.
+            lifetime: the time for which it is valid.
 
         Raises:
             Failure: the CA has expired.
         """
-        expires = min(in_days(CERTIFICATE_DAYS), self.certificate.not_valid_after_utc)
+        expires = min(in_days(0) + lifetime, self.certificate.not_valid_after_utc)
         if expires <= in_days(0):
-            raise Failure(f"the CA expired on {expires:%Y-%m-%d}: replace it with `raftctl cluster rotate-ca`")
+            raise Failure(f"the CA expired on {expires:%Y-%m-%d}: replace it with `raftctl cluster rotate-ca start`")
+        serial = x509.random_serial_number() | 1
+        if series:
+            serial += series - tls_report.series(serial)
         uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if hosts else [])]
         return (
-            unsigned(_subject(name), key, expires, hosts)
+            unsigned(_subject(name), key, expires, hosts, serial)
             .issuer_name(self.certificate.subject)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.ExtendedKeyUsage(uses), critical=False)

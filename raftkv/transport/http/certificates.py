@@ -37,7 +37,7 @@ def in_days(days: int) -> datetime.datetime:
 
 
 def unsigned(
-    subject: x509.Name, key: Key, expires: datetime.datetime, hosts: Iterable[str] = ()
+    subject: x509.Name, key: Key, expires: datetime.datetime, hosts: Iterable[str] = (), serial: int = 0
 ) -> x509.CertificateBuilder:
     """Begin a certificate. The caller adds its issuer and its uses.
 
@@ -45,21 +45,23 @@ def unsigned(
         subject, key: the holder's name and key.
         expires: the end of its validity.
         hosts: the host names and IP addresses for which it is valid.
+        serial: its serial number; 0: a random one.
     """
     builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
+        .serial_number(serial or x509.random_serial_number())
         .not_valid_before(in_days(0) - CLOCK_SKEW)
         .not_valid_after(expires)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
-    names = [_general_name(host) for host in dict.fromkeys(hosts) if host]
+    names = [general_name(host) for host in dict.fromkeys(hosts) if host]
     return builder.add_extension(x509.SubjectAlternativeName(names), critical=False) if names else builder
 
 
-def _general_name(host: str) -> x509.GeneralName:
+def general_name(host: str) -> x509.GeneralName:
+    """Return the subject alternative name for a host name or an IP address."""
     try:
         return x509.IPAddress(ip_address(host))
     except ValueError:

@@ -1,5 +1,6 @@
 """`raftctl cluster grant` never issues credentials that give more than was asked for."""
 
+import shlex
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from tests.support.zygote import raftctl
 
 
 def test_credentials_are_restricted_or_not_issued(tmp_path: Path) -> None:
-    with sole_member(tmp_path) as root:
+    with sole_member(tmp_path, "--fail-closed=false") as root:
         root.put("/shop/a", "1")
         refused = manage(tmp_path, "grant", "shop", "--prefix=/shop/")
         assert "authentication is off" in refused.stderr
@@ -42,3 +43,22 @@ def test_credentials_are_restricted_or_not_issued(tmp_path: Path) -> None:
         # A member's own certificate has no permissions.
         member = (f"--credentials={tmp_path}/members/a/client", f"--endpoints={root.endpoints[0]}", *LONG_TIMEOUTS)
         assert "permission denied" in raftctl(*member, "get", "/shop/a").stderr
+
+
+def test_a_grant_enables_authentication_and_names_every_further_right(tmp_path: Path) -> None:
+    with sole_member(tmp_path) as root:
+        root.put("/ops/a", "1")
+        assert b"Enabled authentication" in manage(tmp_path, "grant", "ops", "--root").stdout
+        assert manage(tmp_path, "grant", "ops", "--prefix=/wide/").status == 0
+        narrow = ("grant", "ops", "--prefix=/ops/", "--read-only")
+        warnings = manage(tmp_path, *narrow).stderr
+        assert "ops also has the role root" in warnings
+        assert "ops also has readwrite access to the keys from '/wide/'" in warnings
+        for remedy in warnings.split("`")[1::2]:
+            done = raftctl(f"--credentials={tmp_path}/users/root", *LONG_TIMEOUTS, *shlex.split(remedy)[1:])
+            assert done.status == 0, done.stderr
+        assert manage(tmp_path, *narrow).stderr == ""
+        with Client(credentials=tmp_path / "users/ops", timeout=CALL_SECONDS) as ops:
+            assert ops.get("/ops/a").value == b"1"
+            with pytest.raises(errors.PermissionDenied):
+                ops.put("/wide/a", "2")

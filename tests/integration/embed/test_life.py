@@ -14,7 +14,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-import yaml
 
 from raftkv.embed import EmbeddedMember
 from raftkv.testing import until
@@ -168,8 +167,7 @@ def test_a_django_application_needs_no_operator(root, tmp_path, servers, backup)
         for change in (("revoke", "c"), ("add", fourth, "--folder-only")):
             done = manage(folders, *change)
             assert done.status == 0, done.stderr
-        peers = yaml.safe_load((folders / "members/d/raftkv.yaml").read_text())["initial-cluster"]
-        configure([a, b, d], NEW, peers=peers)
+        configure([a, b, d], NEW)
         d.deploy(second)
         EmbeddedMember.from_folder(**a.options, attach_only=True).reconcile(remove=["c"], timeout=120)
         customers.are_served("a replaced copy", [a, b, d])
@@ -188,7 +186,7 @@ def test_a_django_application_needs_no_operator(root, tmp_path, servers, backup)
             "archive": [f"--restore-from={archive}"],
             "snapshot": [f"--restore-from={tmp_path}/backup.db", "--restore-start-revision=1000000"],
         }[backup]
-        configure([a, b, d], *restore, "--initial-cluster-state=new", peers=peers)
+        configure([a, b, d], *restore)
         for copy in (a, b, d):
             copy.deploy(second)
         customers.are_served("a restore", [a, b, d])

@@ -20,7 +20,8 @@ def uses_tls(endpoint: str) -> bool:
 def _folders() -> Path:
     directory = tempfile.mkdtemp(prefix="raftkv-certs-")
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
-    inventory = Inventory(members={"all": Address("localhost", 2379)}, shared_hosts=["127.0.0.1", "::1"])
+    inventory = Inventory(shared_hosts=["127.0.0.1", "::1"])
+    inventory.add_members({"all": Address("localhost", 2379)})
     return create(Path(directory), inventory).path
 
 

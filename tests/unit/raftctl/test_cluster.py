@@ -51,18 +51,60 @@ def settings(folder: Path) -> Config:
 @pytest.fixture(autouse=True)
 def initialized(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    run("init a=10.0.0.1,b=[fd00::2]:4000,no=db.example.com")
+    # Nothing listens on these ports, so no member answers.
+    run("init a=127.0.0.1:1,b=[::1]:3,no=localhost:5")
 
 
 def test_a_folder_works_wherever_it_is() -> None:
-    configs = [settings((TOP / "members" / name).rename(name)) for name in ("a", "b", "no")]
+    run("init a=10.0.0.1,b=[fd00::2]:4000,no=db.example.com --dir far")
+    configs = [settings(Path("far/members", name).rename(name)) for name in ("a", "b", "no")]
     listening = [one.listen_peer_urls[0] for one in configs]
     assert listening == ["https://10.0.0.1:2380", "https://[fd00::2]:4001", "https://0.0.0.0:2380"]
     assert all(one.client_cert_auth and one.peer_client_cert_auth and one.auto_rejoin for one in configs)
+    assert all(one.fail_closed for one in configs)
     run("init a=localhost,b=localhost --dir other")
     other = settings(Path("other/members/b"))
     assert other.advertise_client_urls == ("https://localhost:2389",)
     assert len({one.initial_cluster_token for one in (*configs, other)}) == 2
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("a=x,b=y", ["/var/lib/raftkv", "/var/lib/raftkv"]),
+        ("a=x,b=x", ["/var/lib/raftkv", "/var/lib/raftkv-b"]),
+        ("a=x,b=x --data-dir /srv/kv", ["/srv/kv/a", "/srv/kv/b"]),
+        ("a=localhost,b=127.0.0.1:7", ["{}/new-data/a", "{}/new-data/b"]),
+    ],
+)
+def test_each_member_has_its_own_absolute_data_directory(words: str, expected: list[str]) -> None:
+    run(f"init --dir new {words}")
+    found = [settings(Path("new/members", name)).data_dir for name in "ab"]
+    assert found == [one.format(Path.cwd()) for one in expected]
+
+
+def test_data_is_never_put_into_a_folder_that_is_copied() -> None:
+    with pytest.raises(Failure, match="gets copied"):
+        run(f"init --dir new a=x --data-dir {Path.cwd()}/new/members")
+
+
+def test_local_settings_win_and_an_edit_of_the_generated_file_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    (MEMBER / "raftkv.local.yaml").write_text("auto-compaction-retention: 24h")
+    run("add d=127.0.0.1:7 --folder-only")
+    config = settings(MEMBER)
+    assert (config.auto_compaction_retention, len(config.initial_cluster), config.corrections) == ("24h", 4, ())
+
+    with (MEMBER / "raftkv.yaml").open("a") as file:
+        file.write("max-txn-ops: 7\n")
+    run("revoke d")
+    assert "move your settings to" in capsys.readouterr().err
+    assert "move your settings to" in settings(MEMBER).warnings[0]
+    assert settings(MEMBER).max_txn_ops == 7
+    with pytest.raises(Failure, match="has been edited"):
+        run("move a=127.0.0.1:9 --folder-only")
+    (MEMBER / "raftkv.yaml").unlink()
+    run("sync")
+    assert len(settings(MEMBER).initial_cluster) == 3
 
 
 def test_only_a_sole_member_can_do_without_a_peer_port() -> None:
@@ -98,7 +140,15 @@ def test_keys_are_private_and_unique_and_cas_last_ten_years() -> None:
         ("init --dir new a=x,a=y", "already a member"),
         ("init --dir new a=x:1,b=x:2", "another port"),
         ("init --dir new root=x", "already a member or user"),
-        ("add a=elsewhere", "already a member"),
+        ("init --dir new a=x --data-dir data", "is relative"),
+        ("add a=elsewhere", "cluster move a=elsewhere"),
+        ("move z=elsewhere", "choose from a, b, no"),
+        ("move a=x,b=y", "one member at a time"),
+        ("recover raftkv-cluster/members/a", "never overwritten"),
+        ("recover raftkv-cluster/users/root --dir new", "name a copy of a member's folder"),
+        ("rotate-ca start", "a is silent.*--skip a,b,no"),
+        ("rotate-ca start --skip a,b", "no is silent"),
+        ("rotate-ca start --skip z", "there is no member z"),
         ("grant shop", "--prefix"),
         ("grant shop --prefix=", "--prefix"),
         ("grant root --prefix=/a", "cannot be restricted"),
@@ -136,17 +186,17 @@ def test_expired_cas_can_be_replaced() -> None:
     with time_machine.travel(in_days(4000)):
         with pytest.raises(Failure, match="rotate-ca"):
             run("renew")
-        for step in ("start", "start", "switch", "finish"):
+        for step in ("start", "start", "switch", "finish --skip a,b,no"):
             run(f"rotate-ca {step}")
     certificate(ROOT / "tls.crt").verify_directly_issued_by(certificate(MEMBER / "client/ca.crt"))
     assert certificate(ROOT / "tls.crt").not_valid_after_utc > in_days(4364)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("steps", [["revoke a --replace"], ["revoke a", "add a=10.0.0.9 --folder-only"]])
+@pytest.mark.parametrize("steps", [["revoke a --replace"], ["revoke a", "add a=127.0.0.9:1 --folder-only"]])
 def test_a_revocation_covers_earlier_certificates_and_loses_no_key(steps: list[str]) -> None:
     serials, keys = set(), set(contents("*.key").values())
-    for step in ("renew", "renew", "rotate-ca start", "rotate-ca switch"):
+    for step in ("renew", "renew", "rotate-ca start --skip a,b,no", "rotate-ca switch --skip a,b,no"):
         run(step)
         serials.add(certificate(MEMBER / "peer/tls.crt").serial_number)
     for step in steps:
@@ -169,7 +219,7 @@ def test_an_interrupted_revocation_never_certifies_the_stolen_key(monkeypatch: p
             raise KeyboardInterrupt
         return replacing(path, **options)
 
-    run("init a=host --dir one")
+    run("init a=127.0.0.1:1 --dir one")
     for writes in itertools.count(1):
         stolen, left = Path("one/members/a/peer/tls.key").read_bytes(), writes
         with monkeypatch.context() as patch:
@@ -192,10 +242,10 @@ def test_both_clients_take_a_folder_with_the_same_precedence(monkeypatch: pytest
             return library.endpoints[0]
 
     monkeypatch.setenv("RAFTCTL_CREDENTIALS", str(ROOT))
-    assert endpoint() == "https://10.0.0.1:2379"
+    assert endpoint() == "https://127.0.0.1:1"
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", "variable:1")
     assert endpoint() == "https://variable:1"
-    assert endpoint(credentials=str(ROOT)) == "https://10.0.0.1:2379"
+    assert endpoint(credentials=str(ROOT)) == "https://127.0.0.1:1"
     assert endpoint(credentials=str(ROOT), endpoints="given:1") == "https://given:1"
     assert Session().other("dest-", {}).tls() is None
     for wrong in ("", str(TOP)):
@@ -226,7 +276,7 @@ def test_completion() -> None:
         found = ShellComplete(raftctl, {}, "raftctl", "").get_completions(words.split(), begun)
         return [one.value or one.type for one in found]
 
-    assert complete("cluster", "re") == ["renew", "revoke"]
+    assert complete("cluster", "re") == ["recover", "renew", "revoke"]
     assert complete("cluster revoke") == ["a", "b", "no", "root"]
     assert complete("cluster rotate-ca") == ["start", "switch", "finish"]
     assert complete("cluster init --dir") == ["dir"]
