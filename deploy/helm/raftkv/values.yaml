@@ -37,7 +37,7 @@ compaction:
 allowPlaintext: false
 
 # Each Secret has the keys tls.crt, tls.key and ca.crt, like the folders `client` and `peer` of `raftctl cluster init`.
-# Without a name, the port does not use TLS.
+# Without a name, the port does not use TLS. The two ports must not share a CA.
 tls:
   client:
     secretName: ""
@@ -45,7 +45,8 @@ tls:
     perPod: false
     # Admit only clients with a certificate from ca.crt.
     requireCertificates: true
-    # Refuse the certificates that the key crl.pem lists.
+    # Refuse the certificates that the key crl.pem lists. With perPod, as for the folders of `raftctl cluster`, members
+    # also get --fail-closed. To turn that off for other certificates, put --fail-closed=false into extraArgs.
     revocationList: false
   peer:
     # Members always require certificates from each other.

@@ -5,6 +5,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -28,6 +29,7 @@ from tests.packaging.deploy.chart import (
     the,
 )
 from tests.support.control_plane import ControlPlane
+from tests.support.folders import prepare
 from tests.support.go_programs import module
 from tests.support.processes import START_SECONDS
 from tests.support.servers import serve
@@ -107,6 +109,8 @@ def test_client_certificates_can_be_optional() -> None:
         ({"allowPlaintext": False}, "a port has no TLS"),
         ({"allowPlaintext": False, "tls": {"peer": {"secretName": "a"}}}, "a port has no TLS"),
         ({"allowPlaintext": False, "tls": {"client": {"secretName": "a"}}}, "a port has no TLS"),
+        ({"tls": {"client": {"secretName": "a"}, "peer": {"secretName": "a"}}}, "have the same CA"),
+        ({"tls": {"client": TLS["peer"], "peer": TLS["peer"]}}, "have the same CA"),
         ({"tls": {"peer": {"prepareOnly": True}}}, "tls.peer.secretName is empty"),
         ({"extraArgs": ["--force-new-cluster"]}, "separate clusters"),
         ({"extraArgs": ["--auto-rejoin=false"]}, "the chart sets this flag"),
@@ -133,9 +137,10 @@ def test_only_a_new_installation_must_allow_plaintext() -> None:
 
 def test_secrets_from_elsewhere_need_no_revocation_list() -> None:
     config = settings(render(allowPlaintext=False, tls={"client": {"secretName": "a"}, "peer": {"secretName": "b"}}))
-    assert (config.client_crl_file, config.peer_crl_file) == ("", "")
+    assert (config.client_crl_file, config.peer_crl_file, config.fail_closed) == ("", "", False)
     assert (config.key_file, config.peer_cert_file) == ("/tls/client/tls.key", "/tls/peer/tls.crt")
     config = settings(render(tls=TLS))
+    assert config.fail_closed
     assert config.client_crl_file == "/tls/client/raftkv-0/crl.pem"
     assert config.peer_crl_file == "/tls/peer/raftkv-0/crl.pem"
 
@@ -267,6 +272,18 @@ def test_changes_that_the_volumes_cannot_follow_are_refused_also_after_an_uninst
     assert "the kept volumes have members=5" in kept.attempt("install")
     assert "peer TLS off" in kept.attempt("install", members=5, tls=tls)
     assert kept.attempt("install", members=5) == ""
+
+
+def test_secrets_with_a_ca_in_common_are_refused(plane: ControlPlane, tmp_path: Path) -> None:
+    folder = prepare(tmp_path, "a=localhost") / "members/a"
+    client, peer = ((folder / port / "ca.crt").read_text() for port in ("client", "peer"))
+    for name, bundle in {"clients": client, "peers": peer, "both": peer + client}.items():
+        plane.kubectl(
+            "create", "secret", "generic", name, f"--namespace={NAMESPACE}", f"--from-literal=ca.crt={bundle}"
+        )
+    kept, tls = Kept(plane, "one-ca"), {"client": {"secretName": "clients"}}
+    assert "have the same CA" in kept.attempt("install", tls=tls | {"peer": {"secretName": "both"}})
+    assert kept.attempt("install", tls=tls | {"peer": {"secretName": "peers"}}) == ""
 
 
 def test_the_override_skips_the_health_check_but_never_a_removal(plane: ControlPlane) -> None:

@@ -94,6 +94,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- if and .Values.tls.peer.prepareOnly (not .Values.tls.peer.secretName) -}}
   {{- fail "tls.peer.prepareOnly is true, but tls.peer.secretName is empty: name the Secret" -}}
 {{- end -}}
+{{- include "raftkv.checkAuthorities" . -}}
 {{- if and (eq .Values.compaction.mode "revision") (regexMatch "[hms]" (toString .Values.compaction.retention)) -}}
   {{- fail "compaction.retention is a duration, but compaction.mode is revision: give a number of revisions" -}}
 {{- end -}}

@@ -82,3 +82,27 @@ Their volumes. The files have mode 0440, and belong to root and the fsGroup. The
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/*
+Refuses a CA that both ports trust, because the peer port gives full access to every certificate that it admits.
+Only Secrets that exist can be compared, and `helm template` sees none.
+*/}}
+{{- define "raftkv.checkAuthorities" -}}
+{{- $remedy := "so every client could act as a member: give each port its own CA, as `raftctl cluster init` does" -}}
+{{- $owners := dict -}}
+{{- if and .Values.tls.client.secretName .Values.tls.peer.secretName -}}
+{{- range $port, $tls := .Values.tls -}}
+  {{- range $ordinal := until (ternary 1 (int $.Values.members) (not $tls.perPod)) -}}
+    {{- $secret := ternary $tls.secretName (printf "%s-%d" $tls.secretName $ordinal) (not $tls.perPod) -}}
+    {{- $bundle := dig "data" "ca.crt" "" (lookup "v1" "Secret" $.Release.Namespace $secret) | b64dec | nospace -}}
+    {{- range $item := append (regexFindAll "-BEGINCERTIFICATE-+[^-]+" $bundle -1) $secret -}}
+      {{- if eq $port "client" -}}
+        {{- $_ := set $owners $item $secret -}}
+      {{- else if hasKey $owners $item -}}
+        {{- fail (printf "tls.client (Secret %s) and tls.peer (Secret %s) have the same CA, %s" (get $owners $item) $secret $remedy) -}}
+      {{- end -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
