@@ -10,6 +10,7 @@
 #   chmod -R a+rX raftkv-cluster/members
 #   docker compose --profile tls up --build --detach
 #   raftctl --credentials raftkv-cluster/users/root --endpoints localhost:2379 member list
+# Give later commands of `raftctl cluster` all three forwarded ports as --endpoints, so that they can ask the members.
 #
 # Each cluster has its own services, because all members of a cluster need the same --initial-cluster. Without a profile, the
 # file .env selects `three`. These variables change the defaults:
