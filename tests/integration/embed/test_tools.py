@@ -12,7 +12,7 @@ from raftkv.embed import EmbeddedMember
 from raftkv.testing import until
 from raftkv.tools.console.overview import Overview
 from tests.integration.embed.observing import member, runs_with, three_peers
-from tests.support.folders import on_loopback, prepare
+from tests.support.folders import manage, on_loopback, prepare
 from tests.support.processes import CALL_SECONDS, Cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.users import CHEAP, PASSWORD, set_up
@@ -128,3 +128,16 @@ def test_a_member_that_answers_for_another_is_not_counted(tmp_path):
                 done = raftctl(*command.split(), "--cluster", f"--endpoints={own.members[0].endpoint}", *LONG_TIMEOUTS)
                 assert done.status == 1
                 assert "responds at this URL, instead of" in done.stderr
+
+
+def test_the_cas_are_replaced_with_reports_from_copies_without_a_client_port(copies):
+    for step in ("start", "switch"):
+        done = manage(copies.folders, "rotate-ca", step)
+        assert (done.status, done.stderr) == (0, "")
+    # Without a's client port, its socket leads to all of them.
+    inventory = copies.folders / "ca/inventory.json"
+    fields = json.loads(inventory.read_text())
+    fields["members"]["a"]["port"] = 1
+    inventory.write_text(json.dumps(fields))
+    done = manage(copies.folders, "rotate-ca", "finish", f"--endpoints={copies.endpoint}")
+    assert (done.status, done.stderr) == (0, "")
