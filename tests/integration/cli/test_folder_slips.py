@@ -219,8 +219,9 @@ def lose_the_directory(site: Site) -> None:
 def recover_from_an_older_folder(site: Site) -> None:
     older = site.duplicate()
     replace(site, "root")
-    shutil.rmtree(site.directory)
-    assert "is older than the folder of a" in site.refused("recover", f"{older}/members/a")
+    new = site.root / "new"
+    assert "is older than the folder of a" in site.attempt("recover", f"{older}/members/a", directory=new).stderr
+    assert not [*new.iterdir()]
     lose_the_directory(site)
 
 
