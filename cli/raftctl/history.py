@@ -16,7 +16,7 @@ from raftctl.printers import write_line
 from raftctl.printers.values import change, name
 from raftctl.session import OBJECT_FORMATS, session
 from raftkv.client import Event
-from raftkv.pb.rpc_pb2 import WatchResponse
+from raftkv.pb.rpc_pb2 import ResponseHeader, WatchResponse
 from raftkv.tools.browse.history import History
 from raftkv.tools.doctor.wording import plural
 
@@ -58,7 +58,8 @@ def history(key: str, *, limit: int) -> None:
     with iterating(read()) as events:
         for oldest in islice(events, min(limit, sys.maxsize) or None):
             if is_json:
-                printer.keys(WatchResponse(events=[event_message(oldest)]))
+                header = ResponseHeader(revision=oldest.revision)
+                printer.keys(WatchResponse(header=header, events=[event_message(oldest)]))
             else:
                 write_line("\n".join(change(event_message(oldest))))
             count += 1

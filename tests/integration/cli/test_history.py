@@ -69,6 +69,10 @@ def test_objects_are_compared_as_yaml_and_printed_for_jq(keys: Keys) -> None:
         ("PUT", 1),
     ]
     assert decoded.stderr.startswith("3 changes")
+    plain = keys.run("history", keys.prefix + "g", "-w", "json")
+    assert (plain.status, plain.stderr) == (0, decoded.stderr)
+    changes = [json.loads(line)["Events"][0] for line in plain.stdout.splitlines()]
+    assert [one["kv"]["mod_revision"] for one in changes] == [one["mod_revision"] for one in events]
 
 
 async def test_random_histories_are_found_after_any_compaction(keys: Keys) -> None:
