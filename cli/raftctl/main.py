@@ -208,9 +208,8 @@ def _run() -> int:
                 import traceback
 
                 traceback.print_exception(error)
-        for note in error.notes:
-            print(note, file=sys.stderr)
-        print(f"Error: {error}", file=sys.stderr)
+        for line in (*error.notes, f"Error: {error}"):
+            _print_error(line)
         if error.command:
             print(f"Run '{error.command} --help' for usage.", file=sys.stderr)
         return -signal_behind(error) or error.status
@@ -218,6 +217,15 @@ def _run() -> int:
         if number := signal_behind(error):
             return -number
         raise
+
+
+def _print_error(text: str) -> None:
+    # An error can quote a key or a value, which any client may have written.
+    if not text.isprintable() and sys.stderr.isatty():
+        from raftctl.printers.terminal import escaped
+
+        text = escaped(text)
+    print(text, file=sys.stderr)
 
 
 def _invoke(context: click.Context) -> None:

@@ -7,7 +7,7 @@ from typing import BinaryIO
 from yaml import YAMLError
 
 from raftctl.failure import Failure
-from raftctl.golang import raw
+from raftctl.golang import quote, raw
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import Json, NotAnObject, decode, identity
 from raftctl.kubernetes.schema import message_class
@@ -46,6 +46,7 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResp
         raise Failure(
             f"{key} does not exist. If it was deleted, bring it back with "
             f"`raftctl revert {shlex.quote(key)} --rev {metadata['resourceVersion']}`. "
+            "If that revision is compacted, use the one before the deletion, which raftctl history shows. "
             "If the object is stored elsewhere, name its key: raftctl put KEY -f FILE"
         )
     try:
@@ -56,7 +57,8 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResp
         raise Failure(f"{key} cannot be written: it is {error}") from error
     except ValueError as error:
         raise Failure(f"{file.name}: {error}") from error
-    print(f"Warning: {key} bypasses the API server: the object is neither validated nor defaulted", file=sys.stderr)
+    warning = "bypasses the API server: the object is neither validated nor defaulted"
+    print(f"Warning: {quote(raw(key))[1:-1]} {warning}", file=sys.stderr)
     # Build the transaction by hand: the output formats need the response header, which `Client.put` does not return.
     request = rpc_pb2.TxnRequest()
     request.compare.add(key=raw(key), target="MOD", result="EQUAL", mod_revision=int(metadata["resourceVersion"]))

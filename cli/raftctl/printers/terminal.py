@@ -40,6 +40,11 @@ class TerminalPrinter(SimplePrinter):
         if not self._has_noted:
             self._has_noted = True
             print("Note: control bytes are escaped in a terminal; -w simple prints them unchanged", file=sys.stderr)
-        # Convert it in parts, because `sub` keeps an object for each match, and a binary value has millions.
-        parts = (text[start : start + 65536] for start in range(0, len(text), 65536))
-        return "".join(_CONTROLS.sub(lambda found: name(raw(found[0])), part) for part in parts)
+        return escaped(text)
+
+
+def escaped(text: str) -> str:
+    """Return text with Go's escapes for whatever a terminal would interpret, except tabs and newlines."""
+    # Convert it in parts, because `sub` keeps an object for each match, and a binary value has millions.
+    parts = (text[start : start + 65536] for start in range(0, len(text), 65536))
+    return "".join(_CONTROLS.sub(lambda found: name(raw(found[0])), part) for part in parts)

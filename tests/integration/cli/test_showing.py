@@ -87,6 +87,23 @@ def test_a_terminal_gets_no_control_bytes(live: str) -> None:
     assert on_terminal(live, "del old --prev-kv").decode() == f"1\n{NOTE}old\n\\x1b[2J\n"
 
 
+def test_errors_and_warnings_do_not_pass_on_stored_control_bytes(live: str, tmp_path: Path) -> None:
+    file, key = tmp_path / "object.yaml", "/registry/example.com/traps/\x1b[2J\x9b"
+    stored = {"apiVersion": "example.com/v1", "kind": "Trap", "metadata": {"name": key.rpartition("/")[2]}}
+    with Client(live, timeout=60) as client:
+        client.put(key, json.dumps(stored))
+        try:
+            file.write_bytes(raftctl(live, f"get {key} -w yaml").stdout)
+            shown = on_terminal(live, f"put -f {file}")
+            client.put(key, b"k8s:enc:\x1b[2J:v1:key:")
+            shown += on_terminal(live, f"put -f {file}")
+        finally:
+            client.delete(key)
+    lines = shown.decode().split("\n")
+    assert [line.partition(":")[0] for line in lines] == ["Warning", "OK", "Error", ""]
+    assert (all(map(str.isprintable, lines)), shown.count(rb"\x1b[2J")) == (True, 3)
+
+
 def test_pipes_and_the_simple_format_keep_the_stored_bytes(live: str) -> None:
     stored = {key.encode(): value for key, value in OBJECTS.items()} | OTHERS
     expected = b"".join(b"%b\n%b\n" % item for item in sorted(stored.items()))
