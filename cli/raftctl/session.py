@@ -337,7 +337,8 @@ class Session:
             Failure: the format is unknown, or the command does not support it.
         """
         if self.form not in (formats or MESSAGE_FORMATS):
-            raise Failure(f"--write-out {self.form} is not supported by this command: use simple or json", BAD_FEATURE)
+            usual = " or ".join(one for one in ("simple", "json") if one in (formats or MESSAGE_FORMATS))
+            raise Failure(f"--write-out {self.form} is not supported by this command: use {usual}", BAD_FEATURE)
         from raftctl.printers.formats import make_printer
 
         readable = not self.is_set("write-out") and not self["hex"] and sys.stdout.isatty()

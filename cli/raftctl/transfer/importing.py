@@ -43,8 +43,8 @@ class Action(enum.Enum):
     OVERWRITE = "to overwrite"
     CONFLICT = "in conflict"
     UNCHANGED = "unchanged"
-    KEEP = "kept as they are"
-    SKIP = "skipped for their leases"
+    KEEP = "kept"
+    SKIP = "skipped"
     EXPIRED = "expired"
 
 

@@ -81,10 +81,11 @@ def test_nothing_is_overwritten_unless_asked(keys: Keys) -> None:
         *("overwrite edited", "@@ -1 +1 @@", "-new", "+old", "create gone"),
         "Dry run: 1 to create, 1 to overwrite, 1 unchanged.",
     ]
+    assert keys.run("import", "-w", "json", stdin=exported).stderr.endswith("by this command: use simple\n")
     assert keys.revision() == now
 
     kept = keys.lines(keys.run("import", "--skip-existing", stdin=exported))
-    assert kept == [f"Imported 1 key at revision {now + 1}; 1 unchanged, 1 kept as they are."]
+    assert kept == [f"Imported 1 key at revision {now + 1}; 1 unchanged, 1 kept."]
     assert keys.values() == {"edited": b"new", "extra": b"3", "gone": b"1", "same": b"2"}
     keys.lines(keys.run("import", "--overwrite", stdin=exported))
     assert keys.values() == {"edited": b"old", "extra": b"3", "gone": b"1", "same": b"2"}
@@ -152,7 +153,7 @@ def test_leases_are_new_shared_and_have_the_remaining_time(keys: Keys) -> None:
 
     known = set(keys.client.lease_ids())
     keys.lines(keys.run("import", "--dry-run", stdin=exported))
-    assert keys.lines(keys.run("import", "--skip-leased", stdin=exported))[0].endswith("; 4 skipped for their leases.")
+    assert keys.lines(keys.run("import", "--skip-leased", stdin=exported))[0].endswith("; 4 skipped.")
     assert (leases(keys), set(keys.client.lease_ids())) == ({"d": 0}, known)
 
     assert keys.lines(keys.run("import", stdin=exported))[0].endswith("; 1 unchanged, 1 expired.")
