@@ -205,7 +205,10 @@ def _urls(text: str) -> list[str]:
         raise Failure("--peer-urls is required: give the URLs at which the other members reach it", BAD_ARGUMENTS)
     urls = text.split(",")
     for url in urls:
-        parts = urlsplit(url)
+        try:
+            parts = urlsplit(url)
+        except ValueError as error:
+            raise Failure(f"--peer-urls {url}: write http://host:port, with brackets only for IPv6") from error
         if parts.scheme not in _SCHEMES:
             raise Failure(f"--peer-urls {url}: the URL must begin with http://, https://, unix:// or unixs://")
         if parts.scheme.startswith("http") and not parts.netloc.rpartition(":")[2].isdigit():

@@ -79,3 +79,9 @@ def test_changes_and_errors_match_etcdctl(tmp_path: Path) -> None:
         ):
             ours, theirs = both(*arguments)
             assert (ours.status, ours.stdout) == (theirs.status, theirs.stdout), arguments
+
+
+def test_a_peer_url_with_misplaced_brackets_is_refused() -> None:
+    refused = raftctl("member", "add", "a", "--peer-urls=http://[127.0.0.1:9")
+    remedy = "write http://host:port, with brackets only for IPv6"
+    assert (refused.status, refused.stderr) == (1, f"Error: --peer-urls http://[127.0.0.1:9: {remedy}\n")
