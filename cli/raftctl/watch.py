@@ -60,7 +60,8 @@ def watch(*words: str, interactive: bool, **flags: Any) -> None:
 
     A range includes KEY and excludes RANGE_END. After a lost connection the watch resumes without missing a change.
     COMMAND runs once per change, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE
-    in its environment. KEY and RANGE_END can also be set as RAFTCTL_WATCH_KEY and RAFTCTL_WATCH_RANGE_END.
+    in its environment. It inherits standard input, except with --interactive. KEY and RANGE_END can also be set as
+    RAFTCTL_WATCH_KEY and RAFTCTL_WATCH_RANGE_END.
 
     Changes that the reader or COMMAND has not taken yet wait in a temporary file of up to 1 GiB, so a compaction does
     not lose them. ETCD_WATCH_REVISION is the revision of the store, which can be later than that of the change.
@@ -135,6 +136,7 @@ def _show(
     command: Sequence[str] | None,
     supervisor: Supervisor,
     lock: threading.Lock,
+    stdin: int | None = None,
 ) -> None:
     """Print changes, and run the command for each, until the server cancels the watch or it is closed."""
     try:
@@ -145,7 +147,7 @@ def _show(
                     printer.progress(response.header.revision)
                 printer.keys(response)
                 for event in response.events if command else ():
-                    _run(supervisor, command or (), response, event)
+                    _run(supervisor, command or (), stdin, response, event)
     except Closed:
         return
     except Refused as error:
@@ -159,7 +161,13 @@ def _print_cancellation(error: ClientError, printer: Printer) -> None:
         printer.keys(compacted_response(error))
 
 
-def _run(supervisor: Supervisor, command: Sequence[str], response: rpc_pb2.WatchResponse, event: kv_pb2.Event) -> None:
+def _run(
+    supervisor: Supervisor,
+    command: Sequence[str],
+    stdin: int | None,
+    response: rpc_pb2.WatchResponse,
+    event: kv_pb2.Event,
+) -> None:
     variables = {
         "ETCD_WATCH_REVISION": str(response.header.revision),
         "ETCD_WATCH_EVENT_TYPE": golang.quote(enum_name(kv_pb2.Event.EventType.DESCRIPTOR, event.type).encode()),
@@ -167,7 +175,7 @@ def _run(supervisor: Supervisor, command: Sequence[str], response: rpc_pb2.Watch
         "ETCD_WATCH_VALUE": golang.quote(event.kv.value),
     }
     try:
-        supervisor.run(command, variables, stdin=subprocess.DEVNULL)
+        supervisor.run(command, variables, stdin=stdin)
     except Failure as failure:
         # As in etcdctl, the status of COMMAND is not passed on.
         if failure.status > 0:
@@ -232,7 +240,7 @@ class _Interactive:
     def _show(self, watching: Watch[bytes], command: Sequence[str] | None) -> None:
         # Exit from this thread, because the main thread is waiting for input.
         try:
-            _show(watching, self._printer, command, self._supervisor, self._lock)
+            _show(watching, self._printer, command, self._supervisor, self._lock, subprocess.DEVNULL)
         except Interrupted as interrupt:
             exit_now(-interrupt.number)
         except Failure as failure:

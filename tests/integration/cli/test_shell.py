@@ -299,6 +299,17 @@ def test_a_command_gets_exactly_the_callers_environment(tool: str, shell: Shell,
     assert result(shell, f"diff -a <({start} env | sort) <({ours})") == (0, "")
 
 
+@pytest.mark.parametrize("line", ["lock job", "watch k --rev $REV"])
+def test_a_command_keeps_standard_input(shell: Shell, line: str) -> None:
+    assert "got word\n" in result(shell, f"echo word | ctl {line} -- sh -c 'echo got $(cat); exit 1'")[1]
+
+
+def test_the_command_of_an_interactive_watch_does_not_take_its_input(shell: Shell, client: Client) -> None:
+    with shell("exec ctl watch -i") as script:
+        script.type(f"watch k --rev {client.get('k').revision} -- sh -c 'cat; exit 1'\n")
+        assert script.end() == (1, "PUT\nk\nv\nError: sh exited with status 1\n")
+
+
 def test_a_command_gets_the_callers_ignored_signals(shell: Shell) -> None:
     show = "grep -E 'Sig(Ign|Blk)' /proc/self/status"
     _, printed = result(shell, f"trap '' HUP INT; {show}; ctl lock job -- {show}")
