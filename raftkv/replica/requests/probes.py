@@ -48,7 +48,7 @@ class Finding(NamedTuple):
     problem: str = ""
     """Cause and remedy unless the member is connected, as the end of a sentence that begins with its name."""
     has_no_data: bool = False
-    """Whether a process answers that has no replica."""
+    """Whether a process answers that lacks the member's log."""
 
 
 class Prober:
@@ -75,7 +75,7 @@ class Prober:
         """The probes in progress. They tell this process from a copy of a sole voter, which leads and reads too."""
 
     async def probe(self, member: NodeId, urls: Sequence[str]) -> Finding:
-        """As the leader, look for a member at these URLs, for at most `CALL_SECONDS`. It may be this member."""
+        """As the leader, look for a member at these URLs, with calls of at most `CALL_SECONDS`. It may be this one."""
         return max(await asyncio.gather(*(self._probe(member, url) for url in urls)))
 
     async def _probe(self, member: NodeId, url: str) -> Finding:
@@ -87,6 +87,9 @@ class Prober:
         try:
             found = await self._peers.probe(member, ProbeRequest(nonce=nonce), timeout=CALL_SECONDS, url=url)
         except NoAnswer as error:
+            is_stopped = error.status is not None and error.status.message == errors.Stopped.TEXT
+            if is_stopped and await self._lacks_data(member, url):
+                return Finding(Presence.ABSENT, url, f"has no usable data at {url}: see its log", has_no_data=True)
             return _unanswered(url, error)
         finally:
             self._nonces.discard(nonce)
@@ -102,6 +105,14 @@ class Prober:
             return Finding(Presence.OUTDATED, url, problem)
         problem = f"has not caught up yet at {url}. If this lasts, check that it can reach the leader's peer URL"
         return Finding(Presence.DETACHED, url, problem)
+
+    async def _lacks_data(self, member: NodeId, url: str) -> bool:
+        """Return whether a process without a replica lacks a member's log. It may only be starting, or in repair."""
+        try:
+            found = await self._peers.describe(url, timeout=CALL_SECONDS)
+        except (NoAnswer, errors.NotLeader):
+            return False
+        return found.empty or found.identity.member_id != member
 
     async def answer(self, sender: NodeId, request: ProbeRequest) -> ProbeResponse:
         """Describe this process to the leader `sender`."""
@@ -132,8 +143,6 @@ def _unanswered(url: str, error: NoAnswer) -> Finding:
     status = error.status
     if status is None:
         return Finding(Presence.ABSENT, url, f"does not answer at {url}: {error}")
-    if status.message == errors.Stopped.TEXT:
-        return Finding(Presence.ABSENT, url, f"has no usable data at {url}: see its log", has_no_data=True)
     if status.code is not Code.FAILED_PRECONDITION:
         return Finding(Presence.ABSENT, url, f"is starting at {url}, or has no usable data there: see its log")
     if status.message == errors.ClusterIDMismatch.TEXT:

@@ -6,8 +6,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from raftkv import errors
-from raftkv.pb.peer_pb2 import ProbeRequest, ProbeResponse
+from raftkv.pb.peer_pb2 import Description, ProbeRequest, ProbeResponse
 from raftkv.replica.requests.probes import Presence, Prober
+from raftkv.transport.peer.client import NoAnswer
 
 
 @pytest.mark.parametrize(
@@ -39,3 +40,22 @@ async def test_a_read_that_began_before_a_membership_change_does_not_count() -> 
         membership.changed_at = 7
 
     assert not (await Prober(node, membership, read, Mock(), Mock()).answer(1, ProbeRequest())).connected
+
+
+@pytest.mark.parametrize(
+    ("answer", "has_no_data"),
+    [
+        pytest.param(Description(identity={"member_id": 2}, empty=True), True, id="empty"),
+        pytest.param(Description(unsure=True), True, id="lost"),
+        pytest.param(Description(identity={"member_id": 2}, unsure=True), False, id="starting"),
+        pytest.param(Description(identity={"member_id": 2}), False, id="in repair"),
+        pytest.param(NoAnswer("connection refused"), False, id="stopping"),
+    ],
+)
+@pytest.mark.loop("virtual")
+async def test_a_process_without_a_replica_may_still_have_the_data(answer: object, has_no_data: bool) -> None:
+    leader = Mock(followers=dict, log=Mock(term={}.get))
+    refusal = NoAnswer(errors.Stopped.TEXT, errors.Stopped())
+    peers = Mock(probe=AsyncMock(side_effect=refusal), describe=AsyncMock(side_effect=[answer]))
+    found = await Prober(leader, Mock(), Mock(), peers, random.Random(1)).probe(2, ["url"])
+    assert (found.presence, found.has_no_data) == (Presence.ABSENT, has_no_data)
