@@ -17,7 +17,7 @@ from pathlib import Path
 from raftkv.client._process import forks, threads, uwsgi
 from raftkv.embed._changes import ListedUrls, cut_off, dropped, keep_peers, unapplied
 from raftkv.embed._log import LogRelay, logger, reasons_for_waiting
-from raftkv.embed._settings import IDENTITY, peer_urls
+from raftkv.embed._settings import IDENTITY, NAME, peer_urls
 from raftkv.supervision import daemon
 from raftkv.supervision.notifications import Subscription
 from raftkv.supervision.run_directory import Launch, RunDirectory, is_lost, open_file
@@ -194,7 +194,10 @@ class Attachment:
         directory = self._directory
         key = directory.path.resolve(), repr((launch.settings, launch.grace, launch.is_plain))
         recorded, is_used = Launch.read(directory.launch), directory.is_used()
-        if recorded is not None and (differences := recorded.differences(launch, IDENTITY)):
+        is_running = is_used or directory.is_supervised()
+        # A plain process states no cluster token.
+        identity = NAME if launch.is_plain and is_running else IDENTITY
+        if recorded is not None and (differences := recorded.differences(launch, identity)):
             if is_used:
                 raise SettingsConflict(
                     f"another process uses {directory.path.parent} for another member ({'; '.join(differences)}): "
@@ -203,7 +206,6 @@ class Attachment:
             # Without a launch, a supervisor in its grace period ends at once.
             directory.launch.unlink()
             recorded = None
-        is_running = is_used or directory.is_supervised()
         if recorded is None and is_running and not is_used:
             return False
         if not is_running:
@@ -224,7 +226,9 @@ class Attachment:
         """Return the launch that follows the recorded one, and add to `warnings`."""
         directory, data_dir = self._directory, self._directory.path.parent
         working = Launch.read(directory.working) or Launch.read(directory.previous)
-        if working is not None and working.differences(launch, IDENTITY):
+        # Without data, the member may be meant to found another cluster. With data, it ignores the token.
+        has_data = (data_dir / "member").exists()
+        if working is not None and working.differences(launch, NAME if has_data else IDENTITY):
             working = None
         # Prefer a launch that has worked, or a list of peers that fails could never be taken back.
         if earlier := working or recorded:
@@ -235,8 +239,7 @@ class Attachment:
                 return recorded
             # The application is plain too, so this may be its deployment with new peers or a new installation.
             launch = dataclasses.replace(launch, grace=recorded.grace)
-        # Without data, the member may be meant to found another cluster.
-        if working and (data_dir / "member").exists() and (problem := cut_off(working, launch, self._listed_urls)):
+        if working and has_data and (problem := cut_off(working, launch, self._listed_urls)):
             raise SettingsConflict(f"these settings would cut off the member in {data_dir}: {problem}")
         if earlier := recorded or working:
             warnings += [

@@ -25,7 +25,9 @@ _RETENTION = "1h"
 """History that an embedded member keeps by default."""
 _PATH_SETTINGS = ("data-dir", "listen-client-urls", "advertise-client-urls")
 """Settings that contain the data directory, which processes may reach by different paths."""
-IDENTITY = ("--name", "--initial-cluster-token")
+NAME = ("--name",)
+"""The part of `IDENTITY` that every process states."""
+IDENTITY = (*NAME, "--initial-cluster-token")
 """Settings that say which member is meant."""
 _NO_ADDRESS = "127.0.0.1:0"
 """Address of a member without `peers`. No copy that is added later can have it."""

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from raftkv.embed import EmbeddedMember
+from raftkv.embed import EmbeddedMember, SettingsConflict
 from raftkv.supervision.run_directory import RunDirectory
 from raftkv.testing import until
 from tests.integration.embed.observing import application, member, member_pids, runs_with, three_peers
@@ -41,6 +41,21 @@ def test_the_script_of_the_guide_leaves_the_backup_and_the_client_port(root, cap
         assert launch.read_bytes() == before
     assert len(member_pids(data)) == 1
     assert drops(caplog) == []
+
+
+def test_a_script_need_not_know_the_cluster_token(root, caplog):
+    data = root / "a"
+    launch = RunDirectory.of(data).launch
+    with member(data, flags=["--initial-cluster-token=shop", "--max-txn-ops=7"]):
+        before = launch.read_bytes()
+        with member(data):
+            assert launch.read_bytes() == before
+        with pytest.raises(SettingsConflict, match="token changes from shop to other"):
+            member(data, flags=["--initial-cluster-token=other"]).__enter__()
+        until(RunDirectory.of(data).working.exists, "the supervisor has seen the member ready")
+    assert drops(caplog) == []
+    with member(data):
+        assert drops(caplog) == ["--initial-cluster-token", "--max-txn-ops"]
 
 
 def test_any_other_process_states_all_settings_and_each_dropped_one_is_logged(root, caplog):
