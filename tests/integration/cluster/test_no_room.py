@@ -106,6 +106,9 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
     small.start()
     wait_log(small, "their space is needed")
     if free_mib < 100:
+        wait_log(small, "the disk has no room for a snapshot")
+        # The new log is small, so the reserve is still free.
+        fill(disk, 17 * MIB)
         wait_log(small, "this learner receives no data")
         assert advised_mib(three)
         (disk / "ballast").unlink()
